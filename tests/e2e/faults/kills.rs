@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_soak::{Containers, Plan, Until, run};
+use runyard_soak::{Containers, Plan, TOGETHER, Until, run};
 
 use crate::BINARY;
 use crate::podman::{IMAGE, Podman};
@@ -23,5 +23,5 @@ fn f25_f32_after_hundreds_of_kills_at_any_moment_nothing_is_left() {
         Containers { image: IMAGE.to_owned(), env }
     });
     let until = Until::Killed(KILLS * scale.unwrap_or(1));
-    run(&Plan { program: BINARY.into(), containers, until });
+    run(&Plan { program: BINARY.into(), containers, until, together: TOGETHER });
 }

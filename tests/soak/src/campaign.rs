@@ -11,8 +11,6 @@ use crate::site::Site;
 use crate::work::{Death, Work, attempts, tasks};
 use crate::{Plan, Until, left};
 
-/// Runs at a time.
-const TOGETHER: usize = 12;
 /// Attempts that are killed in a run, as a rule.
 const KILLS_OF_RUN: u64 = 30;
 /// Kills between two looks at what is left, and the time between them.
@@ -22,6 +20,8 @@ const REST_EVERY: Duration = Duration::from_secs(600);
 const LIST_EVERY: Duration = Duration::from_millis(500);
 /// Once nothing fails any more, all runs end within this.
 const OVER: Duration = Duration::from_secs(300);
+/// The backup by which the state is looked at, in the group's folder.
+const STATE_COPY: &str = "state.backup";
 
 /// Plays a campaign, and says how it went.
 ///
@@ -32,6 +32,7 @@ pub fn run(plan: &Plan) {
         site: Site::start(plan),
         dice: Dice::new(),
         is_soak: plan.until.is_soak(),
+        together: plan.together,
         faults: Faults::new(!plan.until.is_soak()),
         lives: Vec::new(),
         killed: 0,
@@ -60,8 +61,9 @@ pub fn run(plan: &Plan) {
         });
         left::wait_nothing(&campaign.site);
         campaign.check_group();
+        campaign.check_state();
         println!(
-            "{:>6.0?}: {} attempts were killed, and nothing is left of them",
+            "{:>6.0?}: {} attempts were killed, nothing is left of them, and the invariants hold",
             begun.elapsed(),
             campaign.killed
         );
@@ -74,6 +76,7 @@ struct Campaign {
     site: Site,
     dice: Dice,
     is_soak: bool,
+    together: usize,
     faults: Faults,
     lives: Vec<Life>,
     /// Attempts that had begun and were ended by force.
@@ -95,7 +98,7 @@ impl Campaign {
     fn play(&mut self, is_covered: impl Fn(&Self) -> bool, is_enough: impl Fn(&Self) -> bool) {
         let mut listed = Instant::now();
         while !is_enough(self) {
-            if self.lives.len() < TOGETHER && !is_covered(self) {
+            if self.lives.len() < self.together && !is_covered(self) {
                 let work = Work::any(&mut self.dice, !self.is_soak);
                 let run = work.submit(&self.site, &mut self.dice);
                 let next = self.soon(0, 2_500);
@@ -198,6 +201,19 @@ impl Campaign {
             };
             if peers.iter().all(is_well) { Ok(()) } else { Err(status.to_string()) }
         });
+    }
+
+    /// The state's own invariants hold, and all that it names is in the blob store: `backup verify` looks at both.
+    fn check_state(&self) {
+        let (group, root) = (&self.site.group, self.site.group.root());
+        wait_for("a copy of the state", OVER, || {
+            let said = group.cli(root, &["backup", "save", STATE_COPY]);
+            if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }
+        });
+        let verify = ["backup", "verify", STATE_COPY, "--blobs", "blobs", "-o", "json"];
+        let found = group.cli(root, &verify).exits(0).json();
+        assert_eq!(found["blobs"]["missing"], 0, "{found}");
+        fs_err::remove_file(root.join(STATE_COPY)).expect("removed");
     }
 
     fn tell(&self) {

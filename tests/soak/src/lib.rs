@@ -25,7 +25,12 @@ pub struct Plan {
     pub containers: Option<Containers>,
     /// How long it goes on.
     pub until: Until,
+    /// Runs at a time; see [`TOGETHER`].
+    pub together: usize,
 }
+
+/// So many runs at a time keep two processors busy.
+pub const TOGETHER: usize = 12;
 
 /// How long a campaign goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

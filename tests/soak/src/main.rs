@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
-use runyard_soak::{Containers, Plan, Until, run};
+use runyard_soak::{Containers, Plan, TOGETHER, Until, run};
 
 /// Lets a group of real processes work while everything fails, and shows that nothing is lost and nothing is left
 #[derive(Debug, Parser)]
@@ -17,6 +17,9 @@ struct Args {
     /// Only kill workers, in every way, until so many attempts have died
     #[arg(long, value_name = "N", conflicts_with = "minutes")]
     kills: Option<u64>,
+    /// Runs at a time; fewer leave processors to others
+    #[arg(long, value_name = "N", default_value_t = TOGETHER)]
+    together: usize,
     /// The program that is tested
     #[arg(long, value_name = "PATH", default_value = "target/debug/runyard")]
     runyard: PathBuf,
@@ -32,6 +35,11 @@ fn main() -> std::io::Result<()> {
         None => Until::Passed(Duration::from_secs(args.minutes * 60)),
     };
     let containers = args.image.map(|image| Containers { image, env: BTreeMap::new() });
-    run(&Plan { program: args.runyard.canonicalize()?, containers, until });
+    run(&Plan {
+        program: args.runyard.canonicalize()?,
+        containers,
+        until,
+        together: args.together,
+    });
     Ok(())
 }
