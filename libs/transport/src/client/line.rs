@@ -17,8 +17,9 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_rustls::client::TlsStream;
 
 use super::dial::{Dialer, Dialled};
+use super::questions::Questions;
 
-/// Something said that has no answer for so long raises a doubt.
+/// A question that has no answer for so long raises a doubt.
 const PATIENCE: Duration = Duration::from_millis(250);
 /// Each doubt without reason doubles the patience, up to this; each prompt answer halves it.
 const PATIENCE_MAX: Duration = Duration::from_secs(4);
@@ -31,7 +32,8 @@ pub(super) struct Line {
     /// The place of its address.
     at: usize,
     patience: Duration,
-    /// Since when something that was said has no answer.
+    questions: Questions,
+    /// Since when something that wants an answer has none.
     said: Option<Instant>,
     /// Ends when the patience does; means nothing while nothing was said.
     timer: Pin<Box<Sleep>>,
@@ -56,6 +58,7 @@ impl Line {
             dialer,
             at,
             patience: PATIENCE,
+            questions: Questions::new(),
             said: None,
             timer,
             asking: None,
@@ -73,14 +76,29 @@ impl Line {
         }
     }
 
-    /// Notes what became of a write. That there is room again tells that the other end took what was sent, and that its
-    /// answer could not come yet: a long message over a slow link.
-    fn wrote<T>(&mut self, written: &Poll<T>, cx: &mut Context<'_>) {
-        let was_full = std::mem::replace(&mut self.is_full, written.is_pending());
-        if was_full && written.is_ready() {
-            (self.said, self.asking) = (None, None);
+    /// Notes what became of a write of these pieces. A doubt costs two coordinators a handshake each, so only a question raises
+    /// one, or that there is no room, for then no ping gets through.
+    fn wrote<'a>(
+        &mut self,
+        pieces: impl IntoIterator<Item = &'a [u8]>,
+        written: &Poll<io::Result<usize>>,
+        cx: &mut Context<'_>,
+    ) {
+        let mut left = if let Poll::Ready(Ok(count)) = written { *count } else { 0 };
+        let mut waits = written.is_pending();
+        for piece in pieces {
+            let taken = &piece[..left.min(piece.len())];
+            left -= taken.len();
+            waits |= self.questions.are_in(taken);
         }
-        self.say(cx);
+        // The other end took what was sent, and its answer could not come yet: a long message over a slow link.
+        if std::mem::replace(&mut self.is_full, written.is_pending()) && written.is_ready() {
+            waits |= self.said.take().is_some();
+            self.asking = None;
+        }
+        if waits {
+            self.say(cx);
+        }
     }
 
     fn hear(&mut self) {
@@ -140,7 +158,7 @@ impl AsyncWrite for Line {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.wrote(&written, cx);
+        self.wrote([bytes], &written, cx);
         written
     }
     fn poll_write_vectored(
@@ -149,7 +167,7 @@ impl AsyncWrite for Line {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.wrote(&written, cx);
+        self.wrote(slices.iter().map(|slice| &**slice), &written, cx);
         written
     }
     fn is_write_vectored(&self) -> bool {
@@ -177,6 +195,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::super::address::Address;
+    use super::super::questions::written::{PREFACE, ping, report};
     use super::super::verify::{GroupVerifier, Trust};
     use super::*;
     use crate::ca::Ca;
@@ -184,6 +203,10 @@ mod tests {
 
     /// What must come does so long before this, on any machine.
     const LONG: Duration = Duration::from_secs(60);
+
+    fn first_question() -> Vec<u8> {
+        [PREFACE.to_vec(), ping()].concat()
+    }
 
     async fn coordinator(ca: &Ca) -> (Listener, Address) {
         let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
@@ -232,7 +255,7 @@ mod tests {
         // It is stopped from here on: the connection stands, and nobody answers a new one.
         let (_stopped, address) = stopped().await;
         dialer.addresses.write().expect("no panic")[0] = address;
-        line.write_all(b"are you there?").await.expect("the kernel takes it");
+        line.write_all(&first_question()).await.expect("the kernel takes it");
         let error = timeout(LONG, line.read_u8()).await.expect("it is given up").expect_err("cut");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{error}");
         let next = timeout(LONG, dialer.dial()).await.expect("no wait").expect("connected");
@@ -249,9 +272,9 @@ mod tests {
         let (dialled, conn) = tokio::join!(dialer.dial(), first.accept());
         let mut conn = conn.expect("accepted");
         let mut line = Line::new(dialled.expect("connected"), dialer.clone());
-        line.write_all(b"!").await.expect("written");
+        line.write_all(&first_question()).await.expect("written");
         let answer = async {
-            assert_eq!(conn.read_u8().await.expect("read"), b'!');
+            conn.read_exact(&mut first_question()).await.expect("read");
             // It was doubted, and answered a new connection meanwhile.
             first.accept().await.expect("accepted");
             conn.write_all(b"?").await.expect("written");
@@ -261,6 +284,22 @@ mod tests {
             .await
             .expect("it answers");
         assert_eq!(heard.expect("the line stands"), b'?');
+    }
+
+    #[tokio::test]
+    async fn silence_after_what_wants_no_answer_raises_no_doubt() {
+        let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+        let ((mut first, address), (_stopped, other)) = (coordinator(&ca).await, stopped().await);
+        let dialer = dialer(&ca, vec![address, other], LONG);
+        let (dialled, _conn) = tokio::join!(dialer.dial(), first.accept());
+        let mut line = Line::new(dialled.expect("connected"), dialer);
+        let report = report();
+        let pieces = [io::IoSlice::new(PREFACE), io::IoSlice::new(&report)];
+        let written = line.write_vectored(&pieces).await.expect("written");
+        assert_eq!(written, PREFACE.len() + report.len());
+        assert_eq!(line.said, None);
+        line.write_all(&ping()).await.expect("written");
+        assert!(line.said.is_some());
     }
 
     #[tokio::test]

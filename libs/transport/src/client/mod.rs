@@ -5,6 +5,7 @@ mod auth;
 mod dial;
 mod line;
 mod proxy;
+mod questions;
 mod shown;
 mod target;
 mod verify;

@@ -1,0 +1,103 @@
+//! Which of the bytes that a client of HTTP/2 writes want an answer (RFC 9113, sections 3.4, 4.1 and 6).
+//!
+//! Most don't: a report on a stream that is open, the answer to a ping, more room in a window. Silence after these tells nothing.
+
+/// What a client says before its first frame.
+const PREFACE_BYTES: usize = 24;
+/// Before each frame: length (3), type, flags, stream (4).
+const HEAD_BYTES: usize = 9;
+
+const HEADERS: u8 = 0x1;
+const SETTINGS: u8 = 0x4;
+const PING: u8 = 0x6;
+/// Of settings and pings: this is the answer.
+const ACK: u8 = 0x1;
+
+/// Follows the frames of one connection, in whatever pieces they are written.
+#[derive(Debug)]
+pub(super) struct Questions {
+    /// Bytes until the next frame begins.
+    rest: usize,
+    head: [u8; HEAD_BYTES],
+    /// How much of `head` was written.
+    known: usize,
+}
+
+impl Questions {
+    /// Of a connection on which nothing was written yet.
+    pub(super) fn new() -> Self {
+        Self { rest: PREFACE_BYTES, head: [0; HEAD_BYTES], known: 0 }
+    }
+
+    /// Takes the next bytes that were written. Whether a call, a ping or settings begin in them.
+    pub(super) fn are_in(&mut self, mut written: &[u8]) -> bool {
+        let mut asks = false;
+        while !written.is_empty() {
+            let passed = self.rest.min(written.len());
+            self.rest -= passed;
+            let more = (HEAD_BYTES - self.known).min(written.len() - passed);
+            self.head[self.known..][..more].copy_from_slice(&written[passed..][..more]);
+            self.known += more;
+            written = &written[passed + more..];
+            if self.known == HEAD_BYTES {
+                let [a, b, c, kind, flags, ..] = self.head;
+                (self.rest, self.known) = (u32::from_be_bytes([0, a, b, c]) as usize, 0);
+                asks |= kind == HEADERS || (matches!(kind, SETTINGS | PING) && flags & ACK == 0);
+            }
+        }
+        asks
+    }
+}
+
+/// What tests write.
+#[cfg(test)]
+pub(super) mod written {
+    use super::*;
+
+    pub(in crate::client) const PREFACE: &[u8; PREFACE_BYTES] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+    pub(super) fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+        let length = u32::try_from(payload.len()).expect("it is short").to_be_bytes();
+        [&length[1..], &[kind, flags, 0, 0, 0, 0], payload].concat()
+    }
+
+    pub(in crate::client) fn ping() -> Vec<u8> {
+        frame(PING, 0, &[0; 8])
+    }
+
+    /// A message on an open stream, whose bytes look like a ping.
+    pub(in crate::client) fn report() -> Vec<u8> {
+        frame(0x0, 0, &ping().repeat(20))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::written::{PREFACE, frame, ping, report};
+    use super::*;
+
+    #[test]
+    fn calls_pings_and_settings_want_an_answer_however_they_are_cut() {
+        const WINDOW_UPDATE: u8 = 0x8;
+        let parts = [
+            (PREFACE.to_vec(), false),
+            (frame(SETTINGS, 0, &[]), true),
+            (frame(SETTINGS, ACK, &[]), false),
+            (frame(HEADERS, 0x5, b"a call"), true),
+            (report(), false),
+            (frame(WINDOW_UPDATE, 0, &[0, 0, 1, 0]), false),
+            (frame(PING, ACK, &[0; 8]), false),
+            (ping(), true),
+        ];
+        for piece in [1, 4, 9, 10, 1_000] {
+            let mut questions = Questions::new();
+            for (part, asks) in &parts {
+                let found = part.chunks(piece).filter(|bytes| questions.are_in(bytes)).count();
+                assert_eq!(found, usize::from(*asks), "{part:?} in pieces of {piece}");
+            }
+        }
+        let mut questions = Questions::new();
+        assert!(!questions.are_in(&[PREFACE.to_vec(), report(), report()].concat()));
+        assert!(questions.are_in(&[report(), ping(), report()].concat()));
+    }
+}
