@@ -33,7 +33,8 @@ pub struct CoreConfig {
     pub max_entry_bytes: usize,
     /// The largest message taken from another peer, in bytes.
     pub max_message_bytes: usize,
-    /// How many bytes of entries one message carries (one entry goes in any case).
+    /// How many bytes of entries one message carries (one entry goes in any case). The buffers of both ends stay as large
+    /// as the longest message was.
     pub max_append_bytes: u64,
     /// How many messages with entries are under way to one peer.
     pub max_inflight_messages: usize,
@@ -58,7 +59,7 @@ impl CoreConfig {
             heartbeat_ticks: 2,
             max_entry_bytes: 1 << 20,
             max_message_bytes: 4 << 20,
-            max_append_bytes: 1 << 20,
+            max_append_bytes: 128 << 10,
             max_inflight_messages: 64,
             max_uncommitted_bytes: 64 << 20,
             max_apply_bytes: 4 << 20,

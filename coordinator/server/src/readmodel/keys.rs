@@ -8,7 +8,7 @@ use runyard_types::{ProjectName, Uid};
 use super::error::ReadModelError;
 
 /// Raised with every change of keys or values; what was written under another is built anew.
-pub(super) const LAYOUT: u8 = 5;
+pub(super) const LAYOUT: u8 = 6;
 
 /// How far the read model is: one row.
 pub(super) const META: [u8; 2] = [LAYOUT, b'm'];

@@ -15,6 +15,10 @@ use super::keys;
 
 /// Events after which the next one begins. The newest page is written anew with each batch.
 const PAGE_EVENTS: usize = 64;
+/// Of zstd: the fastest.
+const LEVEL: i32 = 1;
+/// What says that it is longer is damaged; no memory is asked for on its word.
+const PAGE_BYTES_MAX: usize = 1 << 30;
 /// Behind all events.
 const END: EventNumber = (u64::MAX, u32::MAX);
 
@@ -139,7 +143,7 @@ impl<'a> Pages<'a> {
                 rows.remove(key);
             } else {
                 rows.insert(subjects, signs(&page.events));
-                rows.insert(key, encode(&page.events));
+                rows.insert(key, row(&page.events)?);
             }
         }
         Ok(more)
@@ -187,8 +191,20 @@ pub(super) fn about<'a>(
     }))
 }
 
-fn events(bytes: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
-    Ok(decode("events of the read model", bytes)?)
+/// A page as it is stored: compressed, for sled keeps what was written in memory, well beyond its cache, and the events of a
+/// page are much alike.
+fn row(events: &[Arc<Event>]) -> Result<Vec<u8>, ReadModelError> {
+    zstd::bulk::compress(&encode(&events), LEVEL).map_err(|error| sled::Error::Io(error).into())
+}
+
+fn events(row: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
+    let length = zstd::zstd_safe::get_frame_content_size(row).ok().flatten();
+    let length = length.and_then(|bytes| usize::try_from(bytes).ok());
+    let plain = length
+        .filter(|bytes| *bytes <= PAGE_BYTES_MAX)
+        .and_then(|bytes| zstd::bulk::decompress(row, bytes).ok())
+        .ok_or_else(|| ReadModelError::Damaged("a page of events cannot be unpacked".to_owned()))?;
+    Ok(decode("events of the read model", &plain)?)
 }
 
 /// What stands for a subject and all its parts.
@@ -253,6 +269,17 @@ mod tests {
         let events = pages.flat_map(|page| page.expect("a page"));
         let events = events.filter(|event| event.number.0 >= from && is_about(event, subject));
         events.map(|event| event.number.0).collect()
+    }
+
+    #[test]
+    fn a_page_is_stored_in_a_fraction_of_its_bytes_and_a_garbled_one_is_damage() {
+        let page: Vec<_> = (0..PAGE_EVENTS as u64).map(event).collect();
+        let stored = row(&page).expect("it is compressed");
+        assert!(stored.len() * 4 < encode(&page).len(), "{} bytes", stored.len());
+        assert_eq!(events(&stored).expect("it reads"), page);
+        for garbled in [&stored[..stored.len() - 1], &encode(&page), &[]] {
+            assert!(events(garbled).expect_err("it is none").is_damage());
+        }
     }
 
     #[test]

@@ -21,8 +21,8 @@ use super::row::RunRow;
 use super::{keys, write};
 use crate::errors::chain;
 
-/// Bytes of pages kept in memory.
-const CACHE_BYTES: u64 = 16 << 20;
+/// Bytes of pages kept in memory; the others are a read from the system's cache away.
+const CACHE_BYTES: u64 = 4 << 20;
 /// Broken read models kept to be looked at; older ones are removed.
 const ASIDE_MAX: usize = 1;
 /// Entries of the log between two flushes. What was not flushed is read again from the state.

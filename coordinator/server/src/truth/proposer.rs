@@ -21,6 +21,9 @@ use super::reserve;
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// What of an entry its commands may take.
 const COMMANDS_BYTES_MAX: usize = ENTRY_BYTES_MAX - 1024;
+/// What the commands of several callers may take together: more saves nothing, and the buffers between peers stay as large as
+/// the longest entry was.
+const GATHERED_BYTES_MAX: usize = 128 << 10;
 /// The same while the disk has no room but the reserve.
 const SCARCE_BYTES_MAX: usize = 16 << 10;
 
@@ -222,7 +225,7 @@ impl Truth {
     fn propose_gathered(self) {
         // In the reserve there may be room for each by itself, and none for all.
         let bytes_max = match self.consensus.status().disk {
-            DiskState::Ready => COMMANDS_BYTES_MAX,
+            DiskState::Ready => GATHERED_BYTES_MAX,
             _ => SCARCE_BYTES_MAX,
         };
         let callers = self.gather.next(bytes_max);
