@@ -5,6 +5,8 @@ use runyard_harness::Fleet;
 use super::*;
 
 const AGENTS: usize = 60;
+/// A GPU is read each second.
+const FRESH: Duration = Duration::from_secs(3);
 
 #[test]
 fn f12_of_many_agents_a_change_of_leader_loses_none_and_only_the_dead_are_missed() {
@@ -20,6 +22,10 @@ fn f12_of_many_agents_a_change_of_leader_loses_none_and_only_the_dead_are_missed
     group.wait_nodes(AGENTS);
     let events = group.cli(group.root(), &["events", "-o", "json"]).exits(0);
     assert!(!events.stdout.contains("\"lost\""), "all of them live: {events}");
+    wait_for("the next leader to have fresh readings of all", OVER, || {
+        let age = fleet.oldest_reading(&group)?;
+        if age < FRESH { Ok(()) } else { Err(format!("one is {age:?} old")) }
+    });
 
     let names = fleet.names();
     let (silent, ended) = (&names[..3], &names[3..6]);

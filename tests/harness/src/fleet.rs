@@ -121,6 +121,24 @@ impl Fleet {
         self.agents.keys().cloned().collect()
     }
 
+    /// How old the oldest of the readings was that the group had of their GPUs, when it was asked.
+    ///
+    /// # Errors
+    /// It does not answer, or has none of some GPU.
+    pub fn oldest_reading(&self, group: &Group) -> Result<Duration, String> {
+        let asked_ms = now_ms();
+        let said = group.cli(group.root(), &["nodes", "ls", "-o", "json"]);
+        let nodes = if said.code == Some(0) { said.json() } else { return Err(said.to_string()) };
+        let nodes = nodes["items"].as_array().into_iter().flatten();
+        let devices = nodes.flat_map(|node| node["devices"].as_array().into_iter().flatten());
+        let read: Vec<u64> = devices.filter_map(|gpu| gpu["last"]["at_ms"].as_u64()).collect();
+        let all = self.agents.len() * GPUS as usize;
+        match read.iter().min().filter(|_| read.len() == all) {
+            Some(oldest_ms) => Ok(Duration::from_millis(asked_ms.saturating_sub(*oldest_ms))),
+            None => Err(format!("it has readings of {} of {all} GPUs", read.len())),
+        }
+    }
+
     /// This one says nothing more, though its connections stand: as a host does that hangs, or whose cable is cut.
     pub fn mute(&self, name: &str) {
         self.agents[name].is_mute.store(true, Ordering::Relaxed);

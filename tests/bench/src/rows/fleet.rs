@@ -26,7 +26,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
         "{agents} agents with 8 GPUs, a reading of each a second, three coordinators"
     ));
     let group = Group::start(program(args)?, 3, 0);
-    let leader = group.leader();
+    let (leader, term) = (group.leader(), group.term());
     let pids = group.names().into_iter().map(|name| Ok((pid(&group, &name)?, name)));
     let pids = pids.collect::<Result<Vec<(u32, String)>, Failure>>()?;
     let own = || pids.iter().map(|(pid, _)| memory(*pid).own_kib as f64).collect::<Vec<_>>();
@@ -41,13 +41,20 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
     let worked: Vec<f64> = pids.iter().map(|(pid, _)| cpu_seconds(*pid)).collect();
     std::thread::sleep(SPAN);
     for (((pid, name), before), worked) in pids.iter().zip(before).zip(worked) {
-        let (role, limit) =
-            if *name == leader { ("the leader", 64.0) } else { ("a follower", 64.0) };
+        let role = if *name == leader { "the leader" } else { "a follower" };
         let each = (memory(*pid).own_kib as f64 - before) / agents as f64;
         let share = (cpu_seconds(*pid) - worked) / SPAN.as_secs_f64() * 100.0;
         line(role, &format!("{each:.1} KiB for each agent, {share:.1} % of a core"));
-        goal(&format!("{role}, KiB for each agent"), each, Goal::Below(limit), 1);
+        goal(&format!("{role}, KiB for each agent"), each, Goal::Below(64.0), 1);
     }
+    if group.term() != term {
+        return Err(
+            "there was an election, so the figures are of no one leader: it needs a quiet machine"
+                .into(),
+        );
+    }
+    let oldest = fleet.oldest_reading(&group)?.as_secs_f64();
+    goal("the oldest reading of any GPU, s", oldest, Goal::Below(2.0), 2);
     let missed = unheard(&group).len();
     goal("agents that live and were missed", missed as f64, Goal::Below(1.0), 0);
     let names = fleet.names();
