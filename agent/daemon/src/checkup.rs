@@ -42,19 +42,23 @@ pub async fn look(dir: &Path) -> Vec<HostCheck> {
     let own = dir.to_owned();
     checks.push(blocking("disk speed", move || disk::check(&own)).await);
     checks.push(blocking("isolation", probe).await);
-    checks.push(blocking("containers", || Containers::find().check()).await);
-    let memory = fs_err::read(dir.join(MEMORY)).ok();
-    let memory = memory.and_then(|text| serde_json::from_slice::<Memory>(&text).ok());
-    checks.extend(stage_users(memory.map(|memory| memory.stage_users).unwrap_or_default()).await);
     let devices = runyard_devices::Config {
         records: Some(dir.join(DEVICES)),
         beside_agent: true,
         ..runyard_devices::Config::from_environment("")
     };
-    match tokio::task::spawn_blocking(move || Devices::open(&devices)).await {
-        Ok(Ok(devices)) => checks.extend(on_gpus(Arc::new(devices), true).await),
-        Ok(Err(error)) => checks.push(gpus::unusable(&error)),
-        Err(error) => checks.push(failed("GPUs", &error)),
+    let devices = match tokio::task::spawn_blocking(move || Devices::open(&devices)).await {
+        Ok(opened) => opened.map(Arc::new).map_err(|error| gpus::unusable(&error)),
+        Err(error) => Err(failed("GPUs", &error)),
+    };
+    let known = devices.clone().ok();
+    checks.push(blocking("containers", move || Containers::find().check(known.as_deref())).await);
+    let memory = fs_err::read(dir.join(MEMORY)).ok();
+    let memory = memory.and_then(|text| serde_json::from_slice::<Memory>(&text).ok());
+    checks.extend(stage_users(memory.map(|memory| memory.stage_users).unwrap_or_default()).await);
+    match devices {
+        Ok(devices) => checks.extend(on_gpus(devices, true).await),
+        Err(unusable) => checks.push(unusable),
     }
     checks.push(host::shared_memory());
     checks
@@ -68,7 +72,7 @@ pub(crate) async fn answer(shared: &Arc<Shared>, request: CheckRequest) {
     let mut checks = vec![isolation(&shared.isolation)];
     let (dir, agent) = (shared.paths.root.clone(), shared.clone());
     let (containers, gpus, python, disk, network) = tokio::join!(
-        blocking("containers", move || agent.containers.check()),
+        blocking("containers", move || agent.containers.check(Some(&agent.devices))),
         on_gpus(shared.devices.clone(), false),
         python(),
         blocking("disk speed", move || disk::check(&dir)),

@@ -5,17 +5,21 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
+use runyard_devices::Devices;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{Phase, SurveyReport, SurveyRequest};
 use runyard_proto::v1::HostCheck;
 use runyard_runtime::State;
-use runyard_runtime::container::{Engine, ImageError, Leak, Names, NoEngine, Program};
+use runyard_runtime::container::{Engine, ImageError, Leak, Names, NoEngine, Program, cdi};
 use runyard_types::ImageRef;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::shared::{Job, Shared, shim_at};
 use crate::worker::{Fault, blocking, chain};
+
+/// What the doctor calls its check.
+const NAME: &str = "containers";
 
 /// A pull says so many times a second, at most, how far it is.
 const TELL_EVERY: Duration = Duration::from_millis(300);
@@ -119,9 +123,8 @@ impl Containers {
         self.engine()
     }
 
-    /// For the doctor. What was upgraded since the last look counts. Blocks.
-    pub(crate) fn check(&self) -> HostCheck {
-        const NAME: &str = "containers";
+    /// For the doctor, of a host with these devices, if they are known. What was upgraded since the last look counts. Blocks.
+    pub(crate) fn check(&self, devices: Option<&Devices>) -> HostCheck {
         let known = self.engine.borrow().clone();
         let now = known.map(Engine::looked_through);
         self.engine.send_if_modified(|known| {
@@ -132,13 +135,10 @@ impl Containers {
             is_news
         });
         match now {
-            Ok(engine) => match engine.leaks() {
-                [] => HostCheck::ok(NAME, engine.describe()),
-                leaks => {
-                    let remedies: Vec<String> = leaks.iter().map(Leak::remedy).collect();
-                    HostCheck::warn(NAME, engine.describe(), remedies.join("; "))
-                }
-            },
+            Ok(engine) => {
+                let mut all = devices.into_iter().flat_map(Devices::inventory);
+                check_engine(&engine, all.any(|device| !device.simulated), &cdi::FOLDERS)
+            }
             Err(error @ NoEngine::Absent) => {
                 HostCheck::ok(NAME, format!("none: {error}; only stages with `image:` need one"))
             }
@@ -192,6 +192,22 @@ impl Containers {
             Ok(())
         })
         .await
+    }
+}
+
+/// What an engine that works still needs. Real GPUs it can give to containers only by a specification in one of `cdi_folders`.
+fn check_engine(engine: &Engine, has_gpus: bool, cdi_folders: &[&str]) -> HostCheck {
+    let mut found = engine.describe();
+    let mut remedies: Vec<String> = engine.leaks().iter().map(Leak::remedy).collect();
+    if has_gpus && !cdi::describes_gpus(cdi_folders) {
+        let (kind, folders) = (cdi::GPU_KIND, cdi_folders.join(" or "));
+        found.push_str(&format!("; without GPUs: no CDI specification of {kind} is in {folders}"));
+        let generate = "nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml";
+        remedies.push(format!("`{generate}` as root, where stages with `image:` have GPUs"));
+    }
+    match remedies.is_empty() {
+        true => HostCheck::ok(NAME, found),
+        false => HostCheck::warn(NAME, found, remedies.join("; ")),
     }
 }
 
@@ -347,6 +363,24 @@ fn may_live(shared: &Shared, uid: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn gpus_that_no_container_could_get_are_told_of_with_the_command_that_helps() {
+        let engine = Engine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
+        let dir = tempfile::tempdir().expect("a folder");
+        let folder = dir.path().to_str().expect("text");
+        let check = |has_gpus| check_engine(&engine, has_gpus, &[folder]);
+        assert_eq!(check(false).state, "ok");
+        let HostCheck { state, found, remedy, .. } = check(true);
+        assert_eq!(state, "warn");
+        assert!(found.contains("no CDI specification") && found.contains(folder), "{found}");
+        assert!(
+            remedy.contains("`nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`"),
+            "{remedy}"
+        );
+        fs_err::write(dir.path().join("nvidia.yaml"), "kind: nvidia.com/gpu\n").expect("written");
+        assert_eq!(check(true).state, "ok");
+    }
 
     #[test]
     fn a_stage_that_needs_an_engine_waits_for_the_first_look_and_only_for_that() {

@@ -103,8 +103,7 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
         serde_json::json!({ "cdiVersion": "0.3.0", "kind": "nvidia.com/gpu", "devices": devices });
     fs_err::create_dir_all("/var/run/cdi").expect("made");
     let file = format!("/var/run/cdi/runyard-test-{}.json", std::process::id());
-    fs_err::write(&file, spec.to_string()).expect("written");
-    let _planted = Planted(vec![file.into(), node.clone().into()]);
+    let _planted = Planted(vec![file.clone().into(), node.clone().into()]);
 
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "gpu", "-o", "json"]);
     let token = said.exits(0).json()["token"].as_str().expect("a token").to_owned();
@@ -117,6 +116,20 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
     let log = std::fs::File::create(dir.join("agent.log")).expect("a log");
     let mut agent = agent.stdin(Stdio::null()).stderr(log).spawn().expect("it starts");
     cluster.wait_nodes("ready", 1);
+    let doctor_misses_it = |wanted: bool| {
+        wait_for("the doctor's word on CDI", OVER, || {
+            let said = cluster.cli(cluster.root(), &["doctor", "--node", "gpu", "-o", "json"]);
+            let has = |words: &str| said.stdout.contains(words);
+            let is_so = has("cgroups by") && has("nvidia-ctk cdi generate") == wanted;
+            if is_so { Ok(()) } else { Err(said.to_string()) }
+        });
+    };
+    // The host may have one of its own.
+    if ["/etc/cdi", "/var/run/cdi"].into_iter().flat_map(std::fs::read_dir).flatten().count() == 0 {
+        doctor_misses_it(true);
+    }
+    fs_err::write(&file, spec.to_string()).expect("written");
+    doctor_misses_it(false);
 
     let script =
         format!("env | grep CDI_; [ -c {node} ] && echo \"a node for $CUDA_VISIBLE_DEVICES\"");

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use runyard_types::ImageRef;
 
+use super::cdi::GPU_KIND;
 use super::engine::{Engine, Kind, LABEL};
 use crate::processes::MARK;
 use crate::spec::User;
@@ -180,7 +181,7 @@ impl Engine {
             }
         }
         for gpu in &container.gpus {
-            line.add(format!("--device=nvidia.com/gpu={gpu}"));
+            line.add(format!("--device={GPU_KIND}={gpu}"));
         }
         line.path("--workdir=", container.cwd);
         line.add(format!("{ENTRYPOINT}/bin/sh")).add(container.image.to_string());

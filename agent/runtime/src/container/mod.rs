@@ -3,6 +3,7 @@
 //! A shim runs the engine's client as its stage. The client attaches to the container, hands on the signals that it gets,
 //! and ends with the container's exit status. What it leaves when it is killed is found by the worker's name.
 
+pub mod cdi;
 mod command;
 mod engine;
 mod exec;

@@ -1,0 +1,46 @@
+//! How engines learn what a GPU is: by a specification of the Container Device Interface that lies on the host.
+
+use std::path::Path;
+
+/// Under which name NVIDIA's toolkit describes GPUs, and containers ask for them.
+pub const GPU_KIND: &str = "nvidia.com/gpu";
+/// Where podman and docker look for specifications unless they are told otherwise.
+pub const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+
+/// Whether a specification of GPUs lies in one of these folders. What can't be read is none: an engine could not use it either.
+/// Blocks.
+pub fn describes_gpus(folders: &[impl AsRef<Path>]) -> bool {
+    let files = folders.iter().flat_map(std::fs::read_dir).flatten().flatten();
+    let is_read = |path: &Path| path.extension().is_some_and(|end| end == "json" || end == "yaml");
+    let specifications = files.map(|file| file.path()).filter(|path| is_read(path));
+    specifications.flat_map(fs_err::read_to_string).any(|text| is_of_gpus(&text))
+}
+
+/// Goes by the word behind `kind`, which is the same in JSON and YAML. Whether the rest is right, only the engine knows.
+fn is_of_gpus(text: &str) -> bool {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let words = lines.flat_map(|line| line.split(|c: char| " \t\"':,{}".contains(c)));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    words.windows(2).any(|pair| pair == ["kind", GPU_KIND])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_an_engine_reads_and_is_of_gpus_counts() {
+        for (name, text, counts) in [
+            ("nvidia.yaml", "---\ncdiVersion: 0.5.0\nkind: nvidia.com/gpu\ndevices: []\n", true),
+            ("any.json", r#"{"cdiVersion":"0.5.0","kind":"nvidia.com/gpu"}"#, true),
+            ("nvidia.yaml.old", "kind: nvidia.com/gpu\n", false),
+            ("other.yaml", "# kind: nvidia.com/gpu\nkind: amd.com/gpu\n", false),
+            ("plugin.json", r#"{"kind": "k8s.device-plugin.nvidia.com/gpu"}"#, false),
+        ] {
+            let dir = tempfile::tempdir().expect("a folder");
+            fs_err::write(dir.path().join(name), text).expect("written");
+            let folders = [dir.path().join("absent"), dir.path().to_owned()];
+            assert_eq!(describes_gpus(&folders), counts, "{name}");
+        }
+    }
+}
