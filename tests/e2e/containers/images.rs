@@ -1,6 +1,7 @@
 //! Which image a stage gets, and how it comes to the node.
 
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 
 use super::podman::found;
@@ -87,6 +88,56 @@ fn a_tag_that_moves_is_another_image_for_the_next_run_only() {
     let reason = task(&run, "one")["cache_reason"].as_str().expect("a reason");
     assert!(reason.contains("the image"), "{reason}");
     wait_said(&cluster, &second, "two new");
+}
+
+/// A podman that notes each pull, and waits for the test before it and behind it: beside itself lie the files.
+const HELD_PODMAN: &str = r#"#!/bin/sh
+[ "$1" = pull ] || exec REAL "$@"
+wait_for() { while [ -e "$0" ] && [ ! -e "$0.$1" ]; do sleep 0.1; done; }
+echo "$2" >> "$0.pulls"
+wait_for begins
+REAL "$@" || exit
+wait_for ends
+"#;
+
+#[test]
+fn stages_that_want_one_image_wait_for_one_pull_which_says_how_far_it_is() {
+    let test = "stages_that_want_one_image_wait_for_one_pull_which_says_how_far_it_is";
+    let Some(podman) = Podman::here(test) else { return };
+    let Some(registry) = Registry::start(test, &podman) else { return };
+    let image = registry.push(&podman, "busy:v1", "pulled");
+    let (bin, real) = (podman.dir().join("bin"), found("podman").expect("it is there"));
+    write_files(&bin, &[("podman", &HELD_PODMAN.replace("REAL", real.to_str().expect("text")))]);
+    let program = std::fs::Permissions::from_mode(0o755);
+    fs_err::set_permissions(bin.join("podman"), program).expect("it is ours");
+    let path = format!("{}:{}", bin.display(), std::env::var("PATH").expect("a PATH"));
+    let cluster = podman.builder(1).env("PATH", path).start();
+    let stage = |name: &str| format!("  {name}: {{ run: 'echo {name}', image: \"{image}\" }}\n");
+    let name = submit(&cluster, "pulls", &(stage("one") + &stage("two")));
+
+    // Either may be the first. Answers what that one says behind its first words.
+    let one_gets_and_one_waits = || {
+        let run = cluster.run(&name)?;
+        let mut told = ["one", "two"].map(|stage| {
+            task(&run, stage)["attempts"][0]["workers"][0]["detail"].as_str().unwrap_or_default()
+        });
+        told.sort_unstable();
+        let [gets, waits] = told;
+        let gets = gets.strip_prefix(&format!("getting the image {}/busy", registry.address));
+        let gets = gets.filter(|_| waits.ends_with("which another stage gets"));
+        gets.map(str::to_owned).ok_or_else(|| run.to_string())
+    };
+    wait_for("one to get the image for both", OVER, one_gets_and_one_waits);
+    write_files(&bin, &[("podman.begins", "")]);
+    wait_for("what podman says of its pull", OVER, || {
+        let told = one_gets_and_one_waits()?;
+        if told.contains(": ") { Ok(()) } else { Err(told) }
+    });
+    write_files(&bin, &[("podman.ends", "")]);
+    let run = cluster.wait_over(&name, OVER);
+    assert_eq!(run["state"], "succeeded", "{run}");
+    let pulls = fs_err::read_to_string(bin.join("podman.pulls")).expect("they are noted");
+    assert_eq!(pulls.lines().count(), 1, "{pulls}");
 }
 
 #[test]
