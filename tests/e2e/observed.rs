@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
@@ -147,28 +147,45 @@ impl Drop for Running {
     }
 }
 
-/// A node whose GPU is held back and has met an error. What it runs outlives its agent, and ends with the second.
-fn ailing_node(cluster: &Cluster) -> (Running, Sweep) {
+/// A node whose GPU is held back and has met an error.
+struct Ailing {
+    /// Where its agent tells its metrics.
+    metrics: String,
+    scene: Scene,
+    scene_file: PathBuf,
+    _agent: Running,
+    /// What it runs outlives its agent, and ends with this.
+    _sweep: Sweep,
+}
+
+impl Ailing {
+    /// Its GPU meets an error.
+    fn xid(&mut self, number: u64) {
+        self.scene.xids.push(Xid { uuid: self.scene.gpus[0].uuid.clone(), number });
+        self.scene.write(&self.scene_file);
+    }
+}
+
+fn ailing_node(cluster: &Cluster) -> Ailing {
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "gpu-1", "-o", "json"]);
     let token = said.exits(0).json()["token"].as_str().expect("a token").to_owned();
     let dir = cluster.folder("gpu-1");
     let sweep = Sweep::of(&dir);
     let gpu = Gpu { slowed: Some(0x4), nvlink_kib: Some([1, 1]), ..Gpu::new(0) };
-    let error = Xid { uuid: gpu.uuid.clone(), number: 31 };
-    let mut scene = Scene::of([gpu]);
-    scene.write(&dir.join("scene.json"));
+    let (scene, scene_file, metrics) = (Scene::of([gpu]), dir.join("scene.json"), free_address());
+    scene.write(&scene_file);
     let mut agent = Command::new(BINARY);
-    agent.args(["agent", "--node", "gpu-1", "--cpus", "1", "--join"]);
+    agent.args(["agent", "--node", "gpu-1", "--cpus", "1", "--metrics", &metrics, "--join"]);
     agent.arg(format!("{token}@{}", cluster.address())).arg("--dir").arg(dir.join("state"));
     agent.env("RUNYARD_NVML_LIB", library()).env("RUNYARD_CUDA_LIB", library());
-    agent.env(SCENE_VARIABLE, dir.join("scene.json"));
+    agent.env(SCENE_VARIABLE, &scene_file);
     let log = std::fs::File::create(dir.join("agent.log")).expect("a log");
     let agent = Running(agent.stdin(Stdio::null()).stderr(log).spawn().expect("it starts"));
     cluster.wait_nodes("ready", 2);
+    let mut node = Ailing { metrics, scene, scene_file, _agent: agent, _sweep: sweep };
     // Who listens hears what comes from now on.
-    scene.xids.push(error);
-    scene.write(&dir.join("scene.json"));
-    (agent, sweep)
+    node.xid(31);
+    node
 }
 
 fn promtool(args: &[&str], input: Option<&str>) -> Option<Output> {
@@ -186,6 +203,30 @@ fn promtool(args: &[&str], input: Option<&str>) -> Option<Output> {
     command.output().ok()
 }
 
+/// What `promtool check metrics` finds fault with in a text, line by line; `None` without promtool.
+fn lints(text: &str) -> Option<Vec<String>> {
+    let checked = promtool(&["check", "metrics"], Some(text))?;
+    let said = String::from_utf8_lossy(&checked.stderr);
+    assert_eq!(checked.status.success(), said.is_empty(), "{}: {said}", checked.status);
+    Some(said.lines().map(str::to_owned).collect())
+}
+
+/// Whether a lint is one that dcgm-exporter's own names earn, which dashboards go by letter for letter: its counters do not end in
+/// a small `_total`, one of them ends in `_COUNTER`, and its label `modelName` is in camel case.
+fn is_dcgms_own(lint: &str) -> bool {
+    match lint.strip_prefix("DCGM_FI_DEV_").and_then(|rest| rest.split_once(' ')) {
+        Some((name, "metric name should not include type 'counter'")) => {
+            name == "PCIE_REPLAY_COUNTER"
+        }
+        Some((_, fault)) => [
+            "counter metrics should have \"_total\" suffix",
+            "label names should be written in 'snake_case' not 'camelCase'",
+        ]
+        .contains(&fault),
+        None => false,
+    }
+}
+
 #[test]
 fn dashboard_and_alerts_go_by_what_a_real_prometheus_finds_in_a_cluster() {
     const TEST: &str = "dashboard_and_alerts_go_by_what_a_real_prometheus_finds_in_a_cluster";
@@ -193,7 +234,7 @@ fn dashboard_and_alerts_go_by_what_a_real_prometheus_finds_in_a_cluster() {
     let cluster = Cluster::builder(BINARY).agents(1).agent_flags(&["--metrics", &agent]).start();
     let folder = cluster.folder("prometheus");
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(PIPELINE))]);
-    let _agent = ailing_node(&cluster);
+    let mut ailing = ailing_node(&cluster);
     let said = cluster.cli(&folder, &["run", "-d", "-q"]).exits(0);
 
     // As the shipped configuration says.
@@ -249,11 +290,20 @@ fn dashboard_and_alerts_go_by_what_a_real_prometheus_finds_in_a_cluster() {
     assert!(dcgm.contains("DCGM_FI_DEV_GPU_UTIL{gpu=\"0\""), "{dcgm}");
     assert!(!scrape(&format!("http://{agent}/metrics")).contains("DCGM_"), "only on request");
 
-    let Some(checked) = promtool(&["check", "metrics"], Some(&told)) else {
+    let Some(faults) = lints(&told) else {
         return skipped(TEST, "no promtool (Debian's `prometheus`)");
     };
-    let complaints = String::from_utf8_lossy(&checked.stderr);
-    assert!(checked.status.success(), "{complaints}");
+    assert_eq!(faults, [""; 0], "of the coordinator");
+    // A driver tells more than is simulated, and only what has a value is looked at.
+    for agent in [&agent, &ailing.metrics] {
+        let faults = |query: &str| {
+            lints(&scrape(&format!("http://{agent}/metrics{query}"))).expect("it was there")
+        };
+        assert_eq!(faults(""), [""; 0], "of an agent");
+        let mut faults = faults("?names=dcgm");
+        faults.retain(|lint| !is_dcgms_own(lint));
+        assert_eq!(faults, [""; 0], "of an agent, with DCGM's names");
+    }
     let path = folder.join("prometheus.yml").display().to_string();
     let checked = promtool(&["check", "config", &path], None).expect("it was there");
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
@@ -285,4 +335,12 @@ fn dashboard_and_alerts_go_by_what_a_real_prometheus_finds_in_a_cluster() {
     finds("runyard_queue_wait_seconds_count", "4");
     finds("count(ALERTS{alertname=\"RunyardGpuError\",alertstate=\"firing\"})", "1");
     finds("count(ALERTS{severity!=\"info\",alertstate=\"firing\"}) or vector(0)", "0");
+
+    // The GPU falls off the bus, and its node takes no more work.
+    let (unhealthy, ill) = ("runyard_gpus{state=\"unhealthy\"}", "runyard_nodes{health=\"ill\"}");
+    finds(&format!("sum({unhealthy} or {ill}) or vector(0)"), "0");
+    ailing.xid(79);
+    finds(&format!("sum({unhealthy})"), "1");
+    finds(&format!("sum({ill})"), "1");
+    finds("count(ALERTS{alertname=\"RunyardGpuUnhealthy\",alertstate=\"firing\"})", "1");
 }
