@@ -22,7 +22,7 @@ use crate::access::Pass;
 use crate::core::Core;
 
 /// How often a caller is looked up: what was revoked ends within a second.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Who opened a call, as far as it can be looked up again.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -159,7 +159,40 @@ impl hyper::body::Body for Guarded {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+    use std::future::{pending, ready};
+    use std::pin::pin;
+
+    use futures::FutureExt as _;
+    use http_body_util::BodyExt as _;
+    use tokio::time::timeout;
+    use tonic::Code;
+
     use super::*;
+    use crate::http::testing::Stage;
+
+    /// No host is too slow for it: the calls have set their timers before the second begins, and timers go off in their order.
+    #[tokio::test]
+    async fn a23_what_was_revoked_ends_within_a_second() {
+        const PROMISED: Duration = Duration::from_secs(1);
+        let stage = Stage::new().await;
+        let (core, caller) = (Arc::new(stage.core.clone()), Caller::User(stage.pass()));
+        let mut unanswered = pin!(follow(&core, caller.clone(), pending()));
+        let silent = Body::from_stream(futures::stream::pending::<Result<Bytes, Infallible>>());
+        let mut silent = follow(&core, caller, ready(Response::new(silent))).await;
+        assert!(unanswered.as_mut().now_or_never().is_none(), "the call is open");
+        assert!(silent.frame().now_or_never().is_none(), "the stream is open");
+
+        stage.revoke().await;
+        let (answer, last) =
+            tokio::join!(timeout(PROMISED, unanswered), timeout(PROMISED, silent.frame()));
+        let answer = answer.expect("the call is open still");
+        let last = last.expect("the stream is open still").expect("a frame").expect("no error");
+        for headers in [answer.headers(), last.trailers_ref().expect("the last one")] {
+            let code = Status::from_header_map(headers).map(|status| status.code());
+            assert_eq!(code, Some(Code::Unauthenticated));
+        }
+    }
 
     #[test]
     fn agents_are_known_by_their_certificate() {

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::time::Duration;
 
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -16,13 +15,12 @@ use tonic::Status;
 use super::answer::Refused;
 use crate::access::Pass;
 use crate::core::Core;
+use crate::revocation::LOOK_EVERY;
 
 /// Pages that may watch or read at once; a browser opens a few each.
 const STREAMS_MAX: usize = 512;
 /// Events that may wait for a slow reader; then its source waits.
 const WAITING_MAX: usize = 64;
-/// How often a caller is looked up, as for calls of gRPC: what was revoked ends within a second.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
@@ -95,21 +93,14 @@ fn failed(status: &Status) -> Event {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::entity::Role;
+    use std::time::Duration;
 
     use super::*;
-    use crate::access::Place;
     use crate::http::testing::Stage;
 
     #[tokio::test]
     async fn a23_who_reads_nothing_keeps_no_stream_that_he_may_not_have() {
         let stage = Stage::new().await;
-        let token = runyard_transport::token::UserToken::from_authorization(&format!(
-            "Bearer {}",
-            stage.token
-        ));
-        let token = token.expect("a token").id.as_str().to_owned();
-        let pass = Pass { token, role: Some(Role::Viewer), place: Place::All };
         // The source has more than the reader takes, and knows when it is dropped.
         let (open, mut is_open) = mpsc::channel::<()>(1);
         let source = tokio_stream::iter(std::iter::repeat_with(move || {
@@ -117,7 +108,7 @@ mod tests {
             Ok::<_, Status>(())
         }));
         let show = |()| Some(Event::default().data("x"));
-        let answer = answer(&stage.core, pass, Box::pin(source), show);
+        let answer = answer(&stage.core, stage.pass(), Box::pin(source), show);
         let answer = answer.expect("it is open");
         stage.revoke().await;
         let end = tokio::time::timeout(Duration::from_secs(60), is_open.recv()).await;

@@ -12,7 +12,7 @@ use runyard_blobs::LocalStore;
 use runyard_consensus::{Config, Founding, GroupId, OsDisk, PeerId};
 use runyard_proto::v1;
 use runyard_proto::v1::runs_server::Runs;
-use runyard_state::entity::{Archive, TokenKind};
+use runyard_state::entity::{Archive, Role, TokenKind};
 use runyard_state::{ArchiveRuns, Command, CreateToken, RevokeToken, State};
 use runyard_transport::ca::Ca;
 use runyard_transport::token::UserToken;
@@ -20,7 +20,7 @@ use runyard_types::{ProjectName, RunName};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::access::Audit;
+use crate::access::{Audit, Pass, Place};
 use crate::archive::{Part, append};
 use crate::authority::Authorities;
 use crate::backup::SealingKey;
@@ -106,7 +106,12 @@ impl Stage {
         self.propose(Command::ArchiveRuns(archive)).await;
     }
 
-    pub(super) async fn revoke(&self) {
+    /// With what the token is let in to read.
+    pub(crate) fn pass(&self) -> Pass {
+        Pass { token: self.token_id.clone(), role: Some(Role::Viewer), place: Place::All }
+    }
+
+    pub(crate) async fn revoke(&self) {
         let command = RevokeToken { id: self.token_id.clone(), principal: "test".to_owned() };
         self.propose(Command::RevokeToken(command)).await;
     }

@@ -14,9 +14,8 @@ use super::Arrival;
 use super::place::{self, Place};
 use crate::access::{Principal, Record};
 use crate::core::Core;
+use crate::revocation::LOOK_EVERY;
 
-/// How often it is looked whether he may still be there: the door looks after his token, but not after whose the worker is.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
 const LEFT: &str = "the caller left";
 
 /// Somebody in a worker.
@@ -42,7 +41,7 @@ impl Visit {
         Self { principal, address, target, place, begun: Instant::now() }
     }
 
-    /// Why he may be there no longer, once that is so.
+    /// Why he may be there no longer, once that is so: the door looks after his token, but not after whose the worker is.
     async fn refused(&self, core: &Core) -> Status {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
