@@ -1,4 +1,4 @@
-//! A group that grows from one to five and shrinks to one again, while its clients go on.
+//! A group that grows from one to five, loses two for a time, and shrinks to one again, while its clients go on.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use runyard_harness::{Caller, Group, Said, patient, wait_for, write_files};
 use serde_json::Value;
 
-use crate::{BINARY, OVER};
+use crate::{BINARY, OVER, SHORT};
 
 /// It asks for more than any node has: such a run does nothing by itself.
 const WAITS: &str =
@@ -73,7 +73,30 @@ fn peer(group: &Group, id: &str) -> Result<Value, String> {
     peers.into_iter().find(|peer| peer["id"] == id).ok_or_else(|| status.to_string())
 }
 
-fn change(group: &mut Group) {
+/// Of five, the leader and one more are killed: the others take a run and see it through. Then both come back. The run's name.
+fn lose_two(group: &mut Group) -> String {
+    group.begin_agent("node-1");
+    group.wait_nodes(1);
+    let leader = group.leader();
+    let other = group.names().into_iter().find(|name| *name != leader).expect("a follower");
+    let lost = [leader, other];
+    lost.iter().for_each(|name| group.kill(name));
+    let short = group.folder("short");
+    write_files(&short, &[("runyard.yaml", SHORT)]);
+    let run = group.submit(&short);
+    group.wait_state(&run, "succeeded");
+    for name in &lost {
+        group.begin(name);
+        wait_for(&format!("{name} to know what it has missed"), OVER, || {
+            let said = group.cli_at(name, &["ps", "--all", "--stale=never", "-q"]);
+            if names(&said).contains(&run) { Ok(()) } else { Err(said.to_string()) }
+        });
+    }
+    group.wait_voters(5);
+    run
+}
+
+fn change(group: &mut Group, client: &Client) {
     let root = group.root().to_owned();
     let made = |group: &Group, args: &[&str]| {
         group.cli(&root, &[&["cluster"], args, &["-o", "json"]].concat()).exits(0).json()
@@ -96,6 +119,8 @@ fn change(group: &mut Group) {
     group.add("c4");
     group.add("c5");
     group.wait_voters(5);
+    let run = lose_two(group);
+    client.runs.lock().expect("no panic").insert(run);
 
     // The one that leads is to be retired.
     let old = group.leader();
@@ -143,7 +168,7 @@ fn f18_a_group_grows_to_five_and_shrinks_again_while_clients_go_on() {
             scope.spawn(|| client.read(&folder)),
         ];
         let changed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            change(&mut group);
+            change(&mut group, &client);
         }));
         client.is_over.store(true, Ordering::Relaxed);
         for client in clients {
