@@ -6,6 +6,8 @@ mod authority;
 mod clocks;
 #[path = "group/fleet.rs"]
 mod fleet;
+#[path = "group/gang.rs"]
+mod gang;
 #[path = "group/grow.rs"]
 mod grow;
 #[path = "group/leading.rs"]
