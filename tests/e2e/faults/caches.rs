@@ -1,4 +1,7 @@
-//! What a node keeps for the next stages, seen and pruned from afar.
+//! What a node keeps for the next stages: seen and pruned from afar, and gone with its age.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
 use runyard_harness::{Cluster, wait_for, write_files};
 use serde_json::Value;
@@ -20,6 +23,7 @@ name: ends
 stages:
   work:
     run: "true"
+    cache: false
     python: { requirements: requirements.txt, index: "https://127.0.0.1:9/simple" }
 "#;
 
@@ -30,9 +34,30 @@ fn kept(cluster: &Cluster, verb: &[&str], kind: &str) -> Vec<Value> {
     items.into_iter().filter(|item| item["kind"] == kind).collect()
 }
 
+/// Starts the agent that was killed, and waits until it answers.
+fn start_again(cluster: &mut Cluster) {
+    cluster.start("node-1");
+    wait_for("the next agent to answer", OVER, || {
+        let said = cluster.cli(cluster.root(), &["cache", "ls"]);
+        if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }
+    });
+}
+
+/// What lies in a folder.
+fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {
+    fs_err::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path())
+}
+
+/// Makes a file one that was last used so many days ago.
+fn age(file: PathBuf, days: u64) {
+    let then = SystemTime::now() - Duration::from_secs(days * 24 * 3_600);
+    fs_err::File::open(file).expect("it is there").file().set_modified(then).expect("it is ours");
+}
+
 #[test]
-fn a_cache_is_pruned_from_afar_and_what_a_worker_needs_stays() {
-    let mut cluster = Cluster::builder(BINARY).agents(1).start();
+fn a_cache_is_pruned_from_afar_and_by_its_age_and_what_a_worker_needs_stays() {
+    let mut cluster =
+        Cluster::builder(BINARY).agents(1).agent_flags(&["--cache-age", "1d"]).start();
     let holds = repository(&cluster, "holds", &cluster.hold().named_in(HOLDS));
     write_files(&holds, &[("requirements.txt", "")]);
     let ends = repository(&cluster, "ends", ENDS);
@@ -44,11 +69,7 @@ fn a_cache_is_pruned_from_afar_and_what_a_worker_needs_stays() {
 
     // The next agent knows what those need that it finds.
     cluster.kill("node-1");
-    cluster.start("node-1");
-    wait_for("the next agent to answer", OVER, || {
-        let said = cluster.cli(cluster.root(), &["cache", "ls"]);
-        if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }
-    });
+    start_again(&mut cluster);
     let needed = |item: &Value| item["held_by"].as_str().unwrap_or_default().contains(&held);
     let all = kept(&cluster, &["ls"], "environment");
     assert_eq!((all.len(), all.iter().filter(|item| needed(item)).count()), (2, 1), "{all:?}");
@@ -64,6 +85,33 @@ fn a_cache_is_pruned_from_afar_and_what_a_worker_needs_stays() {
     cluster.cli(cluster.root(), &["cache", "prune", "--yes", "--node", "node-1"]).exits(0);
     let left = kept(&cluster, &["ls"], "environment");
     assert!(left.len() == 1 && needed(&left[0]), "{left:?}");
+
+    // What is older than it may be goes by itself, for which an agent looks when it starts.
+    let over = submit(&cluster, &ends);
+    assert_eq!(cluster.wait_over(&over, OVER * 4)["state"], "succeeded");
+    let all = wait_for("its worker to be gone", OVER, || {
+        let all = kept(&cluster, &["ls"], "environment");
+        let idle = all.iter().filter(|item| item["held_by"] == "").count();
+        if idle == 1 { Ok(all) } else { Err(format!("{all:?}")) }
+    });
+    assert_eq!(kept(&cluster, &["ls"], "files").len(), 1);
+    cluster.kill("node-1");
+    for item in &all {
+        let folder = cluster.root().join("envs").join(item["name"].as_str().expect("a name"));
+        // The one that is needed would be the first to go.
+        age(folder.join(".complete"), if needed(item) { 3 } else { 2 });
+    }
+    let objects =
+        entries(cluster.agent_dir("node-1").join("cache/files/objects")).flat_map(entries);
+    objects.for_each(|file| age(file, 2));
+    start_again(&mut cluster);
+    wait_for("only what is needed to be left", OVER, || {
+        match ["environment", "files"].map(|kind| kept(&cluster, &["ls"], kind)).concat().as_slice()
+        {
+            [only] if needed(only) => Ok(()),
+            left => Err(format!("{left:?}")),
+        }
+    });
 
     cluster.hold().release();
     assert_eq!(cluster.wait_over(&held, OVER)["state"], "succeeded");
