@@ -24,6 +24,8 @@ use crate::truth::Truth;
 
 /// Between two tries to go by others.
 const AGAIN: Duration = Duration::from_secs(5);
+/// Between two looks at the state: under load it changes all the time, and each look wakes a thread.
+const REST: Duration = Duration::from_millis(100);
 /// Agents that are asked to renew their certificates at one time.
 const AGENTS_AT_ONCE: usize = 100;
 /// The pause before the next of them are asked.
@@ -202,7 +204,10 @@ pub(crate) async fn follow(truth: Truth, group: Arc<Group>, dir: PathBuf, stop: 
         is_shown = taken.is_ok();
         let change = async {
             match taken {
-                Ok(()) => changes.changed().await.is_ok(),
+                Ok(()) => {
+                    tokio::time::sleep(REST).await;
+                    changes.changed().await.is_ok()
+                }
                 Err(why) => {
                     tracing::error!(%why, "the group's new authority or sealing key is not taken up yet");
                     tokio::time::sleep(AGAIN).await;
@@ -235,10 +240,15 @@ async fn take_over(truth: &Truth, group: &Group, dir: &Path, is_shown: bool) -> 
 /// Has agents renew their certificates that don't know yet, or still, whom to believe: with a new one they learn it. Each is
 /// asked once in a session, and begins another when it has.
 pub(crate) async fn pass(core: Core) -> Result<Pass, tonic::Status> {
-    if core.truth.view().state.authorities.is_none() {
-        return Ok(Pass::Idle);
+    let (view, held) = (core.truth.view(), core.group.authorities());
+    if view.state.authorities.is_none() {
+        return Ok(Pass::Asleep);
     }
-    let pins = core.group.authorities().pins();
+    // Who renewed now would get those of before: `follow` has yet to take up the new ones.
+    if held.newer_of(&view.state).is_some() {
+        return Ok(Pass::In(NEXT_AGENTS));
+    }
+    let pins = held.pins();
     let behind = core.live.ask_to_renew(&pins, AGENTS_AT_ONCE);
     for session in &behind {
         let message = ToAgent { message: Some(to_agent::Message::Renew(RenewNow {})) };

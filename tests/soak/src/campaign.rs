@@ -32,7 +32,7 @@ pub fn run(plan: &Plan) {
         site: Site::start(plan),
         dice: Dice::new(),
         is_soak: plan.until.is_soak(),
-        together: plan.together,
+        together: plan.together.get(),
         faults: Faults::new(!plan.until.is_soak()),
         lives: Vec::new(),
         killed: 0,

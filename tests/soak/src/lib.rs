@@ -11,6 +11,7 @@ mod site;
 mod work;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -26,11 +27,11 @@ pub struct Plan {
     /// How long it goes on.
     pub until: Until,
     /// Runs at a time; see [`TOGETHER`].
-    pub together: usize,
+    pub together: NonZeroUsize,
 }
 
 /// So many runs at a time keep two processors busy.
-pub const TOGETHER: usize = 12;
+pub const TOGETHER: NonZeroUsize = NonZeroUsize::new(12).expect("it is not zero");
 
 /// How long a campaign goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! `cargo run -p runyard-soak -- --kills 10000`, or `-- --minutes 120`.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ struct Args {
     kills: Option<u64>,
     /// Runs at a time; fewer leave processors to others
     #[arg(long, value_name = "N", default_value_t = TOGETHER)]
-    together: usize,
+    together: NonZeroUsize,
     /// The program that is tested
     #[arg(long, value_name = "PATH", default_value = "target/debug/runyard")]
     runyard: PathBuf,

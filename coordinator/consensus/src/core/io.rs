@@ -261,7 +261,7 @@ pub struct Outputs {
 impl Outputs {
     /// Raft joins what it appends for a peer to one message, without a limit, and no peer takes a message of any size. It
     /// may also join entries to an empty message that names another place; those it sends again when it hears of the gap.
-    pub(super) fn send_append(&mut self, mut message: Message) {
+    pub(super) fn send_append(&mut self, mut message: Message, bytes_max: u64) {
         let entries = message.take_entries();
         let follows = |first: &Entry| first.index == message.index + 1;
         if !entries.first().is_none_or(follows) {
@@ -270,7 +270,7 @@ impl Outputs {
         let (mut piece, mut bytes) = (message.clone(), 0);
         for entry in entries {
             bytes += entry.data.len();
-            if bytes > APPEND_BYTES_MAX && !piece.entries.is_empty() {
+            if bytes as u64 > bytes_max && !piece.entries.is_empty() {
                 self.send(&piece);
                 bytes = entry.data.len();
                 (piece.index, piece.log_term) = (entry.index - 1, last_term(&piece));
@@ -291,9 +291,6 @@ impl Outputs {
         }
     }
 }
-
-/// Of entries in one message, but for a single one that is larger.
-const APPEND_BYTES_MAX: usize = 1 << 20;
 
 fn last_term(message: &Message) -> u64 {
     message.entries.last().map_or(message.log_term, |entry| entry.term)

@@ -17,7 +17,7 @@ impl Core {
                 MessageType::MsgAppend if self.repeats(&message) => {}
                 MessageType::MsgAppend => {
                     self.told.by(&message);
-                    out.send_append(message);
+                    out.send_append(message, self.config.max_append_bytes);
                 }
                 MessageType::MsgHeartbeat => out.send(&self.tell_shared(message)),
                 _ => out.send(&message),
@@ -298,10 +298,11 @@ mod tests {
     #[test]
     fn what_a_follower_lacks_comes_in_messages_that_it_takes() {
         const ENTRIES: usize = 40;
+        let bytes_max = CoreConfig::new(PeerId(1), 1).max_append_bytes;
         let entry = |index| Entry {
             index,
             term: 1 + index / 7,
-            data: vec![7; 300_000].into(),
+            data: vec![7; 30_000].into(),
             ..Entry::default()
         };
         let entries: Vec<Entry> = (5..5 + ENTRIES as u64).map(entry).collect();
@@ -310,12 +311,12 @@ mod tests {
         (message.index, message.log_term) = (4, 1);
         message.set_entries(entries.clone().into());
         let mut out = Outputs::default();
-        out.send_append(message.clone());
+        out.send_append(message.clone(), bytes_max);
         let (mut before, mut came) = ((4, 1), Vec::new());
         for envelope in &out.messages {
             let mut piece = Message::default();
             piece.merge_from_bytes(&envelope.bytes).expect("a message");
-            assert!(envelope.bytes.len() < CoreConfig::new(PeerId(1), 1).max_message_bytes / 2);
+            assert!(envelope.bytes.len() as u64 <= bytes_max);
             assert_eq!((piece.index, piece.log_term), before);
             came.extend(piece.take_entries());
             before = came.last().map(|entry: &Entry| (entry.index, entry.term)).expect("entries");
@@ -324,7 +325,7 @@ mod tests {
 
         message.index = 8;
         let mut out = Outputs::default();
-        out.send_append(message);
+        out.send_append(message, bytes_max);
         assert!(out.messages.is_empty(), "they do not follow upon what it names");
     }
 

@@ -250,13 +250,21 @@ impl<R: Send + 'static> RaftThread<R> {
         }
     }
 
+    fn hand_to_apply(&mut self, all: Vec<Applicable>) {
+        if !all.is_empty() {
+            let batch = all.into_iter().map(|what| self.with_pending(what)).collect();
+            self.apply.push(ToApply::Batch(batch));
+        }
+    }
+
     fn carry_out(&mut self, outputs: Outputs) {
         self.state.admitted = 0;
         // Each thread that is woken may take this one's place for a while. So whoever waits for an answer comes first, then the other
-        // peers, who have the longest way; what they are told stands on no write that is not durable yet.
-        if !outputs.apply.is_empty() {
-            let batch = outputs.apply.into_iter().map(|what| self.with_pending(what)).collect();
-            self.apply.push(ToApply::Batch(batch));
+        // peers, who have the longest way; what they are told stands on no write that is not durable yet. At a follower the log
+        // comes before what is applied: the leader waits for it.
+        let mut apply = outputs.apply;
+        if self.core.role() == Role::Leader {
+            self.hand_to_apply(std::mem::take(&mut apply));
         }
         if let Some(transport) = &self.config.transport {
             for envelope in outputs.messages {
@@ -269,6 +277,7 @@ impl<R: Send + 'static> RaftThread<R> {
             self.state.queued += bytes;
             self.log.push(ToLog::Write(write));
         }
+        self.hand_to_apply(apply);
         for answer in outputs.answers {
             match answer {
                 Answer::Refused { id, error } => {

@@ -25,6 +25,8 @@ pub(crate) enum ReadModelError {
     Full,
     #[error(transparent)]
     Decode(#[from] DecodeError),
+    #[error("a page of events cannot be packed or unpacked")]
+    Zstd(#[source] std::io::Error),
     /// What left the state can't be read: the read model is not to blame.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
@@ -45,7 +47,11 @@ impl ReadModelError {
             | Self::Cursor(_)
             | Self::Full
             | Self::Archive(_) => false,
-            Self::Sled(_) | Self::Decode(_) | Self::Damaged(_) | Self::Panicked(_) => true,
+            Self::Sled(_)
+            | Self::Decode(_)
+            | Self::Zstd(_)
+            | Self::Damaged(_)
+            | Self::Panicked(_) => true,
         }
     }
 }

@@ -17,8 +17,6 @@ use super::keys;
 const PAGE_EVENTS: usize = 64;
 /// Of zstd: the fastest.
 const LEVEL: i32 = 1;
-/// What says that it is longer is damaged; no memory is asked for on its word.
-const PAGE_BYTES_MAX: usize = 1 << 30;
 /// Behind all events.
 const END: EventNumber = (u64::MAX, u32::MAX);
 
@@ -194,16 +192,11 @@ pub(super) fn about<'a>(
 /// A page as it is stored: compressed, for sled keeps what was written in memory, well beyond its cache, and the events of a
 /// page are much alike.
 fn row(events: &[Arc<Event>]) -> Result<Vec<u8>, ReadModelError> {
-    zstd::bulk::compress(&encode(&events), LEVEL).map_err(|error| sled::Error::Io(error).into())
+    zstd::bulk::compress(&encode(&events), LEVEL).map_err(ReadModelError::Zstd)
 }
 
 fn events(row: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
-    let length = zstd::zstd_safe::get_frame_content_size(row).ok().flatten();
-    let length = length.and_then(|bytes| usize::try_from(bytes).ok());
-    let plain = length
-        .filter(|bytes| *bytes <= PAGE_BYTES_MAX)
-        .and_then(|bytes| zstd::bulk::decompress(row, bytes).ok())
-        .ok_or_else(|| ReadModelError::Damaged("a page of events cannot be unpacked".to_owned()))?;
+    let plain = zstd::decode_all(row).map_err(ReadModelError::Zstd)?;
     Ok(decode("events of the read model", &plain)?)
 }
 

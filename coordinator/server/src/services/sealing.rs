@@ -120,10 +120,9 @@ async fn seal_anew(core: &Core) -> Result<bool, Status> {
 
 /// Goes on where a leader before was lost over it.
 pub(crate) async fn pass(core: Core) -> Result<Pass, Status> {
-    if core.truth.view().state.sealing.is_none() {
-        return Ok(Pass::Idle);
+    if core.truth.view().state.sealing.is_some() {
+        while seal_anew(&core).await? {}
     }
-    while seal_anew(&core).await? {}
     Ok(Pass::Asleep)
 }
 
@@ -230,7 +229,7 @@ mod tests {
     async fn what_a_leader_before_has_not_sealed_anew_the_next_one_does() {
         let (stage, service) = stage().await;
         set(&stage, &service, "KEY", "hunter22").await;
-        assert_eq!(pass(stage.core.clone()).await.expect("a pass"), Pass::Idle);
+        assert_eq!(pass(stage.core.clone()).await.expect("a pass"), Pass::Asleep);
         let old =
             stage.core.group.sealing_key_of(&stage.core.truth.view().state).expect("it has it");
         let (new, handed_on) = old.replaced(&stage.core.group.id).expect("made");

@@ -7,9 +7,12 @@ const PREFACE_BYTES: usize = 24;
 /// Before each frame: length (3), type, flags, stream (4).
 const HEAD_BYTES: usize = 9;
 
+const DATA: u8 = 0x0;
 const HEADERS: u8 = 0x1;
 const SETTINGS: u8 = 0x4;
 const PING: u8 = 0x6;
+/// Of data: with this the call has said all.
+const END_STREAM: u8 = 0x1;
 /// Of settings and pings: this is the answer.
 const ACK: u8 = 0x1;
 
@@ -29,7 +32,7 @@ impl Questions {
         Self { rest: PREFACE_BYTES, head: [0; HEAD_BYTES], known: 0 }
     }
 
-    /// Takes the next bytes that were written. Whether a call, a ping or settings begin in them.
+    /// Takes the next bytes that were written. Whether a call begins or has said all in them, or a ping or settings begin.
     pub(super) fn are_in(&mut self, mut written: &[u8]) -> bool {
         let mut asks = false;
         while !written.is_empty() {
@@ -42,7 +45,12 @@ impl Questions {
             if self.known == HEAD_BYTES {
                 let [a, b, c, kind, flags, ..] = self.head;
                 (self.rest, self.known) = (u32::from_be_bytes([0, a, b, c]) as usize, 0);
-                asks |= kind == HEADERS || (matches!(kind, SETTINGS | PING) && flags & ACK == 0);
+                asks |= match kind {
+                    HEADERS => true,
+                    DATA => flags & END_STREAM != 0,
+                    SETTINGS | PING => flags & ACK == 0,
+                    _ => false,
+                };
             }
         }
         asks
@@ -67,7 +75,7 @@ pub(super) mod written {
 
     /// A message on an open stream, whose bytes look like a ping.
     pub(in crate::client) fn report() -> Vec<u8> {
-        frame(0x0, 0, &ping().repeat(20))
+        frame(DATA, 0, &ping().repeat(20))
     }
 }
 
@@ -85,6 +93,7 @@ mod tests {
             (frame(SETTINGS, ACK, &[]), false),
             (frame(HEADERS, 0x5, b"a call"), true),
             (report(), false),
+            (frame(DATA, END_STREAM, b"its last words"), true),
             (frame(WINDOW_UPDATE, 0, &[0, 0, 1, 0]), false),
             (frame(PING, ACK, &[0; 8]), false),
             (ping(), true),
