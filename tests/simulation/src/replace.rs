@@ -20,6 +20,8 @@ const STRANGERS: u64 = 1 << 20;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replacing {
     pub(crate) old: PeerId,
+    /// When it began: one coordinator may be replaced several times, and no token comes twice.
+    begun_ms: u64,
     /// Who has the token.
     new: Option<PeerId>,
     /// That one was let in, and has its directory.
@@ -30,7 +32,7 @@ pub(crate) struct Replacing {
 
 impl Replacing {
     fn token(&self, asked: u64) -> String {
-        format!("replace-{}-{asked}", self.old)
+        format!("replace-{}-{}-{asked}", self.old, self.begun_ms)
     }
 }
 
@@ -85,7 +87,8 @@ impl World {
             && self.seats.len() < SEATS_MAX
             && state.peers.get(&old.0).is_some_and(|peer| !peer.removed)
             && state.admits(&Command::ReplacePeer(wish)).is_ok();
-        let replacing = Replacing { old, new: None, has_entered: false, asked: 0 };
+        let replacing =
+            Replacing { old, begun_ms: self.now, new: None, has_entered: false, asked: 0 };
         (is_due && is_possible).then_some(replacing)
     }
 
@@ -173,5 +176,17 @@ pub(crate) fn check_strangers(state: &runyard_state::State) -> Result<(), String
     match state.peers.keys().find(|id| **id >= STRANGERS) {
         Some(id) => Err(format!("coordinator {id} came in with a worthless token")),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_replacement_of_one_coordinator_has_tokens_of_its_own() {
+        let first =
+            Replacing { old: PeerId(1), begun_ms: 5, new: None, has_entered: false, asked: 0 };
+        assert_ne!(first.token(1), Replacing { begun_ms: 9, ..first }.token(1));
     }
 }
