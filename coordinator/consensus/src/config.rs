@@ -13,13 +13,14 @@ use crate::{
 /// Called once when nothing may be written any more. The product's ends the process.
 pub type FatalHook = Arc<dyn Fn(&Fatal) + Send + Sync>;
 
-/// Called by the raft thread when the leader or the term is another one than before: must be quick.
+/// Called by whoever steps the core when the leader or the term is another one than before: must be quick.
 pub type LeaderHook = Arc<dyn Fn(&CoreStatus) + Send + Sync>;
 
 /// Called by the log's thread when entries are durable, with how long that took: must be quick.
 pub type WriteHook = Arc<dyn Fn(Duration) + Send + Sync>;
 
-/// Carries messages to other peers. It may lose them; it must not block.
+/// Carries messages to other peers. It may lose them; it must not block. It is called by whoever steps the core: on any
+/// thread, also within [`Handle::propose`](crate::Handle::propose) and [`Inlet::receive`](crate::Inlet::receive).
 pub trait Transport: Send + Sync + 'static {
     /// Sends one message, or drops it. One that [names a snapshot](Envelope::names_snapshot) must be followed
     /// by [`Inlet::snapshot_sent`](crate::Inlet::snapshot_sent) if its addressee does not fetch it.

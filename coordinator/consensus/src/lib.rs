@@ -1,7 +1,7 @@
 //! Replicates bytes for any [`StateMachine`]: raft driver, durable log, snapshots.
 //!
 //! * [`Core`] decides: a sync state machine around raft-rs, `step(inputs) -> outputs`.
-//! * [`Handle`] is the shell around it: a thread each for raft, the log and the state machine.
+//! * [`Handle`] is the shell around it: a thread each for raft's clock, the log and the state machine.
 //! * [`Lockstep`] is the same peer on one thread, for simulations.
 //! * The log and the snapshots are files of our own, written through a [`Disk`].
 //!

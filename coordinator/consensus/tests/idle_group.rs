@@ -17,7 +17,7 @@ use runyard_consensus::{Config, PeerId, init, sim::SimDisk, start};
 const PEERS: [PeerId; 3] = [PeerId(1), PeerId(2), PeerId(3)];
 
 #[test]
-fn who_only_hears_that_its_leader_lives_wakes_up_for_nothing_else() {
+fn each_peer_wakes_up_once_for_a_heartbeat_and_for_no_tick_besides() {
     let peers = Peers::default();
     for peer in PEERS {
         let disk = SimDisk::new();
@@ -27,14 +27,14 @@ fn who_only_hears_that_its_leader_lives_wakes_up_for_nothing_else() {
         let handle = start(config, Arc::new(disk), Ledger::default()).expect("started");
         peers.lock().expect("no panic").insert(peer, Arc::new(handle));
     }
-    // Two heartbeats in four ticks, each heard by two, and up to two answers: 10 wake-ups. Were there ticks besides, there
-    // would be another 10. On a busy machine there are fewer, unless it comes to elections; those are over some time.
+    // A heartbeat in two ticks: the leader wakes up to send it, and both others to find that it has come; 1.5 times a tick. (Over a
+    // network, a thread that carries it wakes up as well.) Were there ticks besides, it would be 3. On a busy machine there are fewer, unless it comes to elections; those are over some time.
     let tick = Config::new(dir(), common::GROUP, PEERS[0]).tick;
     let quiet = (0..60).any(|_| {
         let (before, begun) = (switches(), Instant::now());
         thread::sleep(Duration::from_secs(1));
         let ticks = begun.elapsed().as_secs_f64() / tick.as_secs_f64();
-        (switches() - before) as f64 / ticks < 3.5
+        (switches() - before) as f64 / ticks < 1.9
     });
     assert!(quiet, "it has no rest");
     // They hold each other by their wires.

@@ -15,8 +15,8 @@ use std::{
 
 use common::{GROUP, Ledger, PEER, assert_prefix, config, dir, entry, found, founding};
 use runyard_consensus::{
-    Config, DirLock, Disk, DiskFile, DiskState, Handle, LockError, OsDisk, ProposeError, ReadError,
-    Role, StartError, init,
+    Config, DirLock, Disk, DiskFile, DiskState, Handle, LockError, OsDisk, PeerId, ProposeError,
+    ReadError, Role, StartError, init,
     sim::{Crash, Fault, SimDisk},
     start,
 };
@@ -196,6 +196,43 @@ fn a_second_server_on_the_same_directory_is_refused_with_the_firsts_pid() {
     propose(&first, entry(0)).expect("the first goes on");
     first.shutdown();
     on_files(&dir).0.shutdown();
+}
+
+#[test]
+fn an_answer_within_a_step_may_stop_its_peer() {
+    let disk = Arc::new(SimDisk::new());
+    init(&dir(), disk.as_ref(), &founding(PEER, &[PEER, PeerId(8), PeerId(9)])).expect("founded");
+    let own = std::thread::current().id();
+    // A step that this thread begins must find the core free, which it is nearly always.
+    let ended_here = (0..100).any(|_| {
+        let config = Config { tick: PATIENCE, ..config(&dir(), PEER) };
+        let handle = Arc::new(run(config, disk.clone()).expect("the directory is free").0);
+        assert!(handle.wait_ready(PATIENCE));
+        let last = handle.clone();
+        let (ended, has_ended) = mpsc::channel();
+        // Whoever follows refuses at once.
+        let done = Box::new(move |_| {
+            last.shutdown();
+            ended.send(std::thread::current().id()).expect("waited for");
+        });
+        handle.propose(entry(0), done);
+        has_ended.recv_timeout(PATIENCE).expect("it does not wait for itself") == own
+    });
+    assert!(ended_here);
+}
+
+#[test]
+fn the_directory_is_not_free_while_the_thread_goes_on_whose_answer_has_stopped_the_peer() {
+    let dir = tempfile::tempdir().expect("a folder");
+    init(dir.path(), &OsDisk, &founding(PEER, &[PEER])).expect("founded");
+    let handle = Arc::new(on_files(dir.path()).0);
+    let (last, path, (tell, told)) = (handle.clone(), dir.path().to_owned(), mpsc::channel());
+    let done = Box::new(move |_| {
+        last.shutdown();
+        tell.send(run(config(&path, PEER), Arc::new(OsDisk)).is_ok()).expect("waited for");
+    });
+    handle.propose(entry(0), done);
+    assert_eq!(told.recv_timeout(PATIENCE), Ok(false), "it may still save a snapshot there");
 }
 
 #[test]

@@ -7,10 +7,10 @@ use std::{
 };
 
 use super::{
+    driver::{Raft, ToRaft},
     helper::{Helper, Panicked},
     inbox::Inbox,
     pending::{PendingProposal, PendingRead},
-    raft_thread::ToRaft,
 };
 use crate::{
     applier::Applier,
@@ -45,7 +45,7 @@ const SAVE_AGAIN: Duration = Duration::from_secs(5);
 pub(super) struct ApplyThread<S: StateMachine> {
     pub(super) applier: Applier<S>,
     pub(super) inbox: Inbox<ToApply<S::Reply>>,
-    pub(super) raft: Inbox<ToRaft<S::Reply>>,
+    pub(super) raft: Raft<S::Reply>,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) config: Config,
     pub(super) reads: BTreeMap<u64, PendingRead>,
@@ -98,7 +98,7 @@ impl<S: StateMachine> ApplyThread<S> {
                 match saved? {
                     Some(mark) => {
                         self.applier.saved(mark.bytes);
-                        self.raft.push(ToRaft::Input(Input::SnapshotSaved(mark)));
+                        self.raft.leave(ToRaft::Input(Input::SnapshotSaved(mark)));
                     }
                     None => {
                         self.applier.not_saved();
@@ -145,7 +145,7 @@ impl<S: StateMachine> ApplyThread<S> {
             return Err(fatal);
         }
         if applied > before {
-            self.raft.push(ToRaft::Input(Input::Applied { index: applied }));
+            self.raft.bring([ToRaft::Input(Input::Applied { index: applied })]);
         }
         let again = self.save_again_at.is_none_or(|at| Instant::now() >= at);
         if again {

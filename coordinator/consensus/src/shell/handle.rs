@@ -12,12 +12,13 @@ use std::{
 
 use super::{
     apply_thread::{ApplyThread, ToApply},
+    combiner::Broken,
+    driver::{Driver, Raft, Running, ToRaft},
     inbox::Inbox,
     log_thread::{LogThread, ToLog},
     pending::{
         ChangeDone, Inflight, PendingChange, PendingProposal, PendingRead, ProposeDone, ReadDone,
     },
-    raft_thread::{RaftThread, Running, ToRaft},
     status::{Board, Status},
 };
 use crate::{
@@ -37,7 +38,7 @@ use crate::{
 /// A running peer. Dropping it is a [`shutdown`](Self::shutdown).
 #[derive(Debug)]
 pub struct Handle<R: Send + 'static> {
-    raft: Inbox<ToRaft<R>>,
+    raft: Raft<R>,
     log: Inbox<ToLog>,
     apply: Inbox<ToApply<R>>,
     board: Board,
@@ -52,9 +53,42 @@ pub struct Handle<R: Send + 'static> {
 
 #[derive(Debug)]
 struct Work {
-    threads: Vec<JoinHandle<()>>,
-    /// Held until the threads are gone.
-    lock: Box<dyn DirLock>,
+    /// Keeps raft's clock, and ends only between two steps.
+    raft: Option<JoinHandle<()>>,
+    /// Those that write to the directory.
+    writers: Vec<JoinHandle<()>>,
+    /// Each of these holds it as well, until it is gone.
+    lock: Arc<dyn DirLock>,
+}
+
+impl Work {
+    fn begin<S: StateMachine>(
+        &mut self,
+        end: &End,
+        (raft, driver): (Raft<S::Reply>, Driver<S::Reply>),
+        log: LogThread<S::Reply>,
+        apply: ApplyThread<S>,
+    ) -> io::Result<()> {
+        let serve = move || raft.serve(driver).map_err(|Broken| panicked("a step of the core"));
+        self.raft = Some(spawn("raft", end.clone(), serve)?);
+        self.begin_writer("raft-log", end, move || log.run())?;
+        self.begin_writer("raft-apply", end, move || apply.run())
+    }
+
+    fn begin_writer(
+        &mut self,
+        name: &'static str,
+        end: &End,
+        body: impl FnOnce() -> Result<(), Fatal> + Send + 'static,
+    ) -> io::Result<()> {
+        let lock = self.lock.clone();
+        let holding = move || {
+            let _lock = lock;
+            body()
+        };
+        self.writers.push(spawn(name, end.clone(), holding)?);
+        Ok(())
+    }
 }
 
 /// Starts the peer whose data is in the configured directory; `machine` is in its initial state.
@@ -104,10 +138,10 @@ pub fn start<S: StateMachine>(
         notes,
     });
 
-    let (raft_inbox, log_inbox, apply_inbox) = (Inbox::new(), Inbox::new(), Inbox::new());
-    let raft = RaftThread {
+    let (raft, log_inbox, apply_inbox) = (Raft::new(), Inbox::new(), Inbox::new());
+    let driver = Driver {
         core,
-        inbox: raft_inbox.clone(),
+        own: raft.clone(),
         log: log_inbox.clone(),
         apply: apply_inbox.clone(),
         board: board.clone(),
@@ -118,11 +152,11 @@ pub fn start<S: StateMachine>(
         state: Running::new(),
     };
     let on_write = config.on_write.clone();
-    let log = LogThread::new(log, log_inbox.clone(), raft_inbox.clone(), on_write);
+    let log = LogThread::new(log, log_inbox.clone(), raft.clone(), on_write);
     let apply = ApplyThread {
         applier,
         inbox: apply_inbox.clone(),
-        raft: raft_inbox.clone(),
+        raft: raft.clone(),
         disk: disk.clone(),
         config: config.clone(),
         reads: BTreeMap::new(),
@@ -130,8 +164,8 @@ pub fn start<S: StateMachine>(
         saving: None,
         save_again_at: None,
     };
-    let mut handle = Handle {
-        raft: raft_inbox,
+    let handle = Handle {
+        raft: raft.clone(),
         log: log_inbox,
         apply: apply_inbox,
         board,
@@ -140,40 +174,32 @@ pub fn start<S: StateMachine>(
         max_entry_bytes: config.max_entry_bytes,
         disk,
         dir: config.dir.clone(),
-        work: Mutex::new(Some(Work { threads: Vec::new(), lock })),
+        work: Mutex::new(None),
     };
     let end = handle.end(&config.on_fatal);
-    let spawned = [
-        spawn("raft", end.clone(), move || {
-            raft.run();
-            Ok(())
-        }),
-        spawn("raft-log", end.clone(), move || log.run()),
-        spawn("raft-apply", end, move || apply.run()),
-    ];
-    for thread in spawned {
-        let thread = thread.map_err(|source| StartError::Io {
-            what: "starting threads for",
-            path: config.dir.clone(),
-            source,
-        })?;
-        if let Some(work) = handle.work.get_mut().unwrap_or_else(PoisonError::into_inner) {
-            work.threads.push(thread);
-        }
-    }
+    let mut work = Work { raft: None, writers: Vec::new(), lock: lock.into() };
+    let spawned = work.begin(&end, (raft, driver), log, apply);
+    // Those that did begin end with the handle.
+    *handle.work.lock().unwrap_or_else(PoisonError::into_inner) = Some(work);
+    spawned.map_err(|source| StartError::Io {
+        what: "starting threads for",
+        path: config.dir,
+        source,
+    })?;
     Ok(handle)
 }
 
 impl<R: Send + 'static> Handle<R> {
     /// Puts `data` into the group's log. `done` gets the state machine's reply once the entry is
-    /// durable, committed and applied, or why there is none. Never blocks.
+    /// durable, committed and applied, or why there is none. Never blocks, but may
+    /// step the core: the caller holds no lock that anybody's answer, a hook or the transport needs.
     pub fn propose(&self, data: Vec<u8>, done: ProposeDone<R>) {
         if data.is_empty() || data.len() > self.max_entry_bytes {
             let (bytes, limit) = (data.len(), self.max_entry_bytes);
             return done(Err(ProposeError::TooLarge { bytes, limit }));
         }
         match PendingProposal::admit(&self.inflight, data.len(), self.limits, done) {
-            Ok(pending) => self.raft.push(ToRaft::Propose { data, pending }),
+            Ok(pending) => self.raft.bring([ToRaft::Propose { data, pending }]),
             Err(done) => done(Err(ProposeError::Busy)),
         }
     }
@@ -181,42 +207,46 @@ impl<R: Send + 'static> Handle<R> {
     /// Calls `done` with the applied index once a read of the state machine sees every write that
     /// was acknowledged before this call.
     pub fn read_index(&self, done: ReadDone) {
-        self.raft.push(ToRaft::Read { pending: PendingRead::new(done) });
+        // Those that come together share one question to the group.
+        self.raft.leave(ToRaft::Read { pending: PendingRead::new(done) });
     }
 
     /// Changes the group's members by one peer. `done` gets the members since, once the change is committed.
     /// Only the leader can, and one change at a time: [`ProposeError::Busy`] means that another one is under
     /// way or so new that some peers may not know of it.
     pub fn change_members(&self, change: Change, done: ChangeDone) {
-        self.raft.push(ToRaft::Change { change, pending: PendingChange::new(done) });
+        self.raft.leave(ToRaft::Change { change, pending: PendingChange::new(done) });
     }
 
     /// Lets another peer lead, if this one does and another can.
     pub fn hand_over(&self) {
-        self.raft.push(ToRaft::Input(Input::HandOver));
+        self.raft.leave(ToRaft::Input(Input::HandOver));
     }
 
     /// Lets that peer lead, if this one does and that one can: it votes, is heard, and catches up within a second.
     pub fn hand_over_to(&self, peer: PeerId) {
-        self.raft.push(ToRaft::Input(Input::HandOverTo(peer)));
+        self.raft.leave(ToRaft::Input(Input::HandOverTo(peer)));
     }
 
     /// Leaves leading to others, until it is told otherwise: this peer neither stands for election nor takes over. One
     /// that leads goes on until it [hands over](Self::hand_over).
     pub fn abstain(&self, abstains: bool) {
-        self.raft.push(ToRaft::Input(Input::Abstain(abstains)));
+        self.raft.leave(ToRaft::Input(Input::Abstain(abstains)));
     }
 
     /// Whether two may vote while this peer leads, until it is told otherwise. Neither can be lost then; else a second one waits
     /// for a third, and of three of which one leaves only the leader votes.
     pub fn allow_two(&self, allows: bool) {
-        self.raft.push(ToRaft::Input(Input::AllowTwo(allows)));
+        self.raft.leave(ToRaft::Input(Input::AllowTwo(allows)));
     }
 
     /// Where what comes from other peers goes in.
     pub fn inlet(&self) -> Inlet {
         let raft = self.raft.clone();
-        Inlet(Arc::new(move |input| raft.push(ToRaft::Input(input))))
+        Inlet(Arc::new(move |input| match input {
+            Input::Message(_) => raft.bring([ToRaft::Input(input)]),
+            _ => raft.leave(ToRaft::Input(input)),
+        }))
     }
 
     /// The snapshot of this peer that another one was told of. Reads all of it, to verify it.
@@ -227,7 +257,7 @@ impl<R: Send + 'static> Handle<R> {
     pub fn snapshot_file(&self, mark: &SnapshotMark) -> io::Result<SnapshotFile> {
         SnapshotFile::open(self.disk.as_ref(), &self.dir, mark).inspect_err(|error| {
             tracing::warn!(dir = %self.dir.display(), %error, "a snapshot cannot be handed on");
-            self.raft.push(ToRaft::Input(Input::SnapshotDamaged { index: mark.index }));
+            self.raft.leave(ToRaft::Input(Input::SnapshotDamaged { index: mark.index }));
         })
     }
 
@@ -253,17 +283,17 @@ impl<R: Send + 'static> Handle<R> {
     }
 
     /// Stops in order: what was handed to the log is written. Whoever still waits is answered
-    /// `Stopped`. The directory is free when this returns, unless an answer that runs on one of this peer's threads was the
+    /// `Stopped`. The directory is free when this returns, unless one of this peer's answers was the
     /// last to hold on to it: then, once that is done.
     pub fn shutdown(&self) {
         self.raft.close();
         self.log.close();
         self.apply.close();
         let mut work = self.work.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(Work { threads, lock }) = work.take() else { return };
-        // An answer that was the last to hold on to this peer runs on one of them.
-        let own = thread::current().id();
-        for thread in threads.into_iter().filter(|thread| thread.thread().id() != own) {
+        let Some(Work { raft, writers, lock }) = work.take() else { return };
+        // An answer that was the last to hold on to this peer runs on one of them, or within a step.
+        let (own, raft) = (thread::current().id(), raft.filter(|_| !self.raft.is_here()));
+        for thread in raft.into_iter().chain(writers).filter(|thread| thread.thread().id() != own) {
             // A panic was reported by the thread's own end.
             let _ = thread.join();
         }
@@ -307,7 +337,8 @@ impl fmt::Debug for Inlet {
 }
 
 impl Inlet {
-    /// Takes in another peer's message. Garbled ones are dropped.
+    /// Takes in another peer's message. Garbled ones are dropped. It may step the core: the caller holds no lock that anybody's
+    /// answer, a hook or the transport needs.
     pub fn receive(&self, message: Vec<u8>) {
         (self.0)(Input::Message(message));
     }
@@ -330,6 +361,10 @@ impl Inlet {
 
 type End = Arc<dyn Fn(&Fatal) + Send + Sync>;
 
+fn panicked(what: &str) -> Fatal {
+    Fatal::Broken(format!("{what} panicked; see the message above"))
+}
+
 fn spawn(
     name: &'static str,
     end: End,
@@ -337,9 +372,8 @@ fn spawn(
 ) -> std::io::Result<JoinHandle<()>> {
     thread::Builder::new().name(name.into()).spawn(move || {
         // A panic on one thread must not leave the others waiting for ever.
-        let result = catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|_| {
-            Err(Fatal::Broken(format!("the thread {name} panicked; see the message above")))
-        });
+        let result = catch_unwind(AssertUnwindSafe(body))
+            .unwrap_or_else(|_| Err(panicked(&format!("the thread {name}"))));
         if let Err(fatal) = result {
             end(&fatal);
         }

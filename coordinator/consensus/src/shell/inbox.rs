@@ -40,17 +40,12 @@ impl<T> Inbox<T> {
 
     /// Puts an item in. A closed inbox drops it, which answers whoever waits for it.
     pub(super) fn push(&self, item: T) {
-        self.push_all([item]);
-    }
-
-    /// The same with several, for which the thread wakes up once.
-    pub(super) fn push_all<const N: usize>(&self, items: [T; N]) {
         let mut queue = self.queue();
         if queue.closed {
             drop(queue);
             return;
         }
-        queue.items.extend(items);
+        queue.items.push_back(item);
         drop(queue);
         self.0.filled.notify_one();
     }

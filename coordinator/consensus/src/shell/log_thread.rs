@@ -7,9 +7,9 @@ use std::{
 };
 
 use super::{
+    driver::{Raft, ToRaft},
     helper::{Helper, Panicked},
     inbox::Inbox,
-    raft_thread::ToRaft,
 };
 use crate::{
     config::WriteHook,
@@ -27,10 +27,10 @@ pub(super) enum ToLog {
 /// How often a full disk is asked for room again.
 const RETRY: Duration = Duration::from_secs(1);
 
-pub(super) struct LogThread<R> {
+pub(super) struct LogThread<R: Send + 'static> {
     pub(super) log: Writer,
     pub(super) inbox: Inbox<ToLog>,
-    pub(super) raft: Inbox<ToRaft<R>>,
+    pub(super) raft: Raft<R>,
     pub(super) held: VecDeque<Item>,
     /// The last write whose items are in `held`.
     pub(super) held_to: u64,
@@ -45,7 +45,7 @@ impl<R: Send + 'static> LogThread<R> {
     pub(super) fn new(
         log: Writer,
         inbox: Inbox<ToLog>,
-        raft: Inbox<ToRaft<R>>,
+        raft: Raft<R>,
         on_write: Option<WriteHook>,
     ) -> Self {
         let (held, held_to) = (VecDeque::new(), 0);
@@ -95,7 +95,7 @@ impl<R: Send + 'static> LogThread<R> {
                     }
                     self.held.clear();
                     let synced = ToRaft::Input(Input::Synced { write: self.held_to });
-                    self.raft.push_all([self.room(), synced]);
+                    self.raft.bring([self.room(), synced]);
                 }
                 Err(AppendError::Fatal(fatal)) => return Err(fatal),
                 Err(AppendError::NoRoom { written }) => {
@@ -120,7 +120,7 @@ impl<R: Send + 'static> LogThread<R> {
         snapshot::prune(self.log.disk.as_ref(), &self.log.dir, snapshots, snapshot::Prune::Older)
             .map_err(|e| Fatal::new("tidying", &self.log.dir, e))?;
         if let Some(newest) = snapshots.last() {
-            self.raft.push(ToRaft::Named { index: newest.index });
+            self.raft.leave(ToRaft::Named { index: newest.index });
         }
         Ok(())
     }
@@ -162,7 +162,7 @@ impl<R: Send + 'static> LogThread<R> {
     }
 
     fn say_room(&self) {
-        self.raft.push(self.room());
+        self.raft.leave(self.room());
     }
 
     fn room(&self) -> ToRaft<R> {

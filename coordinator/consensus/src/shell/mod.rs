@@ -1,13 +1,14 @@
-//! Threads around the core: one for raft, which never blocks, one for the log, one for the state
-//! machine. They talk through inboxes and share nothing else.
+//! Threads around the core: one for the log, one for the state machine, one for raft's clock. The core itself never blocks,
+//! and is stepped by whoever has something for it. They talk through queues and share nothing else.
 
 mod apply_thread;
+mod combiner;
+mod driver;
 mod handle;
 mod helper;
 mod inbox;
 mod log_thread;
 mod pending;
-mod raft_thread;
 mod status;
 
 pub use handle::{Handle, Inlet, start};

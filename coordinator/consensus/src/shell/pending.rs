@@ -10,7 +10,7 @@ use crate::{
     members::Members,
 };
 
-/// Called with the reply of a proposal, on one of consensus's threads: it must be quick and not
+/// Called with the reply of a proposal, on one of consensus's threads or on one that steps the core: it must be quick and not
 /// block.
 pub type ProposeDone<R> = Box<dyn FnOnce(Result<R, ProposeError>) + Send>;
 

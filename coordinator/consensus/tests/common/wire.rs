@@ -22,10 +22,10 @@ pub(crate) struct Wire {
 
 impl Transport for Wire {
     fn send(&self, envelope: Envelope) {
-        let peers = self.peers.lock().expect("no panic");
-        match (peers.get(&envelope.to), peers.get(&self.own)) {
-            (Some(to), _) => to.inlet().receive(envelope.bytes),
-            (None, Some(own)) => own.inlet().unreachable(envelope.to),
+        let inlet = |peer| Some(self.peers.lock().expect("no panic").get(&peer)?.inlet());
+        match (inlet(envelope.to), inlet(self.own)) {
+            (Some(to), _) => to.receive(envelope.bytes),
+            (None, Some(own)) => own.unreachable(envelope.to),
             (None, None) => {}
         }
     }

@@ -1,4 +1,4 @@
-//! Drives the core. Never blocks: what takes time is another thread's.
+//! Drives the core, on the thread of whoever has something for it. Never blocks: what takes time is another thread's.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -8,6 +8,7 @@ use std::{
 
 use super::{
     apply_thread::ToApply,
+    combiner::{Combiner, Worker},
     inbox::Inbox,
     log_thread::ToLog,
     pending::{PendingChange, PendingProposal, PendingRead},
@@ -55,9 +56,12 @@ const TELL_AFTER: Duration = Duration::from_millis(5);
 /// Ticks that may be taken together, where nothing is to be done in between.
 const TICKS_AT_ONCE: u32 = 3;
 
-pub(super) struct RaftThread<R> {
+/// The way to the core.
+pub(super) type Raft<R> = Combiner<Driver<R>>;
+
+pub(super) struct Driver<R: Send + 'static> {
     pub(super) core: Core,
-    pub(super) inbox: Inbox<ToRaft<R>>,
+    pub(super) own: Raft<R>,
     pub(super) log: Inbox<ToLog>,
     pub(super) apply: Inbox<ToApply<R>>,
     pub(super) board: Board,
@@ -113,38 +117,35 @@ impl<R> Running<R> {
     }
 }
 
-impl<R: Send + 'static> RaftThread<R> {
-    /// Until the inbox is closed.
-    pub(super) fn run(mut self) {
-        // What the core wants before anything happened: its election, in a group of one.
-        let outputs = self.core.step([]);
+impl<R: Send + 'static> Worker for Driver<R> {
+    type Item = ToRaft<R>;
+
+    /// One step of the core, and all that it asks for. Of itself it needs one for its next tick, or to tell what is committed.
+    fn round(&mut self, work: VecDeque<ToRaft<R>>) -> Option<Instant> {
+        let mut inputs = Vec::with_capacity(work.len() + 1);
+        for item in work {
+            self.take(item, &mut inputs);
+        }
+        let ticks = self.ticks(&inputs);
+        // Of time that passed before a heartbeat came, nothing counts after it. A leader first hears who still follows.
+        let at = if self.core.role() == Role::Follower { 0 } else { inputs.len() };
+        inputs.splice(at..at, ticks);
+        if self.state.tell_at.take_if(|at| Instant::now() >= *at).is_some() {
+            inputs.push(Input::Tell);
+        }
+        let outputs = self.core.step(inputs);
+        match self.core.has_to_tell() {
+            true => drop(self.state.tell_at.get_or_insert_with(|| Instant::now() + TELL_AFTER)),
+            false => self.state.tell_at = None,
+        }
         self.carry_out(outputs);
         self.report();
-        loop {
-            let deadline = [self.next_tick(), self.state.tell_at].into_iter().flatten().min();
-            let Some(work) = self.inbox.take(deadline) else { return };
-            let mut inputs = Vec::with_capacity(work.len() + 1);
-            for item in work {
-                self.take(item, &mut inputs);
-            }
-            let ticks = self.ticks(&inputs);
-            // Of time that passed before a heartbeat came, nothing counts after it. A leader first hears who still follows.
-            let at = if self.core.role() == Role::Follower { 0 } else { inputs.len() };
-            inputs.splice(at..at, ticks);
-            if self.state.tell_at.take_if(|at| Instant::now() >= *at).is_some() {
-                inputs.push(Input::Tell);
-            }
-            let outputs = self.core.step(inputs);
-            match self.core.has_to_tell() {
-                true => drop(self.state.tell_at.get_or_insert_with(|| Instant::now() + TELL_AFTER)),
-                false => self.state.tell_at = None,
-            }
-            self.carry_out(outputs);
-            self.report();
-        }
+        [self.next_tick(), self.state.tell_at].into_iter().flatten().min()
     }
+}
 
-    /// When this thread must be awake. A group of one sleeps until somebody wants something; a leader, until its next
+impl<R: Send + 'static> Driver<R> {
+    /// When the core needs a tick. A group of one sleeps until somebody wants something; a leader, until its next
     /// heartbeat is due; who follows, until that should have come.
     fn next_tick(&mut self) -> Option<Instant> {
         if !self.core.needs_ticks() {
@@ -300,8 +301,8 @@ impl<R: Send + 'static> RaftThread<R> {
             }
         }
         if let Some((from, mark)) = outputs.fetch_snapshot {
-            let inbox = self.inbox.clone();
-            let tell = Box::new(move |input| inbox.push(ToRaft::Input(input)));
+            let own = self.own.clone();
+            let tell = Box::new(move |input| own.leave(ToRaft::Input(input)));
             let (disk, dir) = (self.disk.clone(), self.config.dir.clone());
             // Without a transport nobody could have offered one; dropped, it counts as lost.
             let download = SnapshotDownload::new(mark, disk, dir, tell);

@@ -1,0 +1,366 @@
+//! Work that is done by whoever brings it, one at a time: flat combining (Hendler, Incze, Shavit and Tzafrir, SPAA 2010).
+//!
+//! A step of the core takes less time than waking a thread for it, and a lone change needs five steps one after the other.
+//! So who finds the worker free takes a turn with it at once. Who does not, leaves his item for the one who has it, and
+//! goes on: nobody waits. A thread of its own is there for what is due by the clock, and for what is left over.
+
+use std::{
+    collections::VecDeque,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    thread::{self, ThreadId},
+    time::Instant,
+};
+
+/// Rounds that a caller does at most: he has work of his own.
+const ROUNDS_MAX: usize = 2;
+
+/// What takes the items. It never blocks, for it runs on the threads of others.
+pub(super) trait Worker {
+    type Item;
+
+    /// Takes all that has come, in order; that may be nothing. Answers when it needs a round though nothing comes.
+    fn round(&mut self, items: VecDeque<Self::Item>) -> Option<Instant>;
+}
+
+/// A round has panicked, and the worker is gone.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Broken;
+
+/// The way to a [`Worker`]. Its queue has no bound, as that of an [`Inbox`](super::inbox::Inbox).
+pub(super) struct Combiner<W: Worker>(Arc<Shared<W>>);
+
+struct Shared<W: Worker> {
+    state: Mutex<State<W>>,
+    /// What [`Combiner::serve`] waits for.
+    needed: Condvar,
+}
+
+struct State<W: Worker> {
+    items: VecDeque<W::Item>,
+    /// The worker, between two rounds.
+    free: Option<Box<W>>,
+    /// Who does a round.
+    taken_by: Option<ThreadId>,
+    /// When the worker needs a round.
+    due: Option<Instant>,
+    /// When the serving thread wakes up by itself.
+    alarm: Option<Instant>,
+    closed: bool,
+    is_broken: bool,
+}
+
+type Guard<'a, W> = MutexGuard<'a, State<W>>;
+
+impl<W: Worker> std::fmt::Debug for Combiner<W> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Combiner").finish_non_exhaustive()
+    }
+}
+
+impl<W: Worker> Clone for Combiner<W> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<W: Worker> Combiner<W> {
+    /// Keeps what comes until a worker is [served](Self::serve).
+    pub(super) fn new() -> Self {
+        let state = Mutex::new(State {
+            items: VecDeque::new(),
+            free: None,
+            taken_by: None,
+            due: None,
+            alarm: None,
+            closed: false,
+            is_broken: false,
+        });
+        Self(Arc::new(Shared { state, needed: Condvar::new() }))
+    }
+
+    /// Has the items worked on, by this thread if the worker is free: the caller holds no lock that a round may need.
+    /// Once closed, they are dropped, which answers whoever waits for them.
+    pub(super) fn bring<const N: usize>(&self, items: [W::Item; N]) {
+        let Some(mut state) = self.put(items) else { return };
+        for _ in 0..ROUNDS_MAX {
+            if state.items.is_empty() {
+                break;
+            }
+            // Else somebody has it, who looks at the queue when he gives it back.
+            let Some(worker) = state.free.take() else { return };
+            state = self.round(state, worker);
+        }
+        let is_sooner = state.due.is_some_and(|due| state.alarm.is_none_or(|alarm| due < alarm));
+        if is_sooner || state.closed || !state.items.is_empty() {
+            state.alarm = state.due;
+            drop(state);
+            self.0.needed.notify_one();
+        }
+    }
+
+    /// The same, but never by this thread. What is left at about the same time is taken together.
+    pub(super) fn leave(&self, item: W::Item) {
+        if self.put([item]).is_some() {
+            self.0.needed.notify_one();
+        }
+    }
+
+    /// Does the rounds that nobody else does, the first of all too, until this is closed and all is taken. Then the worker is
+    /// dropped.
+    pub(super) fn serve(&self, worker: W) -> Result<(), Broken> {
+        let mut state = self.state();
+        (state.free, state.due) = (Some(Box::new(worker)), Some(Instant::now()));
+        while !state.is_broken {
+            let is_due = !state.closed && state.due.is_some_and(|due| Instant::now() >= due);
+            state = match state.free.take() {
+                None => self.sleep(state, None),
+                Some(worker) if is_due || !state.items.is_empty() => self.round(state, worker),
+                Some(worker) if state.closed => {
+                    // Those whom it answers may bring more.
+                    drop(state);
+                    drop(worker);
+                    return Ok(());
+                }
+                Some(worker) => {
+                    let due = state.due;
+                    state.free = Some(worker);
+                    self.sleep(state, due)
+                }
+            };
+        }
+        Err(Broken)
+    }
+
+    /// Lets nothing in any more; what is in is still worked on.
+    pub(super) fn close(&self) {
+        self.state().closed = true;
+        self.0.needed.notify_one();
+    }
+
+    /// Whether the caller is within a round. [`serve`](Self::serve) does not return before that is over.
+    pub(super) fn is_here(&self) -> bool {
+        self.state().taken_by == Some(thread::current().id())
+    }
+
+    /// `None` if it is closed.
+    fn put<const N: usize>(&self, items: [W::Item; N]) -> Option<Guard<'_, W>> {
+        let mut state = self.state();
+        if state.closed {
+            drop(state);
+            return None;
+        }
+        state.items.extend(items);
+        Some(state)
+    }
+
+    /// One round, without the lock.
+    fn round<'a>(&'a self, mut state: Guard<'a, W>, mut worker: Box<W>) -> Guard<'a, W> {
+        state.taken_by = Some(thread::current().id());
+        let items = std::mem::take(&mut state.items);
+        drop(state);
+        // A panic is the end of the worker, and not of whoever happened to bring something.
+        let done = catch_unwind(AssertUnwindSafe(move || (worker.round(items), worker)));
+        let mut state = self.state();
+        state.taken_by = None;
+        if let Ok((due, worker)) = done {
+            (state.due, state.free) = (due, Some(worker));
+            return state;
+        }
+        (state.is_broken, state.closed) = (true, true);
+        let left = std::mem::take(&mut state.items);
+        drop(state);
+        drop(left);
+        self.state()
+    }
+
+    fn sleep<'a>(&'a self, mut state: Guard<'a, W>, until: Option<Instant>) -> Guard<'a, W> {
+        state.alarm = until;
+        let needed = &self.0.needed;
+        match until.map(|until| until.saturating_duration_since(Instant::now())) {
+            None => needed.wait(state).unwrap_or_else(PoisonError::into_inner),
+            Some(left) => {
+                needed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0
+            }
+        }
+    }
+
+    /// Nobody runs foreign code while holding the lock, so a poisoned state is still whole.
+    fn state(&self) -> Guard<'_, W> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        sync::mpsc::{Receiver, Sender, channel},
+        thread::JoinHandle,
+        time::Duration,
+    };
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// Does something, and may want a round at a time.
+    type Job = Box<dyn FnOnce() -> Option<Instant> + Send>;
+
+    /// Tells of rounds in which nothing came.
+    struct Jobs(Sender<()>);
+
+    impl Worker for Jobs {
+        type Item = Job;
+
+        fn round(&mut self, items: VecDeque<Job>) -> Option<Instant> {
+            if items.is_empty() {
+                self.0.send(()).ok();
+            }
+            items.into_iter().filter_map(|job| job()).min()
+        }
+    }
+
+    struct Served {
+        combiner: Combiner<Jobs>,
+        thread: JoinHandle<Result<(), Broken>>,
+        empty_rounds: Receiver<()>,
+    }
+
+    impl Served {
+        /// With a worker that is free.
+        fn new() -> Self {
+            let (combiner, (tell, empty_rounds)) = (Combiner::new(), channel());
+            let served = combiner.clone();
+            let thread = thread::spawn(move || served.serve(Jobs(tell)));
+            empty_rounds.recv_timeout(PATIENCE).expect("the first round");
+            until(&combiner, |state| state.free.is_some());
+            Self { combiner, thread, empty_rounds }
+        }
+
+        fn end(self) -> Result<(), Broken> {
+            self.combiner.close();
+            self.thread.join().expect("no panic leaves a round")
+        }
+    }
+
+    fn until(combiner: &Combiner<Jobs>, holds: impl Fn(&State<Jobs>) -> bool) {
+        let give_up = Instant::now() + PATIENCE;
+        while !holds(&combiner.state()) {
+            assert!(Instant::now() < give_up, "it never comes to that");
+            thread::yield_now();
+        }
+    }
+
+    fn job(work: impl FnOnce() + Send + 'static) -> Job {
+        Box::new(|| {
+            work();
+            None
+        })
+    }
+
+    /// Tells who does it.
+    fn telling(tell: &Sender<ThreadId>) -> Job {
+        let tell = tell.clone();
+        job(move || tell.send(thread::current().id()).expect("it is waited for"))
+    }
+
+    #[test]
+    fn what_is_brought_is_done_by_the_caller_and_what_is_left_by_the_serving_thread() {
+        let (served, (tell, told)) = (Served::new(), channel());
+        served.combiner.bring([telling(&tell)]);
+        assert_eq!(told.try_recv(), Ok(thread::current().id()));
+        served.combiner.leave(telling(&tell));
+        assert_eq!(told.recv_timeout(PATIENCE), Ok(served.thread.thread().id()));
+        assert_eq!(served.end(), Ok(()));
+    }
+
+    #[test]
+    fn a_caller_is_not_kept_by_work_that_has_no_end() {
+        fn again(combiner: Combiner<Jobs>, tell: Sender<ThreadId>, times: usize) -> Job {
+            job(move || {
+                assert!(combiner.is_here());
+                tell.send(thread::current().id()).expect("it is waited for");
+                if times > 1 {
+                    combiner.clone().bring([again(combiner, tell, times - 1)]);
+                }
+            })
+        }
+        let (served, (tell, told)) = (Served::new(), channel());
+        served.combiner.bring([again(served.combiner.clone(), tell, 10)]);
+        assert!(!served.combiner.is_here());
+        let by = || told.recv_timeout(PATIENCE).expect("it goes on");
+        let own = (0..10).filter(|_| by() == thread::current().id()).count();
+        assert_eq!(own, ROUNDS_MAX);
+        assert_eq!(served.end(), Ok(()));
+    }
+
+    #[test]
+    fn a_time_that_the_round_of_a_caller_sets_is_kept() {
+        let served = Served::new();
+        let at = |after| -> Job { Box::new(move || Some(Instant::now() + after)) };
+        served.combiner.leave(at(10 * PATIENCE));
+        until(&served.combiner, |state| state.alarm.is_some());
+        served.combiner.bring([at(Duration::from_millis(20))]);
+        served.empty_rounds.recv_timeout(PATIENCE).expect("a round by the clock");
+        assert_eq!(served.end(), Ok(()));
+    }
+
+    #[test]
+    fn what_is_closed_during_the_round_of_a_caller_ends_after_it() {
+        let served = Served::new();
+        served.combiner.leave(Box::new(|| Some(Instant::now() + 10 * PATIENCE)));
+        until(&served.combiner, |state| state.alarm.is_some());
+        let combiner = served.combiner.clone();
+        served.combiner.bring([job(move || {
+            combiner.close();
+            // The serving thread has looked, and sleeps again.
+            until(&combiner, |state| state.alarm.is_none());
+        })]);
+        until(&served.combiner, |_| served.thread.is_finished());
+        assert_eq!(served.end(), Ok(()));
+    }
+
+    #[test]
+    fn what_many_bring_is_done_once_and_in_the_order_of_each() {
+        const EACH: usize = 5_000;
+        let (served, (tell, told)) = (Served::new(), channel());
+        thread::scope(|scope| {
+            for caller in 0..4 {
+                let (combiner, tell) = (&served.combiner, &tell);
+                scope.spawn(move || {
+                    for number in 0..EACH {
+                        let tell = tell.clone();
+                        let job = job(move || tell.send((caller, number)).expect("waited for"));
+                        if number % 7 == caller {
+                            combiner.leave(job)
+                        } else {
+                            combiner.bring([job])
+                        }
+                    }
+                });
+            }
+        });
+        // Before it is closed, which would wake a thread that somebody had forgotten.
+        let mut next = [0; 4];
+        for _ in 0..4 * EACH {
+            let (caller, number) = told.recv_timeout(PATIENCE).expect("nothing lies about");
+            assert_eq!(number, next[caller]);
+            next[caller] += 1;
+        }
+        assert_eq!(served.end(), Ok(()));
+    }
+
+    #[test]
+    fn a_panic_ends_the_serving_thread_and_not_the_caller_and_nobody_waits_for_ever() {
+        let (served, (tell, told)) = (Served::new(), channel());
+        let (combiner, waits) = (served.combiner.clone(), telling(&tell));
+        served.combiner.bring([job(move || {
+            combiner.bring([waits]);
+            panic!("for the test");
+        })]);
+        served.combiner.bring([telling(&tell)]);
+        drop(tell);
+        assert!(told.recv().is_err(), "both are dropped");
+        assert_eq!(served.thread.join().expect("no panic leaves a round"), Err(Broken));
+    }
+}
