@@ -18,6 +18,7 @@ pub mod task;
 pub mod token;
 
 mod call_key;
+mod cork;
 mod descriptors;
 mod ownership;
 mod pem;

@@ -8,7 +8,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -18,6 +18,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::dial::{Dialer, Dialled};
 use super::questions::Questions;
+use crate::cork::Cork;
 
 /// A question that has no answer for so long raises a doubt.
 const PATIENCE: Duration = Duration::from_millis(250);
@@ -28,6 +29,7 @@ type Asking = Pin<Box<dyn Future<Output = bool> + Send>>;
 
 pub(super) struct Line {
     stream: TlsStream<TcpStream>,
+    cork: Cork,
     dialer: Arc<Dialer>,
     /// The place of its address.
     at: usize,
@@ -55,6 +57,7 @@ impl Line {
         let timer = Box::pin(sleep(PATIENCE));
         Self {
             stream,
+            cork: Cork::default(),
             dialer,
             at,
             patience: PATIENCE,
@@ -157,6 +160,7 @@ impl AsyncWrite for Line {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.cork.poll_open(cx, bytes.len(), std::time::Instant::now()));
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.wrote([bytes], &written, cx);
         written
@@ -166,6 +170,8 @@ impl AsyncWrite for Line {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        let bytes = slices.iter().map(|slice| slice.len()).sum();
+        ready!(self.cork.poll_open(cx, bytes, std::time::Instant::now()));
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         self.wrote(slices.iter().map(|slice| &**slice), &written, cx);
         written

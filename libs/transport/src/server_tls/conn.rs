@@ -5,7 +5,7 @@ use std::future::Future as _;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use runyard_types::{Digest, NodeName};
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -20,6 +20,7 @@ use tonic::transport::server::Connected;
 use super::crowd::Ticket;
 use super::verify::dates;
 use crate::Role;
+use crate::cork::Cork;
 use crate::limits::{FIRST_BYTES, FIRST_BYTES_WITHIN};
 
 /// Who is at the other end, as far as TLS can say. `fingerprint` is the BLAKE3 of the key's
@@ -62,6 +63,7 @@ impl ConnectInfo {
 /// A TLS connection whose handshake is done.
 pub struct TlsConn {
     stream: Box<TlsStream<TcpStream>>,
+    cork: Cork,
     info: ConnectInfo,
     /// Of a caller without a certificate, until it has said enough to be somebody's request.
     opening: Option<Opening>,
@@ -97,7 +99,14 @@ impl TlsConn {
             until: Box::pin(tokio::time::sleep(FIRST_BYTES_WITHIN)),
         });
         let info = ConnectInfo { peer_addr, identity, not_after_ms };
-        Ok(Self { stream: Box::new(stream), info, opening, ticket: None, over: None })
+        Ok(Self {
+            stream: Box::new(stream),
+            cork: Cork::default(),
+            info,
+            opening,
+            ticket: None,
+            over: None,
+        })
     }
 
     /// Holds a place as long as the connection lives.
@@ -180,6 +189,7 @@ impl AsyncWrite for TlsConn {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.cork.poll_open(cx, bytes.len(), std::time::Instant::now()));
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
     fn poll_write_vectored(
@@ -187,6 +197,8 @@ impl AsyncWrite for TlsConn {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        let bytes = slices.iter().map(|slice| slice.len()).sum();
+        ready!(self.cork.poll_open(cx, bytes, std::time::Instant::now()));
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
     fn is_write_vectored(&self) -> bool {
