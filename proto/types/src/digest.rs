@@ -14,6 +14,20 @@ pub struct Digest([u8; 32]);
 #[error("a digest is 64 hexadecimal digits (32 bytes)")]
 pub struct DigestError;
 
+const NO_DIGIT: u8 = u8::MAX;
+/// Of each byte as a hexadecimal digit. No processor foresees whether the next one is a letter: with a branch for that, digests
+/// are a twentieth of a coordinator's start.
+const VALUES: [u8; 256] = {
+    let (mut values, mut byte) = ([NO_DIGIT; 256], 0);
+    while byte < values.len() {
+        if let Some(value) = (byte as u8 as char).to_digit(16) {
+            values[byte] = value as u8;
+        }
+        byte += 1;
+    }
+    values
+};
+
 impl Digest {
     /// The digest of `data`.
     pub fn of(data: &[u8]) -> Self {
@@ -29,9 +43,12 @@ impl Digest {
     }
     /// Parses 64 hexadecimal digits.
     pub fn parse(text: &str) -> Result<Self, DigestError> {
-        let mut bytes = [0; 32];
-        hex::decode_to_slice(text, &mut bytes).map_err(|_| DigestError)?;
-        Ok(Self(bytes))
+        let digits: &[u8; 64] = text.as_bytes().try_into().map_err(|_| DigestError)?;
+        let values = digits.map(|digit| VALUES[usize::from(digit)]);
+        if values.contains(&NO_DIGIT) {
+            return Err(DigestError);
+        }
+        Ok(Self(std::array::from_fn(|at| values[2 * at] << 4 | values[2 * at + 1])))
     }
     /// The raw bytes.
     pub const fn as_bytes(&self) -> &[u8; 32] {
@@ -77,6 +94,10 @@ mod tests {
         let digest = Digest::of(b"runyard");
         assert_eq!(Digest::parse(&digest.to_string()), Ok(digest));
         assert_eq!(Digest::parse("abc"), Err(DigestError));
+        assert_eq!(Digest::parse(&digest.to_string().to_uppercase()), Ok(digest));
+        for odd in ["g0", "0G", "/0", "0:", "@0", "0`", "+1", "é"] {
+            assert_eq!(Digest::parse(&format!("{}{odd}", "0".repeat(62))), Err(DigestError));
+        }
         assert!(digest.to_string().starts_with(&digest.short()));
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use runyard_state::{Event, EventKind, EventNumber};
 use runyard_types::{ProjectName, RunName, decode, encode};
+use zstd::bulk::Compressor;
 
 use super::error::ReadModelError;
 use super::keys;
@@ -131,7 +132,8 @@ impl<'a> Pages<'a> {
 
     /// Puts the rows of all that changed into a batch. How many pages there are more than before.
     pub(super) fn write(self, rows: &mut sled::Batch) -> Result<i64, ReadModelError> {
-        let mut more = 0;
+        // Making one takes longer than a page does.
+        let (mut more, mut zstd) = (0, Compressor::new(LEVEL).map_err(ReadModelError::Zstd)?);
         for (key, page) in self.open.into_iter().filter(|(_, page)| page.is_changed) {
             let subjects = keys::subjects(page.project.as_ref());
             let subjects = keys::numbered(subjects, keys::number(&key)?);
@@ -141,7 +143,7 @@ impl<'a> Pages<'a> {
                 rows.remove(key);
             } else {
                 rows.insert(subjects, signs(&page.events));
-                rows.insert(key, row(&page.events)?);
+                rows.insert(key, row(&mut zstd, &page.events)?);
             }
         }
         Ok(more)
@@ -191,8 +193,8 @@ pub(super) fn about<'a>(
 
 /// A page as it is stored: compressed, for sled keeps what was written in memory, well beyond its cache, and the events of a
 /// page are much alike.
-fn row(events: &[Arc<Event>]) -> Result<Vec<u8>, ReadModelError> {
-    zstd::bulk::compress(&encode(&events), LEVEL).map_err(ReadModelError::Zstd)
+fn row(zstd: &mut Compressor<'_>, events: &[Arc<Event>]) -> Result<Vec<u8>, ReadModelError> {
+    zstd.compress(&encode(&events)).map_err(ReadModelError::Zstd)
 }
 
 fn events(row: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
@@ -267,7 +269,8 @@ mod tests {
     #[test]
     fn a_page_is_stored_in_a_fraction_of_its_bytes_and_a_garbled_one_is_damage() {
         let page: Vec<_> = (0..PAGE_EVENTS as u64).map(event).collect();
-        let stored = row(&page).expect("it is compressed");
+        let stored =
+            row(&mut Compressor::new(LEVEL).expect("made"), &page).expect("it is compressed");
         assert!(stored.len() * 4 < encode(&page).len(), "{} bytes", stored.len());
         assert_eq!(events(&stored).expect("it reads"), page);
         for garbled in [&stored[..stored.len() - 1], &encode(&page), &[]] {
