@@ -39,6 +39,8 @@ const QUEUE_MAX: usize = 1_024;
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// The same of a call, with the connection that it is made by.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// How long a process that was killed takes from its first closed connection to its last.
+const ENDING: Duration = Duration::from_millis(20);
 /// The pause after a stream that broke.
 const AGAIN: Duration = Duration::from_millis(100);
 /// The longest pause, for a peer that is away.
@@ -84,6 +86,10 @@ struct Inner {
     fetching: Mutex<BTreeMap<u64, Instant>>,
     /// Peers whose process has ended, as far as is known.
     gone: Mutex<BTreeSet<u64>>,
+    /// Changes when a peer says that it has started.
+    started: watch::Sender<()>,
+    /// Cancelled once consensus is attached.
+    attached: CancellationToken,
     /// Peers that a certificate of another time keeps away.
     untimely: Mutex<BTreeSet<u64>>,
     /// What was heard of the others' logs.
@@ -125,6 +131,8 @@ impl Links {
             pulses: Mutex::default(),
             fetching: Mutex::default(),
             gone: Mutex::default(),
+            started: watch::Sender::default(),
+            attached: CancellationToken::new(),
             untimely: Mutex::default(),
             left: CancellationToken::new(),
             put_back: CancellationToken::new(),
@@ -138,9 +146,10 @@ impl Links {
         let _ = self.0.disks.set(Arc::clone(disks));
         let _ = self.0.clocks.set(Arc::clone(truth.clocks()));
         let _ = self.0.consensus.set((consensus.inlet(), Arc::downgrade(consensus)));
+        self.0.attached.cancel();
     }
 
-    /// `None` before it has started and after it has stopped. Never for consensus's own threads: whoever drops
+    /// `None` before it has started and after it has stopped. Never for consensus's own threads, or within its steps: whoever drops
     /// it last waits for them.
     pub(super) fn consensus(&self) -> Option<Arc<Consensus>> {
         self.0.consensus.get()?.1.upgrade()
@@ -149,6 +158,14 @@ impl Links {
     /// `None` before it has started.
     pub(super) fn inlet(&self) -> Option<&Inlet> {
         Some(&self.0.consensus.get()?.0)
+    }
+
+    /// The same as soon as it has started; `None` if it never will.
+    pub(super) async fn until_inlet(&self) -> Option<&Inlet> {
+        if self.inlet().is_none() {
+            self.0.put_back.run_until_cancelled(self.0.attached.cancelled()).await?;
+        }
+        self.inlet()
     }
 
     pub(crate) fn own(&self) -> &Own {
@@ -266,6 +283,11 @@ impl Links {
         self.note_untimely(peer, false);
     }
 
+    /// A peer has started: ways that were cut are tried again at once.
+    pub(super) fn note_started(&self) {
+        self.0.started.send_replace(());
+    }
+
     /// Whether a peer is away because a certificate is good at another time: one of the two has a wrong clock.
     pub(super) fn is_untimely(&self, peer: u64) -> bool {
         locked(&self.0.untimely).contains(&peer)
@@ -347,17 +369,26 @@ impl Links {
     /// long before its silence tells.
     async fn look_after(&self, peer: u64) {
         let Some(address) = self.0.book.address(peer) else { return self.unreachable(peer) };
-        let tried = timeout(CONNECT_MAX, TcpStream::connect(address)).await;
+        let knock = async || {
+            let tried = timeout(CONNECT_MAX, TcpStream::connect(&address)).await;
+            tried.map(|tried| tried.map(drop).map_err(|error| error.kind()))
+        };
+        let mut tried = knock().await;
+        // A process that ends may close its connections before its port. Who follows has nothing to say that would tell later.
+        if matches!(tried, Ok(Ok(()) | Err(ErrorKind::ConnectionReset))) {
+            tokio::time::sleep(ENDING).await;
+            tried = knock().await;
+        }
         // Its word on a certificate does not always arrive, so that stands for as long as somebody listens there.
-        if !matches!(tried, Ok(Ok(_))) {
+        if tried != Ok(Ok(())) {
             self.note_untimely(peer, false);
         }
-        match (tried, self.inlet()) {
-            (Ok(Err(error)), Some(inlet)) if error.kind() == ErrorKind::ConnectionRefused => {
-                self.note_gone(peer);
-                inlet.gone(PeerId(peer));
-            }
-            _ => self.unreachable(peer),
+        if tried != Ok(Err(ErrorKind::ConnectionRefused)) {
+            return self.unreachable(peer);
+        }
+        self.note_gone(peer);
+        if let Some(inlet) = self.inlet() {
+            inlet.gone(PeerId(peer));
         }
     }
 
@@ -368,12 +399,16 @@ impl Links {
         }
     }
 
+    /// From any thread, and not in the name of whoever happens to step consensus.
+    fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        let _entered = self.0.runtime.enter();
+        drop(tracing::info_span!(parent: None, "raft").in_scope(|| task::spawn(name, work)));
+    }
+
     fn queue(&self, peer: u64, lane: Lane) -> mpsc::Sender<Vec<u8>> {
         let begin = || {
             let (send, receive) = mpsc::channel(QUEUE_MAX);
-            let links = self.clone();
-            let _entered = self.0.runtime.enter();
-            drop(task::spawn("peer-link", links.keep(peer, lane, receive)));
+            self.spawn("peer-link", self.clone().keep(peer, lane, receive));
             send
         };
         locked(&self.0.queues).entry((peer, lane)).or_insert_with(begin).clone()
@@ -381,13 +416,14 @@ impl Links {
 
     /// Sends what is queued for a peer until the coordinator stops.
     async fn keep(self, peer: u64, lane: Lane, mut queue: mpsc::Receiver<Vec<u8>>) {
-        let mut pause = AGAIN;
+        let (mut pause, mut started) = (AGAIN, self.0.started.subscribe());
         // A way is opened when there is something to say.
         while let Some(first) = queue.recv().await {
             if self.left().is_cancelled() || self.0.put_back.is_cancelled() {
                 continue;
             }
             let opened = Instant::now();
+            started.mark_unchanged();
             match self.stream((peer, lane), first, &mut queue).await {
                 Ok(()) => return,
                 Err(status) => {
@@ -412,7 +448,10 @@ impl Links {
                 pulse.cancel();
             }
             self.look_after(peer).await;
-            tokio::time::sleep(pause).await;
+            if timeout(pause, started.changed()).await.is_ok() {
+                // If it is this one, it answers nobody before it has heard its leader: the heartbeats that waited will do.
+                continue;
+            }
             pause = (pause * 2).min(AGAIN_MAX);
             // What waited is old by now; raft says it again, once it knows that it is lost.
             if std::iter::from_fn(|| queue.try_recv().ok()).count() > 0 {
@@ -502,13 +541,55 @@ impl Transport for Links {
             self.unreachable(peer);
         }
         if envelope.names_snapshot {
-            let _entered = self.0.runtime.enter();
-            drop(task::spawn("snapshot-offer", snapshots::watch(self.clone(), peer)));
+            self.spawn("snapshot-offer", snapshots::watch(self.clone(), peer));
         }
     }
 
     fn fetch(&self, from: PeerId, download: SnapshotDownload) {
-        let _entered = self.0.runtime.enter();
-        drop(task::spawn("snapshot-fetch", snapshots::fetch(self.clone(), from.0, download)));
+        self.spawn("snapshot-fetch", snapshots::fetch(self.clone(), from.0, download));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::time::SystemTime;
+
+    use futures::poll;
+    use runyard_transport::ca::Ca;
+
+    use super::*;
+
+    fn links() -> (Links, tempfile::TempDir) {
+        let dir = tempfile::tempdir().expect("a folder");
+        let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+        let own = Own { group: 7, generation: 1, peer: 1, address: String::new() };
+        (Links::new(own, ca.issue_peer(1, SystemTime::now()).expect("issued"), dir.path()), dir)
+    }
+
+    #[tokio::test]
+    async fn f1_a_peer_whose_port_is_closed_a_moment_after_its_connections_is_known_to_be_gone() {
+        let (links, _dir) = links();
+        let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        links.book().note(2, &port.local_addr().expect("its address").to_string());
+        // On this one thread, the port is closed before any clock is looked at again.
+        let ends = async move { drop(port.accept().await) };
+        tokio::join!(biased; ends, links.look_after(2));
+        assert!(links.is_gone(2));
+    }
+
+    #[tokio::test]
+    async fn what_waited_for_a_peer_that_has_started_again_is_sent_and_not_given_up() {
+        let (links, _dir) = links();
+        let (send, queue) = mpsc::channel(QUEUE_MAX);
+        let mut keep = pin!(links.clone().keep(2, Lane::Pulse, queue));
+        // It is not known where that one is: each try takes one, and fails at once.
+        (0..3).for_each(|_| send.try_send(Vec::new()).expect("there is room"));
+        let waiting = || send.max_capacity() - send.capacity();
+        assert!(poll!(&mut keep).is_pending());
+        assert_eq!(waiting(), 2);
+        links.note_started();
+        assert!(poll!(&mut keep).is_pending());
+        assert_eq!(waiting(), 1, "one more try, without a pause");
     }
 }

@@ -100,13 +100,15 @@ impl Peer for PeerService {
         let mut envelopes = request.into_inner();
         let hello = envelopes.message().await?.ok_or_else(|| refuse(&Refused::NoHello))?;
         self.greet(&hello, peer).map_err(|why| refuse(&why))?;
-        let inlet = self.links.inlet().ok_or_else(|| Status::unavailable("not started yet"))?;
         if !hello.is_second {
             // What it answered before may have been lost with the last stream.
             self.links.unreachable(peer);
         }
         let mut received = 0;
         while let Some(envelope) = envelopes.message().await? {
+            // This one may still be greeting others. Sent away, the caller would pause before he comes again.
+            let inlet = self.links.until_inlet().await;
+            let inlet = inlet.ok_or_else(|| Status::unavailable("it takes no part"))?;
             // It may have left since it said hello, and not know it: nobody sends it anything.
             if has_left(&self.truth, peer) {
                 return Err(refuse(&Refused::Removed { peer }));
@@ -118,6 +120,10 @@ impl Peer for PeerService {
             }
             inlet.receive(envelope.message.into());
             received += 1;
+        }
+        // A hello alone is said once, at a start.
+        if received == 0 {
+            self.links.note_started();
         }
         Ok(Response::new(Delivered { received }))
     }
