@@ -35,8 +35,8 @@ const JOINING: usize = 16;
 /// Between the end of a session and the next, as agents have it.
 const AGAIN: Backoff =
     Backoff { base: Duration::from_millis(50), max: Duration::from_secs(3), budget: Duration::MAX };
-/// After one that lasted so long the next try comes soon.
-const GOOD_AFTER: Duration = Duration::from_secs(10);
+/// After one that was open for so long the next try comes soon.
+const GOOD_AFTER: Duration = Duration::from_secs(1);
 const READY: Duration = Duration::from_secs(120);
 
 /// Agents without a host. They end with this.
@@ -204,21 +204,23 @@ impl Life {
     async fn live(self) {
         let mut failed = 0;
         loop {
-            let begun = Instant::now();
+            let mut opened = None;
             // Its end is the group's affair: another coordinator may lead.
-            let _ = Box::pin(self.session()).await;
-            failed = if begun.elapsed() >= GOOD_AFTER { 0 } else { failed + 1 };
+            let _ = Box::pin(self.session(&mut opened)).await;
+            let was_good = opened.is_some_and(|at| at.elapsed() >= GOOD_AFTER);
+            failed = if was_good { 0 } else { failed + 1 };
             sleep(AGAIN.draw(failed, None)).await;
         }
     }
 
-    async fn session(&self) -> Result<(), Status> {
+    async fn session(&self, opened: &mut Option<Instant>) -> Result<(), Status> {
         let channel = self.target.connect().await;
         let mut client = AgentClient::new(channel.map_err(|e| Status::unavailable(e.to_string()))?);
         let (heart, (mut send, receive)) = (client.clone(), mpsc::channel(4));
         let hello = from_agent::Message::Hello(self.hello());
         let _ = send.send(FromAgent { message: Some(hello) }).await;
         let mut incoming = client.session(receive).await?.into_inner();
+        *opened = Some(Instant::now());
         let (told, mut session) = tokio::sync::watch::channel(None);
         let listen = async {
             while let Some(message) = incoming.message().await? {

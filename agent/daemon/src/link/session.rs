@@ -13,6 +13,7 @@ use runyard_transport::retry::Backoff;
 use runyard_transport::{Target, task};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
@@ -33,8 +34,9 @@ const HELLO_WITHIN: Duration = Duration::from_secs(20);
 /// Between tries: soon at first, as after a restart of the coordinator.
 const AGAIN: Backoff =
     Backoff { base: Duration::from_millis(50), max: Duration::from_secs(3), budget: Duration::MAX };
-/// A session that lasted so long was a good one: the next try comes soon.
-const GOOD_AFTER: Duration = Duration::from_secs(10);
+/// A session that was open for so long was a good one: the next try comes soon. Leaders follow each other within seconds, as in
+/// an upgrade, and those who follow a log wait for each.
+const GOOD_AFTER: Duration = Duration::from_secs(1);
 
 /// What a session needs.
 #[derive(Debug)]
@@ -57,13 +59,11 @@ pub(crate) struct Session {
 pub(crate) async fn run(mut session: Session) {
     let mut failed = 0;
     loop {
-        let begun = tokio::time::Instant::now();
-        let ended = session.once().await;
+        let mut opened = None;
+        let ended = session.once(&mut opened).await;
         session.shared.connected.send_replace(false);
         session.beats.send_replace(None);
-        if begun.elapsed() >= GOOD_AFTER {
-            failed = 0;
-        }
+        failed = in_a_row(failed, opened.as_ref().map(Instant::elapsed));
         match ended {
             Ok(why) => tracing::info!(why, "the session ended"),
             Err(status) => tracing::info!(%status, failed, "no session"),
@@ -73,8 +73,14 @@ pub(crate) async fn run(mut session: Session) {
     }
 }
 
+/// Of the tries that `failed` before, those that still count after one whose session was open for so long, if it was.
+fn in_a_row(failed: u32, open: Option<Duration>) -> u32 {
+    if open.is_some_and(|open| open >= GOOD_AFTER) { 0 } else { failed }
+}
+
 impl Session {
-    async fn once(&mut self) -> Result<&'static str, Status> {
+    /// Notes when its hello was answered, which a coordinator with too much to do takes long for.
+    async fn once(&mut self, opened: &mut Option<Instant>) -> Result<&'static str, Status> {
         // From before the connection on: a renewal meanwhile is not missed.
         let mut renewals = self.shared.channels.renewals();
         let mut engines = self.shared.containers.changes();
@@ -91,6 +97,7 @@ impl Session {
         let late = |_| Status::deadline_exceeded("no answer to the hello");
         let mut incoming =
             tokio::time::timeout(HELLO_WITHIN, opening).await.map_err(late)??.into_inner();
+        *opened = Some(Instant::now());
         // Before the heartbeats of this session, and before its sets.
         self.shared.tell(Input::Connected).await;
         // Cancel-safe: the session ends with whichever ends first, and begins anew with a hello
@@ -342,6 +349,13 @@ async fn gateway_changed(changes: &mut Option<watch::Receiver<u64>>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn leaders_that_are_lost_every_few_seconds_are_each_called_at_once() {
+        assert_eq!(in_a_row(6, Some(Duration::from_secs(2))), 0);
+        assert_eq!(in_a_row(6, Some(Duration::from_millis(100))), 6, "it was sent away");
+        assert_eq!(in_a_row(6, None), 6, "however long it has waited for its answer");
+    }
 
     #[test]
     fn that_a_device_is_ill_is_told_with_the_work_that_leaves_it_however_that_ended() {

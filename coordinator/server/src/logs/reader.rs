@@ -68,7 +68,12 @@ pub(crate) async fn follow(core: &Core, plan: &LogPlan, sink: &Sink) -> Result<b
             let end = LogRecord { worker, offset, end: true, ..Default::default() };
             return Ok(sink.send(Ok(end)).await.is_ok());
         }
-        match core.live.session(&node) {
+        // After a failover, who follows goes on as soon as the agent is here.
+        let session = match plan.follow {
+            true => core.live.meet(&node).await,
+            false => core.live.session(&node),
+        };
+        match session {
             Some(session) => {
                 let ask = TailRequest {
                     project: plan.worker.attempt.task.project.to_string(),
