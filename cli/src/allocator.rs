@@ -1,7 +1,10 @@
 //! The allocator of this program: jemalloc.
 //!
 //! The C library's took over a quarter of a busy coordinator's time, and kept what a load had taken.
-#![expect(unsafe_code, reason = "jemalloc finds its settings by the name of a symbol")]
+#![expect(
+    unsafe_code,
+    reason = "jemalloc finds its settings by the name of a symbol, the C library by a call"
+)]
 
 use std::ffi::{CStr, c_char};
 
@@ -26,6 +29,16 @@ unsafe impl Sync for Text {}
 // SAFETY: jemalloc looks for a pointer to text by this name, which is its own, when memory is first asked for.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static CONF: Text = Text(SETTINGS.as_ptr());
+
+/// Has all threads share one heap of the C library; to be called before any is started. zstd has its memory from there, and a
+/// megabyte of it stays in each heap.
+pub(crate) fn share_the_c_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it takes two numbers, and sets a limit under the library's own lock.
+    unsafe {
+        nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1);
+    }
+}
 
 /// Has agents and coordinators give back what a burst took though they rest afterwards: they live for months, beside other
 /// people's work. It starts a thread, which a shim must not have.

@@ -70,21 +70,12 @@ impl Client {
 
     /// Submits a pipeline; nothing of it is taken from the cache.
     pub(crate) async fn submit(&self, pipeline: String) -> Result<String, Failure> {
-        self.submit_with(pipeline, true).await
-    }
-
-    /// Submits a pipeline, with the cache or without.
-    pub(crate) async fn submit_with(
-        &self,
-        pipeline: String,
-        no_cache: bool,
-    ) -> Result<String, Failure> {
         let request = v1::SubmitRequest {
             project: PROJECT.into(),
             idempotency_key: ulid::Ulid::generate().to_string(),
             pipeline,
             file_name: "bench.yaml".into(),
-            no_cache,
+            no_cache: true,
             strict: true,
             ..Default::default()
         };

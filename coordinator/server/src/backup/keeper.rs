@@ -33,10 +33,13 @@ pub(crate) async fn keep(core: Core, stop: CancellationToken) {
         let state = Arc::clone(&core.truth.view().state);
         let schedule = state.settings.backups;
         let made = state.backups.made.as_ref().map(|made| made.due);
+        let saves_itself = state.saves_itself();
+        // While this waits, it would keep all in memory that leaves the state.
+        drop(state);
         let not_before = begun + settle(&schedule);
         let wait = match next(&schedule, made, TimestampMs(crate::clock::wall_ms())) {
             // An older program could not read what would be noted of it.
-            _ if !state.saves_itself() => LOOK_EVERY,
+            _ if !saves_itself => LOOK_EVERY,
             Next::Never => LOOK_EVERY,
             Next::In(wait) => wait.min(LOOK_EVERY),
             Next::Make(due) => {
@@ -154,6 +157,14 @@ mod tests {
         let anew = make(core, &view, due).expect("made anew");
         assert!(anew.file == made.file && anew.saved > made.saved, "{anew:?}");
         assert_eq!(fs_err::read_dir(&folder).expect("a folder").count(), 1);
+    }
+
+    #[tokio::test]
+    async fn no_old_state_is_kept_until_the_next_backup() {
+        let stage = stage().await;
+        let mut keeper = std::pin::pin!(keep(stage.core.clone(), CancellationToken::new()));
+        assert!(futures::poll!(&mut keeper).is_pending());
+        stage.until_state_is_let_go().await;
     }
 
     #[tokio::test]

@@ -2,8 +2,12 @@
 
 use std::io::{self, Write as _};
 use std::sync::Arc;
+use std::time::Duration;
 
 use runyard_proto::v1::BackupChunk;
+use runyard_transport::task;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
@@ -16,6 +20,8 @@ use crate::truth::{View, write_state};
 
 /// Parts on their way that the caller has not taken: he sets the pace.
 const PARTS_MAX: usize = 2;
+/// How long he may take none: he has one of few places, and a state that gets old stays in memory for him.
+const SILENCE: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 300 });
 
 /// Where the parts go.
 struct ToCaller(mpsc::Sender<Result<BackupChunk, Status>>);
@@ -23,9 +29,14 @@ struct ToCaller(mpsc::Sender<Result<BackupChunk, Status>>);
 impl io::Write for ToCaller {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = BackupChunk { data: bytes.to_vec().into() };
-        let left = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        self.0.blocking_send(Ok(chunk)).map_err(left)?;
-        Ok(bytes.len())
+        match Handle::current().block_on(self.0.send_timeout(Ok(chunk), SILENCE)) {
+            Ok(()) => Ok(bytes.len()),
+            Err(SendTimeoutError::Closed(_)) => Err(io::ErrorKind::BrokenPipe.into()),
+            Err(SendTimeoutError::Timeout(_)) => Err(io::Error::other(format!(
+                "nothing of the backup was taken for {} s; save it anew, to where it can be written",
+                SILENCE.as_secs()
+            ))),
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -42,17 +53,20 @@ pub(crate) fn save(
     place: OwnedSemaphorePermit,
 ) -> mpsc::Receiver<Result<BackupChunk, Status>> {
     let (send, receive) = mpsc::channel(PARTS_MAX);
-    drop(tokio::task::spawn_blocking(move || {
-        let index = view.index;
-        match write(&core, &view, age_ms, ToCaller(send.clone())) {
+    let (index, caller) = (view.index, ToCaller(send.clone()));
+    let written = tokio::task::spawn_blocking(move || {
+        let _place = place;
+        write(&core, &view, age_ms, caller)
+    });
+    drop(task::spawn("backup", async move {
+        match written.await.unwrap_or_else(|lost| Err(io::Error::other(lost))) {
             Ok(()) => tracing::info!(index, "a backup was taken"),
             Err(error) => {
                 tracing::warn!(index, %error, "a backup broke off");
                 // Nobody hears it if the caller left.
-                let _ = send.blocking_send(Err(Status::internal(error.to_string())));
+                let _ = send.send(Err(Status::internal(chain(&error)))).await;
             }
         }
-        drop(place);
     }));
     receive
 }
@@ -101,5 +115,28 @@ fn summary(core: &Core, view: &View, age_ms: u64, key: String) -> Summary {
             references,
         },
         key,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::http::testing::Stage;
+
+    #[tokio::test]
+    async fn a_caller_who_takes_nothing_gives_up_his_place_and_is_told_why() {
+        let (stage, places) = (Stage::new().await, Arc::new(Semaphore::new(1)));
+        let place = Arc::clone(&places).try_acquire_owned().expect("it is free");
+        let mut parts = save(stage.core.clone(), stage.core.truth.view(), 0, place);
+        let free = tokio::time::timeout(Duration::from_secs(60), places.acquire()).await;
+        drop(free.expect("the next one can have it"));
+        let mut last = None;
+        while let Some(part) = parts.recv().await {
+            last = Some(part);
+        }
+        let told = last.expect("parts").expect_err("it is not whole");
+        assert!(told.message().starts_with("nothing of the backup was taken for "), "{told}");
     }
 }

@@ -106,6 +106,19 @@ impl Stage {
         self.propose(Command::ArchiveRuns(archive)).await;
     }
 
+    /// Changes the state, and waits until nobody holds on to the one before.
+    pub(crate) async fn until_state_is_let_go(&self) {
+        let before = Arc::downgrade(&self.core.truth.view().state);
+        self.submit("a change").await;
+        let let_go = async {
+            while before.strong_count() > 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let waited = tokio::time::timeout(Duration::from_secs(20), let_go).await;
+        waited.expect("an old state is kept in memory, with all that has left it since");
+    }
+
     /// With what the token is let in to read.
     pub(crate) fn pass(&self) -> Pass {
         Pass { token: self.token_id.clone(), role: Some(Role::Viewer), place: Place::All }

@@ -39,6 +39,7 @@ pub(crate) async fn announce(
             tracing::error!(
                 "this coordinator leaves its group; once `runyard cluster remove` has answered, stop it, and remove its directory"
             );
+            drop(view);
             return leave(&links, &truth, &stop).await;
         }
         // One that was halted and has taken over the others' state since is well again.

@@ -40,6 +40,7 @@ pub(super) async fn pass(core: Core) -> Result<Pass, Status> {
     let mut stuck = BTreeSet::new();
     let mut view = core.truth.view();
     while let Some(leaving) = leaving(&view.state, &stuck, KEPT) {
+        drop(view);
         let project = leaving.project.clone();
         if !move_out(&core, leaving).await? {
             stuck.insert(project);

@@ -1,5 +1,6 @@
 //! Events from a number on.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_proto::v1::{Event, EventsRequest};
@@ -45,13 +46,17 @@ pub(super) async fn events(
         let looked = Instant::now();
         changes.mark_unchanged();
         let view = core.truth.view();
-        let floor = view.state.events_floor;
+        let (index, floor) = (view.index, view.state.events_floor);
+        let grants = access::grants_now(&view.state, &token);
+        let here = view.state.events.range(next..).take(BATCH);
+        let here: Vec<_> = here.map(|(number, event)| (*number, Arc::clone(event))).collect();
+        // Sending takes as long as the reader likes, and a whole state would stay in memory for each who does not read.
+        drop(view);
         if looks_back && floor != (0, 0) && next <= floor {
             let found = archive::events(&core, &project, &request.subject, next, BATCH).await;
             if let Ok(found) = found.as_ref().map_err(drop)
                 && found.next > next
             {
-                let grants = access::grants_now(&view.state, &token);
                 for event in found.items.iter().filter(|event| access::sees(&grants, event)) {
                     if send.send(Ok(views::event(event))).await.is_err() {
                         return;
@@ -69,16 +74,8 @@ pub(super) async fn events(
             );
             return drop(send.send(Err(Status::out_of_range(text))).await);
         }
-        let found: Vec<_> = view
-            .state
-            .events
-            .range(next..)
-            .take(BATCH)
-            .map(|(number, event)| (*number, std::sync::Arc::clone(event)))
-            .collect();
-        let full = found.len() == BATCH;
-        let grants = access::grants_now(&view.state, &token);
-        for (number, event) in found {
+        let full = here.len() == BATCH;
+        for (number, event) in here {
             next = (number.0, number.1 + 1);
             if event.project.as_ref().is_some_and(|own| *own != project)
                 || !is_about(&event, &request.subject)
@@ -99,12 +96,11 @@ pub(super) async fn events(
         looks_back = false;
         if marked.is_none_or(|at| looked.duration_since(at) >= BOOKMARK_EVERY) {
             marked = Some(looked);
-            let bookmark = Event { index: view.index, bookmark: true, ..Event::default() };
+            let bookmark = Event { index, bookmark: true, ..Event::default() };
             if send.send(Ok(bookmark)).await.is_err() {
                 return;
             }
         }
-        drop(view);
         let next_look = async {
             let changed = changes.changed().await;
             sleep_until(looked + EVERY).await;
@@ -137,6 +133,7 @@ async fn last(
     if here.len() == limit || floor == (0, 0) {
         return first;
     }
+    drop(view);
     let (project, subject) = (project.clone(), request.subject.clone());
     let core = core.clone();
     let found = tokio::task::spawn_blocking(move || match run_events(&core, &project, &subject) {
@@ -145,4 +142,22 @@ async fn last(
     });
     let older = found.await.ok().and_then(Result::ok).and_then(|all| Some(all.first()?.number));
     older.map_or(first, |older| older.min(first))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::testing::Stage;
+
+    #[tokio::test]
+    async fn no_old_state_is_kept_for_a_watcher_who_does_not_read() {
+        let stage = Stage::new().await;
+        let (send, _unread) = mpsc::channel(1);
+        send.try_send(Ok(Event::default())).expect("there is room for one");
+        let request = EventsRequest { follow: true, ..EventsRequest::default() };
+        let watch = events(stage.core.clone(), stage.pass().token, request, send);
+        let mut watch = std::pin::pin!(watch);
+        assert!(futures::poll!(&mut watch).is_pending());
+        stage.until_state_is_let_go().await;
+    }
 }

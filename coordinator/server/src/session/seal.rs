@@ -57,9 +57,12 @@ pub(super) async fn seal(
     };
     let view = core.truth.view();
     let sealed = match sealed(&view.state, &node, &worker, channel, &request)? {
-        ControlFlow::Continue(sealed) => sealed,
+        ControlFlow::Continue(sealed) => sealed.clone(),
         ControlFlow::Break(sealed_to) => return Ok(SealResponse { sealed_to }),
     };
+    let chains_lists = view.state.chains_lists();
+    // The folder of the blobs may take any time.
+    drop(view);
     let project = worker.attempt.task.project.clone();
     let manifest = if request.to > request.from {
         let segment = Digest::from_slice(&request.segment)
@@ -84,7 +87,7 @@ pub(super) async fn seal(
             lines: request.lines,
             last_at_ms: crate::clock::wall_ms(),
         };
-        let pushed = match sealed.manifest.filter(|_| view.state.chains_lists()) {
+        let pushed = match sealed.manifest.filter(|_| chains_lists) {
             Some(stored) => manifest.push_behind(stored, segment, request.last),
             None => manifest.push(segment, request.last),
         };

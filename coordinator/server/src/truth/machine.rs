@@ -19,7 +19,8 @@ use crate::errors::chain;
 /// For so long a peer may not notice that it hears no leader any more: the longest time to an election.
 const UNNOTICED_MAX: Duration = Duration::from_secs(2);
 
-/// The state at an index. Cheap to clone, never changes.
+/// The state at an index. Cheap to clone, never changes. Who holds one while he waits keeps all in memory that leaves the state
+/// meanwhile.
 #[derive(Debug, Clone)]
 pub struct View {
     /// Of the last entry that made it.

@@ -23,9 +23,10 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
     let (mut done, mut first) = (0, None);
     for &finished in &args.finished {
         while done < finished {
-            // Those of the first run work; the others are finished by what they left.
-            client.submit_with(pipeline("/bin/true", TASKS), false).await?;
+            let run = client.submit(pipeline("/bin/true", TASKS)).await?;
+            // With fewer looks than `succeeded` takes: each is a walk over all tasks.
             client.quiet(LOOK).await?;
+            client.succeeded(&run).await?;
             done += TASKS;
         }
         tokio::time::sleep(REST).await;
