@@ -23,8 +23,14 @@ impl Cork {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        self.0 = Some(now);
         Poll::Ready(())
+    }
+
+    /// Notes what became of the write. One at a full socket does not count: hyper tries twice in each poll, and would wake itself
+    /// without end.
+    pub(crate) fn note<T>(&mut self, written: Poll<T>, now: Instant) -> Poll<T> {
+        self.0 = written.is_ready().then_some(now);
+        written
     }
 }
 
@@ -52,7 +58,8 @@ mod tests {
         let (mut cork, mut now) = (Cork::default(), Instant::now());
         let mut waits = |after, bytes| {
             now += after;
-            cork.poll_open(&Context::from_waker(&waker), bytes, now).is_pending()
+            let open = cork.poll_open(&Context::from_waker(&waker), bytes, now);
+            open.is_pending() || cork.note(open, now).is_pending()
         };
         assert!(!waits(Duration::ZERO, 100), "the first");
         assert!(!waits(BUSY, 100), "one of a lone caller");
@@ -61,5 +68,19 @@ mod tests {
         assert!(!waits(Duration::ZERO, 100));
         assert!(waits(Duration::ZERO, 100));
         assert_eq!(woken.0.load(Ordering::Relaxed), 2, "nobody else would wake it");
+    }
+
+    #[test]
+    fn a_connection_whose_reader_takes_nothing_is_not_woken_again_and_again() {
+        let woken = Arc::new(Woken::default());
+        let waker = Waker::from(Arc::clone(&woken));
+        let (mut cork, now) = (Cork::default(), Instant::now());
+        let _ = cork.note(Poll::Ready(()), now);
+        for _ in 0..10 {
+            if cork.poll_open(&Context::from_waker(&waker), 100, now).is_ready() {
+                let _ = cork.note(Poll::<()>::Pending, now);
+            }
+        }
+        assert_eq!(woken.0.load(Ordering::Relaxed), 1, "after that it is the socket's to wake it");
     }
 }

@@ -160,10 +160,11 @@ impl AsyncWrite for Line {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.cork.poll_open(cx, bytes.len(), std::time::Instant::now()));
+        let now = std::time::Instant::now();
+        ready!(self.cork.poll_open(cx, bytes.len(), now));
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.wrote([bytes], &written, cx);
-        written
+        self.cork.note(written, now)
     }
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
@@ -171,10 +172,11 @@ impl AsyncWrite for Line {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let bytes = slices.iter().map(|slice| slice.len()).sum();
-        ready!(self.cork.poll_open(cx, bytes, std::time::Instant::now()));
+        let now = std::time::Instant::now();
+        ready!(self.cork.poll_open(cx, bytes, now));
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         self.wrote(slices.iter().map(|slice| &**slice), &written, cx);
-        written
+        self.cork.note(written, now)
     }
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()

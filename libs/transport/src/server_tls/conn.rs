@@ -189,8 +189,10 @@ impl AsyncWrite for TlsConn {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.cork.poll_open(cx, bytes.len(), std::time::Instant::now()));
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        let now = std::time::Instant::now();
+        ready!(self.cork.poll_open(cx, bytes.len(), now));
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.cork.note(written, now)
     }
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
@@ -198,8 +200,10 @@ impl AsyncWrite for TlsConn {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let bytes = slices.iter().map(|slice| slice.len()).sum();
-        ready!(self.cork.poll_open(cx, bytes, std::time::Instant::now()));
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        let now = std::time::Instant::now();
+        ready!(self.cork.poll_open(cx, bytes, now));
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.cork.note(written, now)
     }
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
