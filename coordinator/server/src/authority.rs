@@ -263,6 +263,7 @@ mod tests {
     use runyard_transport::Pin;
 
     use super::*;
+    use crate::http::testing::Stage;
 
     /// Where one authority follows the other, step by step.
     struct Rotation {
@@ -271,7 +272,15 @@ mod tests {
         key: SealingKey,
     }
 
+    fn made() -> Ca {
+        Ca::create("test", SystemTime::now()).expect("a CA")
+    }
+
     impl Rotation {
+        fn new() -> Self {
+            Self { old: made(), new: made(), key: SealingKey::generate().expect("random bytes") }
+        }
+
         fn state(&self, revision: u64) -> State {
             let sealed = |ca: &Ca| entity::Authority {
                 certificates: ca.to_pem(),
@@ -291,9 +300,7 @@ mod tests {
 
     #[test]
     fn f42_a_coordinator_goes_on_with_the_newest_authorities_that_it_has_ever_heard_of() {
-        let made = || Ca::create("test", SystemTime::now()).expect("a CA");
-        let key = SealingKey::generate().expect("random bytes");
-        let rotation = Rotation { old: made(), new: made(), key };
+        let rotation = Rotation::new();
         let (old, new) = (rotation.old.pin(), rotation.new.pin());
         let (folder, key) = (tempfile::tempdir().expect("a folder"), &rotation.key);
         let kept = || Authorities::kept(folder.path(), made(), "group", key).expect("read");
@@ -315,5 +322,14 @@ mod tests {
         let other = SealingKey::generate().expect("random bytes");
         let refused = Authorities::kept(folder.path(), made(), "group", &other).err();
         assert!(matches!(refused, Some(AuthorityError::Sealed)), "{refused:?}");
+    }
+
+    #[tokio::test]
+    async fn agents_are_looked_at_again_soon_while_the_leader_has_yet_to_take_up_new_authorities() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let stage = Stage::going_on(Rotation::new().state(1), folder).await;
+        let again = pass(stage.core.clone()).await.expect("it leads");
+        // By the authorities of before nobody is behind, and the next look would be a late one.
+        assert!(matches!(again, Pass::In(pause) if pause == NEXT_AGENTS));
     }
 }

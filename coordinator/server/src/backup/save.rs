@@ -85,7 +85,11 @@ pub(crate) fn write(core: &Core, view: &View, age_ms: u64, out: impl io::Write) 
     };
     let mut writer = Writer::begin(out, &header)?;
     let state = sealed_with(&key, &group.id, view.state.without_keys());
-    write_state(&state, &mut writer).map_err(io::Error::other)?;
+    write_state(&state, &mut writer).map_err(|error| match error {
+        // What is wrong is said by where it goes, not by MessagePack.
+        rmp_serde::encode::Error::InvalidValueWrite(write) => write.into(),
+        other => io::Error::other(other),
+    })?;
     writer.flush()?;
     writer.finish(&key)
 }
@@ -120,6 +124,7 @@ fn summary(core: &Core, view: &View, age_ms: u64, key: String) -> Summary {
 
 #[cfg(test)]
 mod tests {
+    use runyard_state::entity::Token;
     use tokio::sync::Semaphore;
 
     use super::*;
@@ -128,8 +133,15 @@ mod tests {
     #[tokio::test]
     async fn a_caller_who_takes_nothing_gives_up_his_place_and_is_told_why() {
         let (stage, places) = (Stage::new().await, Arc::new(Semaphore::new(1)));
+        // So long that it stands still in the middle of the state.
+        let name = "n".repeat(1 << 20);
+        let mut state = runyard_state::State::clone(&stage.core.truth.view().state);
+        let (id, token) = state.tokens.iter().next().expect("the stage's token");
+        let (id, token) = (id.clone(), Token { name, ..token.clone() });
+        state.tokens.insert_mut(id, token);
+        let view = Arc::new(View { index: 1, state: Arc::new(state) });
         let place = Arc::clone(&places).try_acquire_owned().expect("it is free");
-        let mut parts = save(stage.core.clone(), stage.core.truth.view(), 0, place);
+        let mut parts = save(stage.core.clone(), view, 0, place);
         let free = tokio::time::timeout(Duration::from_secs(60), places.acquire()).await;
         drop(free.expect("the next one can have it"));
         let mut last = None;

@@ -69,7 +69,7 @@ pub(crate) async fn follow(core: &Core, plan: &LogPlan, sink: &Sink) -> Result<b
             return Ok(sink.send(Ok(end)).await.is_ok());
         }
         // After a failover, who follows goes on as soon as the agent is here.
-        let session = match plan.follow {
+        let session = match plan.follow && !lost {
             true => core.live.meet(&node).await,
             false => core.live.session(&node),
         };
