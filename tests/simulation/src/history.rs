@@ -12,7 +12,7 @@ use crate::clock::RATE_OFF_MAX;
 use crate::machine::{Record, first_state};
 use crate::replace::is_relief;
 use crate::summary::Summary;
-use crate::witness;
+use crate::{aliases, witness};
 
 /// Of so many entries the state is kept, to compare those with who are behind.
 const STATES: usize = 500;
@@ -75,7 +75,7 @@ impl History {
         hosts: &BTreeMap<NodeName, Agent>,
         summary: &mut Summary,
     ) -> Result<(), String> {
-        let Record { index, applied, state } = record;
+        let Record { index, applied, moves, state } = record;
         if index <= self.newest.0 {
             return match self.applied.get(&index) {
                 Some(known) if *known == applied => Ok(()),
@@ -86,6 +86,7 @@ impl History {
             };
         }
         witness::check_succession(&self.newest.1, &state)?;
+        aliases::check_moves(&self.newest.1, &moves, &state)?;
         if state.clock.elapsed.0 * 1_000 > (now + 1_000) * (1_000 + RATE_OFF_MAX) {
             return Err(format!("after {now} ms the state's clock is at {}", state.clock.elapsed));
         }
@@ -125,6 +126,8 @@ impl History {
                     let known = state.peers.get(peer).and_then(|peer| peer.replacement.as_ref());
                     self.relieved.push((*peer, known.and_then(|known| known.by)));
                 }
+                EventKind::AliasMoved { by, .. } if by.starts_with("gate") => summary.promoted += 1,
+                EventKind::AliasMoved { .. } => summary.overridden += 1,
                 EventKind::AttemptKept { .. } => summary.kept += 1,
                 EventKind::AttemptPreempted { .. } => summary.preempted += 1,
                 EventKind::MaintenancePlanned { .. } => summary.maintained += 1,

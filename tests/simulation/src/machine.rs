@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_consensus::{CannotApply, RestoreError, Serialise, StateMachine};
-use runyard_state::{Applied, Entry, STATE_VERSION, State};
+use runyard_state::{Applied, Command, Entry, STATE_VERSION, State};
 use runyard_types::{DurationMs, decode, encode};
 
+use crate::aliases;
 use crate::world::trace;
 
 /// An entry as a peer applied it.
@@ -13,6 +14,8 @@ use crate::world::trace;
 pub(crate) struct Record {
     pub(crate) index: u64,
     pub(crate) applied: Vec<Applied>,
+    /// Those of its commands that may move an alias, and were not refused.
+    pub(crate) moves: Vec<Command>,
     /// After it.
     pub(crate) state: State,
 }
@@ -96,16 +99,18 @@ impl StateMachine for Machine {
         crate::planted::run_as(self.knows == STATE_VERSION);
         self.index = index;
         let Some(entry) = self.next.take() else { return Vec::new() };
-        let mut at = entry.at;
-        let apply = |command| {
+        let (mut at, mut moves) = (entry.at, Vec::new());
+        let apply = |command: Command| {
+            let moving = aliases::may_move(&command).then(|| command.clone());
             let applied = self.state.apply(index, at, command);
+            moves.extend(moving.filter(|_| applied.outcome.is_ok()));
             // The entry's time passes once, with its first command.
             at.delta = DurationMs::ZERO;
             applied
         };
         let applied: Vec<Applied> = entry.commands.into_iter().map(apply).collect();
         let state = self.state.clone();
-        self.journal.add(Record { index, applied: applied.clone(), state });
+        self.journal.add(Record { index, applied: applied.clone(), moves, state });
         applied
     }
 

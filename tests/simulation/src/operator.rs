@@ -11,6 +11,7 @@ use runyard_state::{
 };
 use runyard_types::{DurationMs, Taint, TimestampMs};
 
+use crate::aliases;
 use crate::network::Place;
 use crate::random::Random;
 use crate::seat::Seat;
@@ -33,6 +34,7 @@ impl World {
         self.finalize()?;
         self.stop_orphans()?;
         self.tend_nodes()?;
+        self.move_alias()?;
         self.save_backup();
         if self.goal.is_none() {
             self.replace()?;
@@ -88,6 +90,16 @@ impl World {
         // Older groups know some of it not.
         commands.retain(|command| self.history.state().admits(command).is_ok());
         self.serve(leader, |server, turn| server.propose(turn, commands, After::Nothing))
+    }
+
+    /// Now and then somebody knows better than the gates.
+    fn move_alias(&mut self) -> Result<(), String> {
+        let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
+        let command = aliases::by_hand(self.history.state(), &mut self.random);
+        let Some(command) = command.filter(|_| self.faults && self.random.chance(300)) else {
+            return Ok(());
+        };
+        self.serve(leader, |server, turn| server.propose(turn, vec![command], After::Nothing))
     }
 
     fn next_goal(&mut self) -> Result<Option<Change>, String> {

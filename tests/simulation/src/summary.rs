@@ -82,6 +82,10 @@ pub struct Summary {
     pub kept: u64,
     /// Exclusive stages that stopped by themselves.
     pub expired: u64,
+    /// Times that a gate moved the alias.
+    pub promoted: u64,
+    /// Times that somebody moved it by hand.
+    pub overridden: u64,
     /// Time from the last fault to rest.
     pub converged_ms: u64,
     /// Digest of the last state: equal for equal seeds.
@@ -126,6 +130,8 @@ impl Summary {
         self.lost += other.lost;
         self.kept += other.kept;
         self.expired += other.expired;
+        self.promoted += other.promoted;
+        self.overridden += other.overridden;
         self.converged_ms = self.converged_ms.max(other.converged_ms);
     }
 }

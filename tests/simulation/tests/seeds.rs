@@ -13,7 +13,7 @@ fn scale() -> u64 {
 }
 
 /// What the histories must have held between them, or they prove little.
-fn met(total: &Summary) -> [(&'static str, u64); 24] {
+fn met(total: &Summary) -> [(&'static str, u64); 26] {
     [
         ("coordinators crashed", total.coordinator_crashes),
         ("elections", total.elections),
@@ -27,6 +27,8 @@ fn met(total: &Summary) -> [(&'static str, u64); 24] {
         ("attempts given back", total.given_back),
         ("attempts that went on from a checkpoint", total.resumed),
         ("exclusive stages that stopped by themselves", total.expired),
+        ("models promoted", total.promoted),
+        ("aliases moved by hand", total.overridden),
         ("nodes drained", total.drained),
         ("nodes planned to be away", total.maintained),
         ("attempts that gave way", total.preempted),

@@ -1,0 +1,93 @@
+//! The alias that gates promote to: people move it, too, and a protected one moves only as DESIGN §6.10 allows.
+
+use runyard_state::entity::{Alias, GateVerdict, Model};
+use runyard_state::{Command, DecideGate, SetAlias, State};
+use runyard_types::Digest;
+
+use crate::random::Random;
+
+/// What the alias names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Champion {
+    root: Digest,
+    is_protected: bool,
+}
+
+/// The simulated pipelines have one model, and that one alias.
+fn alias(state: &State) -> Option<(&Model, &Alias)> {
+    let model = state.models.values().next()?;
+    Some((model, model.aliases.values().next()?))
+}
+
+fn champion(state: &State) -> Option<Champion> {
+    let (model, alias) = alias(state)?;
+    Some(Champion { root: model.version(alias.version)?.root, is_protected: alias.protected })
+}
+
+/// Somebody wants it at another version, or gone; with a reason, a blank one, or none.
+pub(crate) fn by_hand(state: &State, random: &mut Random) -> Option<Command> {
+    let (model, alias) = alias(state)?;
+    let reason = random.pick(&[None, Some(" "), Some("it is urgent")]).copied()?;
+    Some(Command::SetAlias(SetAlias {
+        project: model.project.clone(),
+        model: model.name.clone(),
+        alias: model.aliases.keys().next()?.clone(),
+        version: random.chance(900).then(|| 1 + random.below(model.versions.len() as u64)),
+        principal: "ops".to_owned(),
+        override_reason: reason.map(str::to_owned),
+        expected_revision: random.chance(500).then_some(alias.revision),
+    }))
+}
+
+/// Whether the command is one of those that may move it.
+pub(crate) fn may_move(command: &Command) -> bool {
+    matches!(command, Command::DecideGate(_) | Command::SetAlias(_))
+}
+
+/// From one entry to the next the alias went where these commands, which were `taken`, had a right to put it, and nowhere else.
+pub(crate) fn check_moves(before: &State, taken: &[Command], after: &State) -> Result<(), String> {
+    let mut due = champion(before);
+    for command in taken {
+        match command {
+            Command::DecideGate(gate) if gate.verdict == GateVerdict::Pass => {
+                due = Some(promoted(gate, due, after)?);
+            }
+            Command::SetAlias(set) => due = overridden(set, due, after)?,
+            _ => {}
+        }
+    }
+    match champion(after) {
+        is if is == due => Ok(()),
+        is => Err(format!("the alias names {is:?}, and gates and overrides have it at {due:?}")),
+    }
+}
+
+/// A verdict counts against the champion that stands, and for the model that the gate's own run has trained.
+fn promoted(gate: &DecideGate, was: Option<Champion>, state: &State) -> Result<Champion, String> {
+    let key = &gate.task;
+    if gate.champion != was.map(|was| was.root) {
+        return Err(format!("{key} passed against {:?}, and {was:?} stands", gate.champion));
+    }
+    let run = key.run().and_then(|run| state.run(&key.project, run));
+    let mut tasks = run.into_iter().flat_map(|run| state.tasks_of(run));
+    let model = tasks.find_map(|task| task.result.outputs.get("model"));
+    let model = model.ok_or_else(|| format!("{key} passed, and its run has no model"))?;
+    Ok(Champion { root: model.root, is_protected: true })
+}
+
+fn overridden(
+    set: &SetAlias,
+    was: Option<Champion>,
+    state: &State,
+) -> Result<Option<Champion>, String> {
+    let is_protected = was.is_some_and(|was| was.is_protected);
+    if is_protected && set.override_reason.as_ref().is_none_or(|reason| reason.trim().is_empty()) {
+        return Err(format!(
+            "{}@{} is protected, and moved without a reason",
+            set.model, set.alias
+        ));
+    }
+    let model = state.model(&set.project, &set.model);
+    let version = set.version.and_then(|number| model?.version(number));
+    Ok(version.map(|version| Champion { root: version.root, is_protected }))
+}
