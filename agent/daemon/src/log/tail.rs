@@ -10,6 +10,7 @@ use runyard_proto::agent::{TailChunk, TailRequest};
 use runyard_proto::v1::LogPart;
 use runyard_runtime::spool::{Body, CutReason, SpoolReader};
 use runyard_runtime::{State, WorkerDir};
+use runyard_transport::retry::{Backoff, retry};
 use runyard_types::{ProjectName, WorkerKey};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,18 +24,25 @@ use crate::worker::{Fault, blocking};
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// Parts on their way; a slow reader holds us up, not the stage.
 const PARTS_WAITING_MAX: usize = 16;
+/// A new leader asks for tails while their connection still leads to the one that was lost, and takes long to ask again.
+const AGAIN: Backoff = Backoff {
+    base: Duration::from_millis(50),
+    max: Duration::from_secs(1),
+    budget: Duration::from_secs(30),
+};
 
 /// Serves one request to its end.
 pub(crate) async fn tail(shared: &Arc<Shared>, request: TailRequest) {
-    let (send, receive) = mpsc::channel(PARTS_WAITING_MAX);
-    let mut client = AgentClient::new(shared.channels.tails());
-    let ticket = request.ticket.clone();
-    // Both to their end: the call ends when the feed has and all parts have arrived, and a call that the
-    // reader ended takes no more parts, which ends the feed.
-    let (ended, ()) =
-        tokio::join!(client.tail(ReceiverStream::new(receive)), feed(shared, &request, send));
-    if let Err(status) = ended {
-        tracing::debug!(ticket, %status, "a tail ended");
+    let call = || async {
+        let (send, receive) = mpsc::channel(PARTS_WAITING_MAX);
+        let mut client = AgentClient::new(shared.channels.tails());
+        // Both to their end: the call ends when the feed has and all parts have arrived, and a call that the
+        // reader ended takes no more parts, which ends the feed.
+        tokio::join!(client.tail(ReceiverStream::new(receive)), feed(shared, &request, send)).0
+    };
+    // Twice does no harm: a ticket is good for one call.
+    if let Err(status) = retry(AGAIN, call).await {
+        tracing::debug!(ticket = request.ticket, %status, "a tail ended");
     }
 }
 

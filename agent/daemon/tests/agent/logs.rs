@@ -98,6 +98,29 @@ async fn f45_without_an_inotify_watch_left_stages_run_and_their_logs_are_followe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_tail_whose_call_is_lost_comes_without_being_asked_for_again() {
+    let group = Group::start().await;
+    let _agent = group.agent("a");
+    let gate = group.folder.path().join("gate");
+    let command = format!("echo one; until [ -e {} ]; do sleep 0.02; done", gate.display());
+    let worker = group.worker("train", &command);
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    group.phase(&worker.key, Phase::Running).await;
+    group.heard.lose_tails(2);
+    let request = TailRequest {
+        ticket: "live".into(),
+        project: "default".into(),
+        worker: worker.key.clone(),
+        follow: true,
+        ..TailRequest::default()
+    };
+    group.heard.ask_for_tail(request).await;
+    group.wait("its line", |heard| (heard.tail("live").0 == b"one\n").then_some(())).await;
+    std::fs::write(&gate, "").expect("written");
+    group.released(&worker.key).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn readers_that_pause_hold_up_no_seal() {
     // Less than is sealed before the end, and all together more than a connection takes that nobody reads.
     const BYTES: usize = 7_500_000;

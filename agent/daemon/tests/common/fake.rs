@@ -51,6 +51,8 @@ struct Inner {
     is_silent: bool,
     tails: BTreeMap<String, Vec<u8>>,
     tails_begun: usize,
+    /// Calls with a tail that are still to be lost on the way.
+    tails_to_lose: u32,
     tails_done: Vec<String>,
     checked: Vec<CheckReport>,
     surveyed: Vec<SurveyReport>,
@@ -176,6 +178,10 @@ impl Heard {
             (inner.desired.clone(), inner.sessions.clone())
         });
         self.say(to_agent::Message::Desired(set), sessions).await;
+    }
+
+    pub(crate) fn lose_tails(&self, calls: u32) {
+        self.with(|inner| inner.tails_to_lose = calls);
     }
 
     pub(crate) async fn ask_for_tail(&self, request: TailRequest) {
@@ -400,6 +406,10 @@ impl Agent for Fake {
         request: Request<Streaming<TailChunk>>,
     ) -> Result<Response<TailDone>, Status> {
         let mut chunks = request.into_inner();
+        if self.heard.look(|inner| inner.tails_to_lose > 0) {
+            self.heard.with(|inner| inner.tails_to_lose -= 1);
+            return Err(Status::unavailable("it went to a leader that was lost"));
+        }
         self.heard.with(|inner| inner.tails_begun += 1);
         let mut holds = self.heard.holds_tails.subscribe();
         holds.wait_for(|holds| !holds).await.expect("its sender is ours");

@@ -105,8 +105,10 @@ impl Users {
         for (name, thread) in [("lines of a log", reads), ("answers of a model", asks)] {
             let seen = thread.join().map_err(|_| format!("who counts {name} has panicked"))?;
             let Seen { count, errors, longest, .. } = seen;
-            line(name, &format!("{count}, the longest pause was {longest:.1?}"));
+            line(name, &count.to_string());
             goal(&format!("{name}: wrong, missing or doubled"), errors as f64, Goal::Below(1.0), 0);
+            let longest = longest.as_secs_f64() * 1e3;
+            goal(&format!("{name}: the longest pause, ms"), longest, Goal::Below(2_000.0), 0);
         }
         Ok(())
     }
