@@ -1,5 +1,5 @@
-//! The channels that all parts of the agent call by. A renewed certificate needs new connections: calls
-//! that are under way end on the old ones.
+//! The channels that all parts of the agent call by. A renewed certificate needs new connections, and so does a new
+//! session: calls that are under way end on the old ones.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -60,10 +60,15 @@ impl Channels {
         self.lock().tails.clone()
     }
 
-    /// Begins anew with what `target` shows now, and tells whoever has a connection of its own.
-    pub(super) fn renew(&self, target: &Target) {
+    /// Has the next calls connect anew, with what `target` shows now and to whoever has answered it last.
+    pub(super) fn reopen(&self, target: &Target) {
         let _runtime = self.runtime.enter();
         *self.lock() = Open::new(target);
+    }
+
+    /// The same for a renewed certificate, of which whoever has a connection of its own is told.
+    pub(super) fn renew(&self, target: &Target) {
+        self.reopen(target);
         self.renewed.send_modify(|count| *count += 1);
     }
 

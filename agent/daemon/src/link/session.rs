@@ -98,6 +98,8 @@ impl Session {
         let mut incoming =
             tokio::time::timeout(HELLO_WITHIN, opening).await.map_err(late)??.into_inner();
         *opened = Some(Instant::now());
+        // The other connections may lead to a leader that was lost, and what this one asks for would be answered there.
+        self.shared.channels.reopen(&self.target);
         // Before the heartbeats of this session, and before its sets.
         self.shared.tell(Input::Connected).await;
         // Cancel-safe: the session ends with whichever ends first, and begins anew with a hello

@@ -24,7 +24,7 @@ use crate::worker::{Fault, blocking};
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// Parts on their way; a slow reader holds us up, not the stage.
 const PARTS_WAITING_MAX: usize = 16;
-/// A new leader asks for tails while their connection still leads to the one that was lost, and takes long to ask again.
+/// A coordinator takes long to ask again for a tail whose call was lost.
 const AGAIN: Backoff = Backoff {
     base: Duration::from_millis(50),
     max: Duration::from_secs(1),

@@ -8,6 +8,17 @@ use runyard_proto::agent::{Channel, Phase, TailRequest, WorkerReport};
 use crate::common::{AGENT, Group, Heard, skipped};
 use crate::folders;
 
+/// Asks to follow the log of `worker` from its beginning, under the ticket `live`.
+fn live(worker: &str) -> TailRequest {
+    TailRequest {
+        ticket: "live".into(),
+        project: "default".into(),
+        worker: worker.into(),
+        follow: true,
+        ..TailRequest::default()
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_folder_stays_until_its_metrics_are_in_the_store_too() {
     let group = Group::start().await;
@@ -38,11 +49,9 @@ async fn a_tail_is_followed_live_and_ends_with_the_log() {
     group.phase(&worker.key, Phase::Running).await;
     let ask = |ticket: &str, from, follow| TailRequest {
         ticket: ticket.into(),
-        project: "default".into(),
-        worker: worker.key.clone(),
         from,
         follow,
-        ..TailRequest::default()
+        ..live(&worker.key)
     };
     group.heard.ask_for_tail(ask("live", 0, true)).await;
     group.wait("the first line", |heard| (heard.tail("live").0 == b"one\n").then_some(())).await;
@@ -80,14 +89,7 @@ async fn f45_without_an_inotify_watch_left_stages_run_and_their_logs_are_followe
     let worker = group.worker("train", &command);
     group.heard.want(|set| set.workers = vec![worker.clone()]).await;
     group.phase(&worker.key, Phase::Running).await;
-    let request = TailRequest {
-        ticket: "live".into(),
-        project: "default".into(),
-        worker: worker.key.clone(),
-        follow: true,
-        ..TailRequest::default()
-    };
-    group.heard.ask_for_tail(request).await;
+    group.heard.ask_for_tail(live(&worker.key)).await;
     let said =
         |text: &'static [u8]| move |heard: &Heard| (heard.tail("live").0 == text).then_some(());
     group.wait("the first line", said(b"one\n")).await;
@@ -107,14 +109,7 @@ async fn a_tail_whose_call_is_lost_comes_without_being_asked_for_again() {
     group.heard.want(|set| set.workers = vec![worker.clone()]).await;
     group.phase(&worker.key, Phase::Running).await;
     group.heard.lose_tails(2);
-    let request = TailRequest {
-        ticket: "live".into(),
-        project: "default".into(),
-        worker: worker.key.clone(),
-        follow: true,
-        ..TailRequest::default()
-    };
-    group.heard.ask_for_tail(request).await;
+    group.heard.ask_for_tail(live(&worker.key)).await;
     group.wait("its line", |heard| (heard.tail("live").0 == b"one\n").then_some(())).await;
     std::fs::write(&gate, "").expect("written");
     group.released(&worker.key).await;
@@ -182,6 +177,18 @@ async fn an_agent_tells_its_own_log_and_what_it_finds_on_its_host() {
     let names: Vec<&str> = report.checks.iter().map(|check| check.name.as_str()).collect();
     assert_eq!(names[..4], ["isolation", "containers", "GPUs", "python"], "{names:?}");
     assert!(report.now_ms > 0 && report.checks.iter().all(|check| !check.found.is_empty()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_new_leader_asks_for_is_not_answered_to_the_old_one() {
+    let group = Group::start().await;
+    let _agent = group.agent("a");
+    for (sessions, ticket) in [(1, "old"), (2, "new")] {
+        group.wait("a session", |heard| (heard.hellos().len() >= sessions).then_some(())).await;
+        group.heard.ask_for_checks(ticket).await;
+        group.wait("its answer", |heard| heard.checked(ticket)).await;
+        group.heard.forget();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

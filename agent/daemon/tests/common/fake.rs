@@ -1,6 +1,7 @@
 //! The services of the fake coordinator.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
@@ -55,6 +56,8 @@ struct Inner {
     tails_to_lose: u32,
     tails_done: Vec<String>,
     checked: Vec<CheckReport>,
+    /// The connections that those came by, and for each whether it leads to a leader that was lost.
+    checked_by: BTreeMap<SocketAddr, bool>,
     surveyed: Vec<SurveyReport>,
     desired: DesiredSet,
     /// How long the certificates hold that joining gives; 0: as long as the product's.
@@ -232,6 +235,7 @@ impl Heard {
         self.with(|inner| {
             inner.sessions.clear();
             inner.reports.clear();
+            inner.checked_by.values_mut().for_each(|is_lost| *is_lost = true);
             inner.cut.notify_waiters();
         });
     }
@@ -427,6 +431,10 @@ impl Agent for Fake {
     }
 
     async fn checked(&self, request: Request<CheckReport>) -> Result<Response<CheckDone>, Status> {
+        let by = ConnectInfo::of(&request).expect("by the listener").peer_addr;
+        if self.heard.with(|inner| *inner.checked_by.entry(by).or_default()) {
+            return Err(Status::unavailable("it went to a leader that was lost"));
+        }
         self.heard.with(|inner| inner.checked.push(request.into_inner()));
         Ok(Response::new(CheckDone {}))
     }
