@@ -149,7 +149,7 @@ pub struct State {
     pub(crate) keys_floor: TimestampMs,
     /// The same keys in the order in which they are forgotten.
     pub(crate) forgotten_at: RedBlackTreeSetSync<(DurationMs, String, Uid)>,
-    /// By the digests of their callers' keys. They are forgotten a day later.
+    /// By the digests of their callers' keys. They are forgotten a day later, or sooner where there are very many.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub(crate) answers: RedBlackTreeMapSync<Digest, Answered>,
     /// Stages with waiting tasks whose needs are at their end.

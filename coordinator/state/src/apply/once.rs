@@ -10,6 +10,10 @@ use crate::state::{Answered, Ctx, Reply, State};
 
 /// For so long an answer is remembered. Whoever tries again gives up within a minute; but his machine may sleep meanwhile.
 const REMEMBERED: DurationMs = DurationMs(86_400_000);
+/// Beyond so many answers, a megabyte or two, memory goes before sleepers.
+const MANY: usize = 10_000;
+/// For so long one is remembered among many: no flood of changes takes the answer from somebody who is still trying.
+const REMEMBERED_AMONG_MANY: DurationMs = DurationMs(300_000);
 /// Of the tasks that a change was about, so many are remembered: a sweep may have ten thousand.
 const TASKS_MAX: usize = 1_000;
 /// Answers that are looked at with each new one.
@@ -41,7 +45,8 @@ impl State {
     /// old, more go than come.
     fn forget_answers(&mut self, new: &Digest) {
         let now = self.clock.elapsed;
-        let is_old = |answered: &Answered| now.0.saturating_sub(answered.at.0) >= REMEMBERED.0;
+        let kept = if self.answers.size() < MANY { REMEMBERED } else { REMEMBERED_AMONG_MANY };
+        let is_old = |answered: &Answered| now.0.saturating_sub(answered.at.0) >= kept.0;
         let behind = self.answers.range::<Digest, _>((Bound::Excluded(new), Bound::Unbounded));
         let sample = behind.chain(self.answers.iter()).take(LOOKED_AT);
         let old: Vec<Digest> =

@@ -160,23 +160,39 @@ fn f17_a_change_that_is_asked_for_again_is_made_once_and_answered_as_before() {
     env.check_replay();
 }
 
+/// Makes so many changes, and returns their keys.
+fn ask(env: &mut TestEnv, name: &str, changes: usize) -> Vec<Digest> {
+    let keys: Vec<String> = (0..changes).map(|number| format!("{name} {number}")).collect();
+    for key in &keys {
+        let failed = NoteBackup::Failed { reason: key.clone() };
+        env.ok(once(key, Command::NoteBackup(failed)));
+    }
+    keys.into_iter().map(|key| Digest::of(key.as_bytes())).collect()
+}
+
+#[test]
+fn very_many_answers_are_remembered_for_minutes_only() {
+    let mut env = TestEnv::new();
+    env.finalize();
+    let first = ask(&mut env, "first", 10_500);
+    let kept = |env: &TestEnv| first.iter().filter(|key| env.state.has_answered(key)).count();
+    assert_eq!(kept(&env), first.len(), "their callers may still try again");
+    env.pass(300_000);
+    let second = ask(&mut env, "second", 500);
+    assert!(second.iter().all(|key| env.state.has_answered(key)));
+    let all = kept(&env) + second.len();
+    assert!((9_900..=10_000).contains(&all), "{all}");
+}
+
 #[test]
 fn answers_are_forgotten_after_a_day() {
     let mut env = TestEnv::new();
     env.finalize();
-    let ask = |env: &mut TestEnv, day: &str| {
-        let keys: Vec<String> = (0..200).map(|number| format!("{day} {number}")).collect();
-        for key in &keys {
-            let failed = NoteBackup::Failed { reason: key.clone() };
-            env.ok(once(key, Command::NoteBackup(failed)));
-        }
-        keys.into_iter().map(|key| Digest::of(key.as_bytes())).collect::<Vec<_>>()
-    };
-    let first = ask(&mut env, "first");
+    let first = ask(&mut env, "first", 200);
     env.pass(DAY_MS / 2);
     assert!(first.iter().all(|key| env.state.has_answered(key)));
     env.pass(DAY_MS / 2);
-    let second = ask(&mut env, "second");
+    let second = ask(&mut env, "second", 200);
     assert!(!first.iter().any(|key| env.state.has_answered(key)));
     assert!(second.iter().all(|key| env.state.has_answered(key)));
 }
