@@ -35,6 +35,7 @@ const SECRETS_AND_QUOTAS: u32 = 2;
 /// * What users change is made once, however often they ask for it.
 /// * Quotas bound stored bytes and GPUs, too, and it is noted who has stored all that he may.
 /// * A deploy stage that failed says what serves in place of its revision.
+/// * An alias keeps its last move, and no others.
 const LEASES_AND_DIGESTS: u32 = 3;
 /// The newest. No release has it yet: until one does, it takes whatever new is gated; from then on the next one does.
 const NEWEST: u32 = LEASES_AND_DIGESTS;
@@ -253,6 +254,11 @@ impl State {
     /// Whether a deploy stage that failed says what serves in place of its revision.
     pub(crate) fn tells_what_serves(&self) -> bool {
         self.version >= LEASES_AND_DIGESTS
+    }
+
+    /// Whether an alias has all its moves, however many.
+    pub(crate) fn keeps_moves(&self) -> bool {
+        self.version < LEASES_AND_DIGESTS
     }
 
     /// How it is said that somebody cancelled a run: what the next version changes, for tests of upgrades.

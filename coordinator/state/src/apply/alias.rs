@@ -60,14 +60,9 @@ impl State {
                     moves: Vec::new(),
                     revision: 0,
                 });
-                entry.version = *version;
-                entry.revision = ctx.index;
-                entry.moves.push(AliasMove {
-                    version: *version,
-                    at: wall,
-                    by: by.clone(),
-                    by_hand: true,
-                });
+                let moved =
+                    AliasMove { version: *version, at: wall, by: by.clone(), by_hand: true };
+                entry.make(moved, ctx.index, self.keeps_moves());
             }
             None => drop(model.aliases.remove(alias)),
         }
@@ -100,7 +95,7 @@ impl State {
         if good.model != spec.model || to == spec.model_version {
             return;
         }
-        let wall = self.clock.wall;
+        let (wall, keeps_moves) = (self.clock.wall, self.keeps_moves());
         let Some(model) =
             self.models.get_mut(&(project.clone(), spec.model.clone())).map(Arc::make_mut)
         else {
@@ -112,9 +107,8 @@ impl State {
             return;
         }
         let from = Some(alias.version);
-        alias.version = to;
-        alias.revision = ctx.index;
-        alias.moves.push(AliasMove { version: to, at: wall, by: by.to_owned(), by_hand: false });
+        let moved = AliasMove { version: to, at: wall, by: by.to_owned(), by_hand: false };
+        alias.make(moved, ctx.index, keeps_moves);
         let kind = EventKind::AliasMoved {
             model: spec.model.clone(),
             alias: name.to_string(),

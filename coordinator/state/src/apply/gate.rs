@@ -331,10 +331,9 @@ impl State {
             revision: 0,
         });
         let from = (alias.version > 0).then_some(alias.version);
-        alias.version = number;
-        alias.revision = ctx.index;
         alias.protected = true;
-        alias.moves.push(AliasMove { version: number, at: wall, by: by.clone(), by_hand: false });
+        let moved = AliasMove { version: number, at: wall, by: by.clone(), by_hand: false };
+        alias.make(moved, ctx.index, self.keeps_moves());
         self.models.insert_mut(key, Arc::new(model));
         self.emit(
             ctx,

@@ -67,12 +67,23 @@ pub struct Alias {
     pub version: u64,
     /// Moves only by its gate, by rollback to a version that served, or by an override with a reason.
     pub protected: bool,
-    /// Oldest first.
+    /// The last ones, oldest first; events tell of all.
     pub moves: Vec<AliasMove>,
     /// The log's entry that moved it last. It only grows, also where the alias was removed and made again. 0 is that
     /// of no alias, so one whose moves were not counted yet has 1.
     #[serde(default = "uncounted")]
     pub revision: u64,
+}
+
+impl Alias {
+    /// Moves it by the log's entry `index`. Earlier moves stay only where the state `keeps_moves`.
+    pub(crate) fn make(&mut self, moved: AliasMove, index: u64, keeps_moves: bool) {
+        (self.version, self.revision) = (moved.version, index);
+        if !keeps_moves {
+            self.moves.clear();
+        }
+        self.moves.push(moved);
+    }
 }
 
 fn uncounted() -> u64 {

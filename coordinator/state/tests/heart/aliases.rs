@@ -41,6 +41,19 @@ fn a_protected_alias_moves_by_hand_only_with_a_reason() {
 }
 
 #[test]
+fn an_alias_does_not_grow_with_its_moves_once_no_older_program_follows() {
+    let mut env = two_versions();
+    let moves = |env: &TestEnv| -> Vec<u64> {
+        let alias = &env.state.models.first().expect("one").1.aliases["champion"];
+        alias.moves.iter().map(|moved| moved.version).collect()
+    };
+    assert_eq!(moves(&env), [1, 2]);
+    env.finalize();
+    env.ok(set("champion", Some(1), Some("the labels were wrong")));
+    assert_eq!(moves(&env), [1]);
+}
+
+#[test]
 fn a_free_alias_comes_moves_and_goes() {
     let mut env = two_versions();
     env.ok(set("latest", Some(1), None));
