@@ -58,7 +58,8 @@ pub(crate) async fn follow(core: &Core, plan: &LogPlan, sink: &Sink) -> Result<b
         let sealed = worker.log.clone();
         let (node, ended) = (worker.node.clone(), attempt.outcome.is_some());
         // Of a node that was removed, the leader ends the log: that is waited for.
-        let lost = view.state.nodes.get(&node).is_some_and(|node| node.liveness == Liveness::Lost);
+        let liveness = view.state.nodes.get(&node).map(|node| node.liveness);
+        let lost = liveness == Some(Liveness::Lost);
         drop(view);
         if !read_sealed(core, plan, &sealed, &mut reading).await? {
             return Ok(false);
@@ -69,7 +70,7 @@ pub(crate) async fn follow(core: &Core, plan: &LogPlan, sink: &Sink) -> Result<b
             return Ok(sink.send(Ok(end)).await.is_ok());
         }
         // After a failover, who follows goes on as soon as the agent is here.
-        let session = match plan.follow && !lost {
+        let session = match plan.follow && liveness.is_some() && !lost {
             true => core.live.meet(&node).await,
             false => core.live.session(&node),
         };

@@ -116,10 +116,6 @@ impl Links {
     /// Ways as the peer `own` with its certificate and its directory; they run on the current runtime.
     pub(crate) fn new(own: Own, identity: TlsIdentity, dir: &Path) -> Self {
         let heard = Arc::new(HeardLogs::open(dir, own.generation));
-        let put_back = CancellationToken::new();
-        if heard.put_back().is_some() {
-            put_back.cancel();
-        }
         Self(Arc::new(Inner {
             own,
             identity: ArcSwap::from_pointee(identity),
@@ -139,7 +135,7 @@ impl Links {
             attached: CancellationToken::new(),
             untimely: Mutex::default(),
             left: CancellationToken::new(),
-            put_back,
+            put_back: CancellationToken::new(),
             silent: watch::Sender::new(None),
         }))
     }

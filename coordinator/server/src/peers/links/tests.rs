@@ -8,13 +8,9 @@ use super::*;
 
 fn links() -> (Links, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a folder");
-    (links_in(dir.path()), dir)
-}
-
-fn links_in(dir: &Path) -> Links {
     let ca = Ca::create("test", SystemTime::now()).expect("a CA");
     let own = Own { group: 7, generation: 1, peer: 1, address: String::new() };
-    Links::new(own, ca.issue_peer(1, SystemTime::now()).expect("issued"), dir)
+    (Links::new(own, ca.issue_peer(1, SystemTime::now()).expect("issued"), dir.path()), dir)
 }
 
 #[tokio::test]
@@ -45,10 +41,9 @@ async fn what_waited_for_a_peer_that_has_started_again_is_sent_and_not_given_up(
 
 #[tokio::test]
 async fn messages_wait_for_the_start_unless_it_will_never_come() {
-    let (links, dir) = links();
-    assert!(poll!(pin!(links.until_inlet())).is_pending());
-    links.heard().note_put_back("it has less");
-    links.heard().save();
-    let again = links_in(dir.path());
-    assert!(matches!(poll!(pin!(again.until_inlet())), std::task::Poll::Ready(None)));
+    let (links, _dir) = links();
+    let mut waiting = pin!(links.until_inlet());
+    assert!(poll!(&mut waiting).is_pending());
+    links.heed(&heard::refusal("it has less".into()));
+    assert!(matches!(poll!(waiting), std::task::Poll::Ready(None)));
 }
