@@ -9,15 +9,17 @@ use runyard_blobs::StoreError;
 use runyard_types::{Digest, ProjectName};
 
 pub use crate::archive::Written;
+pub use crate::backup::SealingKey;
 pub use crate::live::{Abilities, Live};
 pub use crate::peers::{allows_two, relieved};
 pub use crate::reconcile::{
-    Kept, Leaving, Outlook, Pass, forget, leaving, monitor, outlook, place, promotion, untold,
-    variables,
+    Kept, Leaving, Outlook, Pass, ReadText, deploy, forget, leaving, monitor, outlook, place,
+    promotion, untold, variables,
 };
+pub use crate::services::{Nonce, open_secret, set_secret};
 pub use crate::session::{
-    Pushed, TakenIn, admit, closable, hello, missing, note_orphans, orphans_news, releases, sealed,
-    take_in,
+    Pushed, TakenIn, admit, closable, hello, missing, note_orphans, note_revisions, orphans_news,
+    releases, sealed, secrets_for, take_in,
 };
 pub use crate::truth::View;
 

@@ -53,7 +53,7 @@ impl One {
 
 /// The group's sealing key, the same in all its peers. It has those with it whose place it took: what they sealed opens still.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct SealingKey {
+pub struct SealingKey {
     own: One,
     /// The newest first; one more each time that somebody has the key replaced.
     before: Vec<One>,
@@ -81,7 +81,8 @@ impl SealingKey {
         One(blake3::derive_key("runyard 2026-12-17 sealing key of an older group", ca_key)).into()
     }
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    /// From its form in files.
+    pub fn parse(text: &str) -> Option<Self> {
         let all: Option<Vec<One>> = text.trim().lines().map(One::parse).collect();
         let mut all = all?.into_iter();
         Some(Self { own: all.next()?, before: all.collect() })

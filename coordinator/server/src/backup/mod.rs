@@ -24,7 +24,7 @@ pub use header::{StoreSummary, Summary};
 pub(crate) use anew::clear_unfinished;
 pub(crate) use folder::list_in_store;
 pub(crate) use keeper::keep;
-pub(crate) use key::SealingKey;
+pub use key::SealingKey;
 pub(crate) use save::{save, write};
 
 #[cfg(test)]

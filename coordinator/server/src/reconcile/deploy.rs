@@ -15,7 +15,7 @@ use runyard_state::entity::{
 use runyard_state::{
     AdvanceRevision, Command, Deploy, FailTask, ReportRevision, RevisionFate, RevisionStep, State,
 };
-use runyard_types::{Cause, ProjectName, TaskKey};
+use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
 use tonic::Status;
 
 use super::Pass;
@@ -32,31 +32,14 @@ const PREPARE_MS_MAX: u64 = 30 * 60_000;
 /// How often room is looked for where something waits for it.
 const ROOM_EVERY: Duration = Duration::from_secs(1);
 
+/// Reads a text file of a run's code snapshot, by the snapshot's root and the file's path; or says why it can't.
+pub type ReadText<'a> = &'a dyn Fn(&Run, Digest, &str) -> Result<String, String>;
+
 pub(super) async fn pass(core: Core) -> Result<Pass, Status> {
     let view = core.truth.view();
-    let mut commands = Vec::new();
-    for key in view.state.active.iter() {
-        commands.extend(begin(&core, &view.state, key));
-    }
-    let mut due = None;
-    for deployment in view.state.deployments.values() {
-        commands.extend(follow(&view.state, deployment));
-        for revision in &deployment.revisions {
-            let elapsed = core.truth.elapsed(&view.state).0;
-            let (command, wait) = judge(&core.live, elapsed, &view.state, deployment, revision);
-            commands.extend(command);
-            due = match (due, wait) {
-                (Some(a), Some(b)) => Some(std::cmp::min::<u64>(a, b)),
-                (a, b) => a.or(b),
-            };
-        }
-    }
-    if !view.state.deployments.is_empty()
-        && !view.state.queued.is_empty()
-        && core.live.is_due("room for what waits", ROOM_EVERY)
-    {
-        commands.extend(room::make(&core.live, &view.state, core.truth.elapsed(&view.state)));
-    }
+    let now = core.truth.elapsed(&view.state);
+    let (commands, due) =
+        deploy(&core.live, &view.state, now, &|run, root, path| read_text(&core, run, root, path));
     for command in commands {
         // One at a time: a refused one is a decision that came too late.
         if let Err(crate::truth::Denied::Refused(refusal)) = core.truth.propose(command).await {
@@ -64,6 +47,39 @@ pub(super) async fn pass(core: Core) -> Result<Pass, Status> {
         }
     }
     Ok(due.map_or(Pass::Asleep, |ms| Pass::In(Duration::from_millis(ms.clamp(10, 1_000)))))
+}
+
+/// What is due for deployments at `now` on the elapsed clock, each to be proposed by itself; and in how many milliseconds to
+/// look again.
+pub fn deploy(
+    live: &Live,
+    state: &State,
+    now: DurationMs,
+    read: ReadText<'_>,
+) -> (Vec<Command>, Option<u64>) {
+    let mut commands = Vec::new();
+    for key in state.active.iter() {
+        commands.extend(begin(read, state, key));
+    }
+    let mut due = None;
+    for deployment in state.deployments.values() {
+        commands.extend(follow(state, deployment));
+        for revision in &deployment.revisions {
+            let (command, wait) = judge(live, now.0, state, deployment, revision);
+            commands.extend(command);
+            due = match (due, wait) {
+                (Some(a), Some(b)) => Some(std::cmp::min::<u64>(a, b)),
+                (a, b) => a.or(b),
+            };
+        }
+    }
+    if !state.deployments.is_empty()
+        && !state.queued.is_empty()
+        && live.is_due("room for what waits", ROOM_EVERY)
+    {
+        commands.extend(room::make(live, state, now));
+    }
+    (commands, due)
 }
 
 /// The new revision of a deployment whose alias a person has moved: what serves, with the model that the
@@ -107,7 +123,7 @@ fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
 }
 
 /// The new revision that a deploy stage asks for.
-fn begin(core: &Core, state: &State, key: &TaskKey) -> Option<Command> {
+fn begin(read: ReadText<'_>, state: &State, key: &TaskKey) -> Option<Command> {
     let task = state
         .tasks
         .get(key)
@@ -123,7 +139,7 @@ fn begin(core: &Core, state: &State, key: &TaskKey) -> Option<Command> {
         return None;
     }
     let made = access::still_deploys(state, run)
-        .and_then(|()| spec(core, state, run, stage, deploy, task));
+        .and_then(|()| spec(read, state, run, stage, deploy, task));
     match made {
         Ok(spec) => Some(Command::Deploy(Box::new(Deploy {
             project: key.project.clone(),
@@ -153,7 +169,7 @@ fn secrets_now<'a>(
 }
 
 fn spec(
-    core: &Core,
+    read: ReadText<'_>,
     state: &State,
     run: &Run,
     stage: &runyard_pipeline::Stage,
@@ -181,7 +197,7 @@ fn spec(
         variables.insert(runyard_pipeline::param_variable(&name), value);
     }
     let warm_up = match (&deploy.ready.warm_up, run.code_root) {
-        (Some(path), Some(root)) => read_text(core, run, root, path)?,
+        (Some(path), Some(root)) => read(run, root, path)?,
         (Some(path), None) => {
             return Err(format!("warm-up: there is no code snapshot that could hold {path}"));
         }
@@ -211,12 +227,7 @@ fn spec(
     })
 }
 
-fn read_text(
-    core: &Core,
-    run: &Run,
-    root: runyard_types::Digest,
-    path: &str,
-) -> Result<String, String> {
+fn read_text(core: &Core, run: &Run, root: Digest, path: &str) -> Result<String, String> {
     let source = core.store.source(&run.project);
     let at = RelPath::parse(path).map_err(|error| format!("warm-up: {error}"))?;
     let tree = core.store.tree(&run.project, root).map_err(|error| format!("warm-up: {error}"))?;

@@ -29,6 +29,7 @@ mod upgrade;
 pub use archive::{Kept, Leaving, leaving};
 pub(crate) use demands::{lasts_ms, queue_with};
 pub(crate) use deploy::no_room_for_both;
+pub use deploy::{ReadText, deploy};
 pub(crate) use drain::{awaited, evict_all};
 pub use gate::promotion;
 pub(crate) use liveness::replaceable_at;

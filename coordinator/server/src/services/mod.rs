@@ -35,5 +35,6 @@ pub(crate) use fleet::FleetService;
 pub(crate) use models::ModelsService;
 pub(crate) use runs::RunsService;
 pub(crate) use sealing::{pass as seal_anew, sealed_with};
-pub(crate) use vault::open as open_secret;
+pub use secrets::set_secret;
+pub use vault::{Nonce, open as open_secret};
 pub(crate) use workers::{Arrival, WorkersService};

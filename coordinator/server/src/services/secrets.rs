@@ -10,8 +10,10 @@ use runyard_types::ProjectName;
 use tonic::Status;
 
 use super::change::change;
-use super::{names, vault};
+use super::names;
+use super::vault::{self, Nonce};
 use crate::access::Principal;
+use crate::backup::SealingKey;
 use crate::core::Core;
 use crate::errors::{chain, status};
 
@@ -73,16 +75,14 @@ pub(super) async fn set(
     request: SetSecretRequest,
 ) -> Result<SecretInfo, Status> {
     let place = (names::project(&request.project)?, name(&request.name)?);
-    check(&request.value)?;
     loop {
         let view = core.truth.view();
         let key = core.group.sealing_key_of(&view.state);
         let key = key.map_err(|error| Status::internal(chain(&error)))?;
-        let sealed = vault::seal(&key, &place.0, &place.1, &request.value);
-        let sealed = sealed.map_err(|error| Status::internal(error.to_string()))?;
-        let ((project, name), by) = (place.clone(), principal.name.clone());
-        let key = view.state.sealing_key();
-        let command = SetSecret { project, name, sealed, key, principal: by };
+        let nonce = vault::nonce().map_err(|error| Status::internal(error.to_string()))?;
+        let by = principal.name.clone();
+        let command = set_secret(&view.state, &key, nonce, place.clone(), &request.value, by)?;
+        let key = command.key;
         let made = change(core, principal.key, Command::SetSecret(command)).await;
         // Else another sealing key came while it was on its way, and it is sealed with that one.
         if made.is_ok() || core.truth.view().state.sealing_key() == key {
@@ -95,6 +95,24 @@ pub(super) async fn set(
     secret
         .map(|secret| shown(&place.1, secret))
         .ok_or_else(|| Status::not_found(format!("the secret {} is gone again", place.1)))
+}
+
+/// The command that gives a secret this value, sealed with the `key` that the state goes by.
+///
+/// # Errors
+/// No stage could be given such a value.
+pub fn set_secret(
+    state: &State,
+    key: &SealingKey,
+    nonce: Nonce,
+    (project, name): (ProjectName, SecretName),
+    value: &[u8],
+    principal: String,
+) -> Result<SetSecret, Status> {
+    check(value)?;
+    let sealed = vault::seal_by(nonce, key, &project, &name, value);
+    let sealed = sealed.map_err(|error| Status::internal(error.to_string()))?;
+    Ok(SetSecret { project, name, sealed, key: state.sealing_key(), principal })
 }
 
 pub(super) async fn remove(

@@ -11,6 +11,9 @@ use crate::backup::SealingKey;
 
 const NONCE_BYTES: usize = 24;
 
+/// What makes one sealed value unlike all others. None may come twice with one key.
+pub type Nonce = [u8; NONCE_BYTES];
+
 /// The system gave no random bytes, or the value is beyond all bounds.
 #[derive(Debug, thiserror::Error)]
 #[error("the secret cannot be sealed")]
@@ -35,9 +38,24 @@ pub(super) fn seal(
     name: &SecretName,
     value: &[u8],
 ) -> Result<Sealing, SealError> {
-    // It must not come twice, also not in a machine that was resumed from a snapshot: only the system's generator knows of that.
+    seal_by(nonce()?, key, project, name, value)
+}
+
+/// It must not come twice, also not in a machine that was resumed from a snapshot: only the system's generator knows of that.
+pub(super) fn nonce() -> Result<Nonce, SealError> {
     let mut nonce = [0; NONCE_BYTES];
     SystemRandom::new().fill(&mut nonce).map_err(|_| SealError)?;
+    Ok(nonce)
+}
+
+/// Seals a value for its place, by a nonce that was drawn for it alone.
+pub(super) fn seal_by(
+    nonce: Nonce,
+    key: &SealingKey,
+    project: &ProjectName,
+    name: &SecretName,
+    value: &[u8],
+) -> Result<Sealing, SealError> {
     let payload = Payload { msg: value, aad: &place(project, name) };
     let cipher = ciphers(key).next().ok_or(SealError)?;
     let sealed = cipher.encrypt(&XNonce::from(nonce), payload).map_err(|_| SealError)?;
@@ -45,7 +63,7 @@ pub(super) fn seal(
 }
 
 /// The value, if it was sealed for this place with this key, or one before it.
-pub(crate) fn open(
+pub fn open(
     key: &SealingKey,
     project: &ProjectName,
     name: &SecretName,

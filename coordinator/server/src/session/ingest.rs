@@ -5,7 +5,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_proto::agent::{NodeHealth, Phase, Report, WorkerReport};
+use runyard_proto::agent::{NodeHealth, Phase, Report, RevisionReport, WorkerReport};
 use runyard_proto::v1::Device;
 use runyard_state::entity::{Attempt, WorkerPhase};
 use runyard_state::{
@@ -108,11 +108,7 @@ async fn ingest_host(
 
 /// Takes in what a report tells of the work on a node.
 async fn ingest_work(core: &Core, node: &NodeName, report: Report) -> Result<(), Status> {
-    for revision in report.revisions {
-        if let Some(key) = super::service::revision_key(&revision) {
-            core.live.set_revision(node, key, revision);
-        }
-    }
+    note_revisions(&core.live, node, report.revisions);
     ingest_workers(core, node, report.workers).await?;
     // After its ends: who has ended was not asked to. Nothing new comes there since its health was noted.
     if report.health.as_ref().is_some_and(|health| health.leaving) {
@@ -120,6 +116,15 @@ async fn ingest_work(core: &Core, node: &NodeName, report: Report) -> Result<(),
     }
     orphans::note(&core.live, &core.truth.view().state, node, &report.orphans);
     orphans::tell(core, node).await
+}
+
+/// Notes what the gateway of a node says of revisions.
+pub fn note_revisions(live: &Live, node: &NodeName, reports: Vec<RevisionReport>) {
+    for report in reports {
+        if let Some(key) = super::service::revision_key(&report) {
+            live.set_revision(node, key, report);
+        }
+    }
 }
 
 /// Makes known why nothing new should run on a node, if that is news.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use runyard_pipeline::SecretName;
 use runyard_proto::agent::{Secret, SecretsRequest, SecretsResponse};
@@ -12,6 +13,7 @@ use tonic::Status;
 
 use super::convert;
 use crate::access::{Record, still_submits};
+use crate::backup::SealingKey;
 use crate::core::Core;
 use crate::errors::{chain, status};
 use crate::services::open_secret;
@@ -29,11 +31,14 @@ pub(super) async fn give(
     let worker = convert::worker_key(&request.project, &request.worker)?;
     // Whose the attempt is now, only a leader knows that still is one.
     let view = core.truth.read().await.map_err(status)?;
-    let names = granted(&view.state, &node, &worker);
-    let answer = names.and_then(|names| Ok((open(core, &view.state, &worker, &names)?, names)));
+    let key = || {
+        let key = core.group.sealing_key_of(&view.state);
+        key.map_err(|error| Status::internal(chain(&error)))
+    };
+    let answer = secrets_for(&view.state, &node, &worker, key);
     let (result, message) = match &answer {
-        Ok((_, names)) => {
-            let names: Vec<&str> = names.iter().map(SecretName::as_str).collect();
+        Ok(secrets) => {
+            let names: Vec<&str> = secrets.iter().map(|secret| secret.name.as_str()).collect();
             ("ok", names.join(", "))
         }
         // The door notes it.
@@ -53,7 +58,22 @@ pub(super) async fn give(
         times: 1,
         ..Record::default()
     });
-    Ok(SecretsResponse { secrets: answer?.0 })
+    Ok(SecretsResponse { secrets: answer? })
+}
+
+/// The values that a node is given for a worker, opened with the group's `key`.
+///
+/// # Errors
+/// The worker is not the node's or not about to start, or one of its secrets can't be had.
+pub fn secrets_for(
+    state: &State,
+    node: &NodeName,
+    worker: &WorkerKey,
+    key: impl FnOnce() -> Result<Arc<SealingKey>, Status>,
+) -> Result<Vec<Secret>, Status> {
+    let names = granted(state, node, worker)?;
+    let key = key()?;
+    open(&key, state, worker, &names)
 }
 
 /// The names of the secrets that a node may have for a worker: it is about to start it, the stage names them (A15, A16), and he
@@ -98,14 +118,12 @@ fn granted(
 }
 
 fn open(
-    core: &Core,
+    key: &SealingKey,
     state: &State,
     worker: &WorkerKey,
     names: &BTreeSet<SecretName>,
 ) -> Result<Vec<Secret>, Status> {
     let project = &worker.attempt.task.project;
-    let key = core.group.sealing_key_of(state);
-    let key = key.map_err(|error| Status::internal(chain(&error)))?;
     let mut secrets = Vec::new();
     for name in names {
         let remedy = format!("an admin sets it: `runyard secrets set {name}`");
@@ -114,7 +132,7 @@ fn open(
                 "project {project} has no secret {name} any more; {remedy}"
             ))
         })?;
-        let value = open_secret(&key, project, name, &known.sealed).ok_or_else(|| {
+        let value = open_secret(key, project, name, &known.sealed).ok_or_else(|| {
             Status::failed_precondition(format!(
                 "the secret {name} was sealed with another key than the group has now; {remedy}"
             ))
