@@ -10,6 +10,7 @@ use runyard_proto::agent::{DesiredWorker, Report, SealRequest, WorkerSpec};
 use runyard_types::{Cause, NodeName, Outcome, WorkerKey};
 
 use crate::clock::Clock;
+use crate::gateway::Gateway;
 use crate::node::{End, Folder, HostDisk, Process};
 use crate::random::Random;
 use crate::told::outputs;
@@ -21,6 +22,8 @@ const GRACE_MS: u64 = 10_000;
 const STOPPED_WITHIN: u64 = 3;
 /// What runs this has ended in a moment, as a rule.
 const SHORT: &str = "true";
+/// Where replicas listen.
+const PORT: u16 = 8_000;
 /// For so many seconds a coordinator may be silent.
 const SILENT_MAX: u32 = 8;
 
@@ -74,6 +77,7 @@ pub(crate) struct Agent {
     pub(crate) processes: BTreeMap<WorkerKey, Process>,
     /// Counts the agent's lives: what a dead one had planned does not happen.
     pub(crate) life: u64,
+    pub(crate) gateway: Option<Gateway>,
     memory: Option<Memory>,
 }
 
@@ -109,6 +113,7 @@ impl Agent {
             disk: HostDisk::default(),
             processes: BTreeMap::new(),
             life: 0,
+            gateway: None,
             memory: None,
         }
     }
@@ -151,6 +156,7 @@ impl Agent {
     /// The agent dies; its workers run on.
     pub(crate) fn crash(&mut self) {
         self.memory = None;
+        self.gateway.iter_mut().for_each(|gateway| gateway.routes.clear());
         self.life += 1;
     }
 
@@ -222,11 +228,15 @@ impl Agent {
             ToAgent::Reconnect => self.connect(random, &mut wishes),
             // A session is a stream: nothing of it comes after the next one was opened.
             ToAgent::Desired(session, _) if session != self.disk.session => {}
-            ToAgent::Desired(_, set) => {
+            ToAgent::Desired(_, mut set) => {
+                let routes = std::mem::take(&mut set.routes);
                 let Desired { set, specs, .. } = runyard_daemon::desired(set);
                 if set.at >= memory.core.seen() {
                     memory.told.extend(specs);
                     self.note_doomed(&set);
+                    if let Some(gateway) = &mut self.gateway {
+                        gateway.routes = routes;
+                    }
                 }
                 self.input(Input::Desired(set), random, &mut wishes);
             }
@@ -322,6 +332,7 @@ impl Agent {
         let cut = self.processes.get(&key).is_some_and(|before| before.wiped);
         let spec = self.spec(&key);
         let is_short = spec.is_some_and(|spec| spec.command == SHORT);
+        let serves = spec.is_some_and(|spec| spec.serve.is_some());
         let rule = spec.and_then(|spec| spec.checkpoints.as_ref());
         let process = Process {
             alive: true,
@@ -344,7 +355,10 @@ impl Agent {
             0..90 => random.between(100, 20_000),
             _ => random.between(100, 300_000),
         };
-        wishes.later.push((after, Local::End { key: key.clone(), stopped: false }));
+        // Most replicas run until they are stopped.
+        if !serves || end == End::Failure {
+            wishes.later.push((after, Local::End { key: key.clone(), stopped: false }));
+        }
         self.input(Input::Started { key }, random, wishes);
     }
 
@@ -363,6 +377,8 @@ impl Agent {
         let is_short = spec.is_some_and(|spec| spec.command == SHORT);
         let rule = spec.and_then(|spec| spec.checkpoints.as_ref());
         let goes_on = rule.is_some_and(|rule| !rule.step.is_empty());
+        let port = if spec.is_some_and(|spec| spec.serve.is_some()) { PORT } else { 0 };
+        let has_secrets = spec.is_some_and(|spec| !spec.secrets.is_empty());
         let is_rotten = goes_on && random.chance(100);
         let Some(memory) = &mut self.memory else { return };
         let fails = random.chance(20);
@@ -383,7 +399,8 @@ impl Agent {
                     let outcome = failure(Cause::Error, &reason);
                     return soon(10, 2_000, Input::NotStarted { key, outcome });
                 }
-                soon(10, if is_short { 200 } else { 2_000 }, Input::Prepared { key, port: 0 });
+                wishes.send.extend(has_secrets.then(|| ToServer::Secrets(key.clone())));
+                soon(10, if is_short { 200 } else { 2_000 }, Input::Prepared { key, port });
             }
             Effect::CancelPrepare(key) => {
                 let outcome = Outcome::Ended { cause: Cause::Error, reason: "given up".into() };
@@ -445,6 +462,7 @@ impl Agent {
         for (key, process) in &mut self.processes {
             process.save(key, now, random);
         }
+        self.gateway.iter_mut().for_each(|gateway| gateway.tick(random));
         if self.silent >= SILENT_MAX && self.memory.is_some() {
             self.silent = 0;
             self.server = next_of(&self.servers, self.server);
@@ -453,7 +471,8 @@ impl Agent {
         }
         let Some(memory) = &self.memory else { return wishes };
         let orphans = memory.orphans.iter().map(ToString::to_string).collect();
-        let report = Report { workers: self.reports(), orphans, ..Report::default() };
+        let revisions = self.gateway.as_ref().map(Gateway::reports).unwrap_or_default();
+        let report = Report { workers: self.reports(), revisions, orphans, ..Report::default() };
         wishes.send.push(ToServer::Report(self.disk.session, report));
         for (key, status) in memory.core.workers() {
             let from = memory.sealed.get(key).copied().unwrap_or(0);

@@ -2,9 +2,13 @@
 
 use runyard_state::entity::{Alias, GateVerdict, Model};
 use runyard_state::{Command, DecideGate, SetAlias, State};
-use runyard_types::Digest;
+use runyard_types::{Digest, TaskKey};
 
+use crate::deployments::{Rights, goes_back};
 use crate::random::Random;
+
+/// Who moves it by hand.
+pub(crate) const PERSON: &str = "ops";
 
 /// What the alias names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +28,12 @@ fn champion(state: &State) -> Option<Champion> {
     Some(Champion { root: model.version(alias.version)?.root, is_protected: alias.protected })
 }
 
+/// What it names, if a person has put it there.
+pub(crate) fn put_by_hand(state: &State) -> Option<Digest> {
+    let is_by_hand = alias(state)?.1.moves.last()?.by.starts_with(PERSON);
+    champion(state).filter(|_| is_by_hand).map(|champion| champion.root)
+}
+
 /// Somebody wants it at another version, or gone; with a reason, a blank one, or none.
 pub(crate) fn by_hand(state: &State, random: &mut Random) -> Option<Command> {
     let (model, alias) = alias(state)?;
@@ -33,7 +43,7 @@ pub(crate) fn by_hand(state: &State, random: &mut Random) -> Option<Command> {
         model: model.name.clone(),
         alias: model.aliases.keys().next()?.clone(),
         version: random.chance(900).then(|| 1 + random.below(model.versions.len() as u64)),
-        principal: "ops".to_owned(),
+        principal: PERSON.to_owned(),
         override_reason: reason.map(str::to_owned),
         expected_revision: random.chance(500).then_some(alias.revision),
     }))
@@ -45,7 +55,12 @@ pub(crate) fn may_move(command: &Command) -> bool {
 }
 
 /// From one entry to the next the alias went where these commands, which were `taken`, had a right to put it, and nowhere else.
-pub(crate) fn check_moves(before: &State, taken: &[Command], after: &State) -> Result<(), String> {
+pub(crate) fn check_moves(
+    before: &State,
+    taken: &[Command],
+    after: &State,
+    rights: &Rights,
+) -> Result<(), String> {
     let mut due = champion(before);
     for command in taken {
         match command {
@@ -53,12 +68,15 @@ pub(crate) fn check_moves(before: &State, taken: &[Command], after: &State) -> R
                 due = Some(promoted(gate, due, after)?);
             }
             Command::SetAlias(set) => due = overridden(set, due, after)?,
+            command if goes_back(command) => due = gone_back(due, after, rights),
             _ => {}
         }
     }
     match champion(after) {
         is if is == due => Ok(()),
-        is => Err(format!("the alias names {is:?}, and gates and overrides have it at {due:?}")),
+        is => Err(format!(
+            "the alias names {is:?}, and gates, overrides and rollbacks have it at {due:?}"
+        )),
     }
 }
 
@@ -68,11 +86,21 @@ fn promoted(gate: &DecideGate, was: Option<Champion>, state: &State) -> Result<C
     if gate.champion != was.map(|was| was.root) {
         return Err(format!("{key} passed against {:?}, and {was:?} stands", gate.champion));
     }
-    let run = key.run().and_then(|run| state.run(&key.project, run));
-    let mut tasks = run.into_iter().flat_map(|run| state.tasks_of(run));
-    let model = tasks.find_map(|task| task.result.outputs.get("model"));
-    let model = model.ok_or_else(|| format!("{key} passed, and its run has no model"))?;
-    Ok(Champion { root: model.root, is_protected: true })
+    let root =
+        trained(key, state).ok_or_else(|| format!("{key} passed, and its run has no model"))?;
+    Ok(Champion { root, is_protected: true })
+}
+
+/// The model that the run of a gate has trained.
+pub(crate) fn trained(gate: &TaskKey, state: &State) -> Option<Digest> {
+    let run = state.run(&gate.project, gate.run()?)?;
+    state.tasks_of(run).find_map(|task| task.result.outputs.get("model")).map(|model| model.root)
+}
+
+/// A rollback leaves it where it is, or takes it along to a model that has served.
+fn gone_back(was: Option<Champion>, state: &State, rights: &Rights) -> Option<Champion> {
+    let served = champion(state).map(|is| is.root).filter(|root| rights.knows_served(*root));
+    was.map(|was| Champion { root: served.unwrap_or(was.root), ..was })
 }
 
 fn overridden(

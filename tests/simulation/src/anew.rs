@@ -6,13 +6,14 @@ use runyard_consensus::PeerId;
 use runyard_daemon::core::Input;
 use runyard_state::entity::WorkerPhase;
 use runyard_state::{Command, State, StopOrphan};
-use runyard_types::{NodeName, WorkerKey};
+use runyard_types::{NodeName, WorkerKey, encode};
 
 use crate::agent::Local;
 use crate::clock::START_MS;
 use crate::history::has_run;
 use crate::operator::SEATS_MAX;
 use crate::seat::Seat;
+use crate::secrets::{self, Secrets};
 use crate::server::{self, After};
 use crate::world::{Event, World, leads};
 
@@ -38,14 +39,19 @@ impl World {
     }
 
     /// Now and then somebody saves a copy of the state as one coordinator has it.
-    pub(crate) fn save_backup(&mut self) {
+    pub(crate) fn save_backup(&mut self) -> Result<(), String> {
         if self.random.chance(100)
             && let Some(server) =
                 self.random.pick(&self.seats).and_then(|seat| seat.server.as_ref())
             && server.state().nodes.size() == self.hosts.len()
         {
+            if !server.state().secrets.is_empty() {
+                secrets::check_hidden("a backup", &encode(server.state()))?;
+            }
+            self.history.secrets.check_opens(server.index(), server.state())?;
             self.backup = Some(server.state().clone());
         }
+        Ok(())
     }
 
     /// All others are lost for good, and one coordinator goes on alone with what it has. `false` if it is alone already,
@@ -84,7 +90,7 @@ impl World {
         }
         let known = remains.identity.generation.max(remains.term).max(remains.last_index);
         let generation = self.next_generation(known);
-        remains.machine.state.begin_anew(Some(id.0));
+        renew(&mut remains.machine.state, Some(id))?;
         remains.machine.index = generation;
         let state = remains.machine.state.clone();
         remains.begin_anew(generation).map_err(failed)?;
@@ -102,10 +108,11 @@ impl World {
         let id = PeerId(self.seats.len() as u64 + 1);
         let seat = Seat::new(id, true, &mut self.random);
         let generation = self.next_generation(0);
-        state.begin_anew(None);
+        renew(&mut state, None)?;
         server::restore(&seat.disk, id, generation, &state)
             .map_err(|error| format!("the backup can't be restored: {error}"))?;
         self.seats.push(seat);
+        self.summary.secrets_restored += state.secrets.size() as u64;
         self.begin_anew(generation, id, state);
         self.after(1_000, Event::PeerUp(self.seats.len() - 1));
         self.summary.restored += 1;
@@ -176,4 +183,11 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// Makes it the first state of a group of one, with the secrets that it had.
+fn renew(state: &mut State, own: Option<PeerId>) -> Result<(), String> {
+    let secrets = Secrets::of(0, state);
+    state.begin_anew(own.map(|own| own.0));
+    secrets.check_opens(0, state)
 }

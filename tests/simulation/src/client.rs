@@ -146,14 +146,19 @@ impl Client {
 }
 
 fn submission(now: u64, random: &mut Random) -> SubmitRun {
-    let keys = u128::from(random.below(1 << 60));
+    let keys = random.below(1 << 60);
     let text = pipelines::ALL[random.below(pipelines::ALL.len() as u64) as usize];
+    submission_of(text, "ann", now, keys)
+}
+
+/// `keys`: what is random in its key.
+pub(crate) fn submission_of(text: &str, principal: &str, now: u64, keys: u64) -> SubmitRun {
     let parsed = runyard_pipeline::parse("runyard.yaml", text).expect("our own pipelines parse");
     SubmitRun {
         project: ProjectName::default_project(),
         idempotency: IdempotencyKey {
-            principal: "ann".into(),
-            key: Uid(ulid::Ulid::from_parts(START_MS + now, keys)),
+            principal: principal.into(),
+            key: Uid(ulid::Ulid::from_parts(START_MS + now, u128::from(keys))),
             request: Digest::of(text.as_bytes()),
         },
         pipeline: parsed.pipeline,

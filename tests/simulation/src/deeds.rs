@@ -1,5 +1,6 @@
 //! What coordinators and hosts do: checked at once, and carried out in the world.
 
+use prost::Message as _;
 use runyard_consensus::{Fatal, Input, PeerId, SnapshotMark};
 use runyard_state::State;
 use runyard_state::entity::Attempt;
@@ -9,9 +10,9 @@ use crate::agent::{Agent, Wishes};
 use crate::network::Place;
 use crate::random::Random;
 use crate::server::{Out, Server, Turn};
-use crate::wire::{ToPeer, ToServer};
-use crate::witness;
+use crate::wire::{ToAgent, ToPeer, ToServer};
 use crate::world::{Event, World, trace};
+use crate::{deployments, secrets, witness};
 
 /// How long the product's leader waits for another change before it tells the others that the last one is committed.
 const TELL_MS: u64 = 5;
@@ -40,7 +41,37 @@ impl World {
             return self.serve(to, |server, turn| server.step(turn, lost));
         };
         self.summary.snapshots += 1;
-        self.serve(to, |server, turn| server.receive(turn, mark, &bytes))
+        self.serve(to, |server, turn| server.receive(turn, mark, &bytes))?;
+        self.summary.secrets_fetched += self.check_opens(to)?;
+        Ok(())
+    }
+
+    /// A coordinator can open the secrets as they were set. How many it has.
+    pub(crate) fn check_opens(&self, peer: usize) -> Result<u64, String> {
+        let Some(server) = &self.seats[peer].server else { return Ok(0) };
+        self.history.secrets.check_opens(server.index(), server.state())?;
+        Ok(server.state().secrets.size() as u64)
+    }
+
+    /// What a coordinator has decided of deployments and secrets, and that it sends no secret's value to anybody else.
+    fn check_out(&mut self, out: &Out) -> Result<(), String> {
+        for (view, deploy) in &out.deploys {
+            deployments::check_asked(&view.state, deploy)?;
+        }
+        for given in &out.given {
+            self.history.secrets.check_given(given, &mut self.summary)?;
+        }
+        for envelope in &out.peers {
+            secrets::check_hidden("a message to a peer", &envelope.bytes)?;
+        }
+        for (_, message) in &out.agents {
+            if let ToAgent::Desired(_, set) = message
+                && !self.history.state().secrets.is_empty()
+            {
+                secrets::check_hidden("a desired set", &set.encode_to_vec())?;
+            }
+        }
+        Ok(())
     }
 
     /// Lets a coordinator do something, checks what it did, and carries out what came of it.
@@ -95,6 +126,9 @@ impl World {
         let (own, life) = (Place::peer(peer), self.seats[peer].life);
         if self.options.trace && !out.refused.is_empty() {
             trace(self.now, &(self.seats[peer].id, &out.refused));
+        }
+        if self.people.is_some() {
+            self.check_out(&out)?;
         }
         self.summary.handed_over += u64::from(out.hands_over);
         for (known, served) in out.reads {

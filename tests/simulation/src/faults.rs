@@ -195,6 +195,7 @@ impl World {
         let (life, is_slow) = (seat.life, seat.slow_ms.is_some());
         seat.server.insert(server).peer.set_slow(is_slow);
         self.serve(peer, |server, turn| server.wake(turn))?;
+        self.check_opens(peer)?;
         self.after(100, Event::Reconcile(peer, life));
         Ok(())
     }

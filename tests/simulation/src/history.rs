@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_consensus::PeerId;
-use runyard_state::{Applied, EventKind, State};
+use runyard_state::{Applied, EventKind, Refusal, State};
 use runyard_types::{NodeName, ProjectName, RunName, Uid};
 
 use crate::agent::Agent;
 use crate::checkpoints::Ended;
 use crate::clock::RATE_OFF_MAX;
+use crate::deployments::Rights;
 use crate::machine::{Record, first_state};
 use crate::replace::is_relief;
+use crate::secrets::Secrets;
 use crate::summary::Summary;
 use crate::{aliases, witness};
 
@@ -38,13 +40,16 @@ pub(crate) struct History {
     pub(crate) relieved: Vec<(u64, Option<u64>)>,
     /// What attempts had saved when they ended.
     pub(crate) ended: Ended,
+    rights: Rights,
+    pub(crate) secrets: Secrets,
 }
 
 impl Default for History {
     fn default() -> Self {
         let (states, applied, made) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (given_up, relieved, ended) = (BTreeSet::new(), Vec::new(), Ended::default());
-        Self { newest: (0, first_state()), states, applied, made, given_up, relieved, ended }
+        let (newest, rights, secrets) = ((0, first_state()), Rights::default(), Secrets::default());
+        Self { newest, states, applied, made, given_up, relieved, ended, rights, secrets }
     }
 }
 
@@ -63,6 +68,7 @@ impl History {
         self.states.clear();
         self.applied.clear();
         self.ended = Ended::default();
+        (self.rights, self.secrets) = (Rights::of(&state), Secrets::of(index, &state));
         self.states.insert(index, state.clone());
         self.newest = (index, state);
     }
@@ -86,7 +92,9 @@ impl History {
             };
         }
         witness::check_succession(&self.newest.1, &state)?;
-        aliases::check_moves(&self.newest.1, &moves, &state)?;
+        aliases::check_moves(&self.newest.1, &moves, &state, &self.rights)?;
+        self.rights.check_moves(&self.newest.1, &moves, &state, summary)?;
+        self.secrets.check_entry(index, (&self.newest.1, &state), &moves, &applied)?;
         if state.clock.elapsed.0 * 1_000 > (now + 1_000) * (1_000 + RATE_OFF_MAX) {
             return Err(format!("after {now} ms the state's clock is at {}", state.clock.elapsed));
         }
@@ -107,6 +115,9 @@ impl History {
     }
 
     fn count(&mut self, state: &State, one: &Applied, summary: &mut Summary) -> Result<(), String> {
+        if let Err(Refusal::Precondition { what }) = &one.outcome {
+            summary.never_served += u64::from(what.contains("has not served"));
+        }
         for event in &one.events {
             match &event.kind {
                 EventKind::RunSubmitted { run, .. } => {
@@ -127,7 +138,18 @@ impl History {
                     self.relieved.push((*peer, known.and_then(|known| known.by)));
                 }
                 EventKind::AliasMoved { by, .. } if by.starts_with("gate") => summary.promoted += 1,
-                EventKind::AliasMoved { .. } => summary.overridden += 1,
+                EventKind::AliasMoved { by, .. } if by.starts_with(aliases::PERSON) => {
+                    summary.overridden += 1;
+                }
+                EventKind::AliasMoved { .. } => summary.moved_back += 1,
+                EventKind::RolledBack { by, .. } if by.contains("gateway") => summary.latched += 1,
+                EventKind::TaskFinished { reason, .. }
+                    if reason.contains("this needs operator") =>
+                {
+                    summary.not_deployed += 1;
+                }
+                EventKind::SecretSet { revision: 2.., .. } => summary.secrets_replaced += 1,
+                EventKind::SecretRemoved { .. } => summary.secrets_removed += 1,
                 EventKind::AttemptKept { .. } => summary.kept += 1,
                 EventKind::AttemptPreempted { .. } => summary.preempted += 1,
                 EventKind::MaintenancePlanned { .. } => summary.maintained += 1,

@@ -11,7 +11,8 @@ use runyard_blobs::StoreError;
 use runyard_consensus::Fatal;
 use runyard_proto::agent::{Hello, Report, SealRequest, WorkerReport};
 use runyard_server::leader::{self, Abilities, Live, Pushed, TakenIn};
-use runyard_state::{Command, Seal, SealChannel};
+use runyard_state::entity::Node;
+use runyard_state::{Command, Seal, SealChannel, State};
 use runyard_types::{Digest, NodeName, ProjectName, WorkerKey};
 use tokio::sync::mpsc;
 
@@ -50,6 +51,8 @@ struct Session {
     pushed: Pushed,
     /// When all is sent again.
     again: u64,
+    /// The index of the state of which its set was last made.
+    made_at: Option<u64>,
     /// Workers that ended and whose logs are not whole, and that the hello has not named; and when it was heard.
     lost: BTreeSet<WorkerKey>,
     since: u64,
@@ -133,6 +136,7 @@ impl Server {
             ToServer::Seal { life, worker, request } => {
                 self.seal(turn, from, life, worker, &request)?;
             }
+            ToServer::Secrets(worker) => self.ask_for_secrets(turn, from.clone(), worker)?,
         }
         self.push_sets(turn);
         Ok(())
@@ -141,8 +145,11 @@ impl Server {
     fn greet(&mut self, turn: &mut Turn<'_>, node: &NodeName, hello: Hello) -> Result<(), Fatal> {
         let (view, generation) = (self.view(), self.peer.identity().generation);
         let greeted = self.leader.as_ref().and_then(|leader| leader.greeted.get(node));
-        // A session is opened once, and by one hello.
-        if greeted.is_some_and(|newest| *newest >= hello.session_counter) {
+        let known = view.state.nodes.get(node).map(|known| known.session_counter);
+        // A session is opened once, and by one hello: also where its double comes in another term.
+        if greeted.is_some_and(|newest| *newest >= hello.session_counter)
+            || known == Some(hello.session_counter)
+        {
             return Ok(());
         }
         let admitted = leader::admit(node, &hello, generation, view.index);
@@ -184,6 +191,7 @@ impl Server {
             id,
             pushed: Pushed::default(),
             again: now + AGAIN_MS,
+            made_at: None,
             lost: leader::missing(&view.state, &node, &has),
             since: now,
         };
@@ -263,6 +271,9 @@ impl Server {
     }
 
     fn note(&mut self, turn: &mut Turn<'_>, node: &NodeName, report: Report) -> Result<(), Fatal> {
+        if let Some(leader) = &self.leader {
+            leader::note_revisions(&leader.live, node, report.revisions);
+        }
         self.take_in(turn, node, report.workers)?;
         let view = self.view();
         if let Some(leader) = &self.leader {
@@ -303,7 +314,11 @@ impl Server {
         for (name, session) in &mut leader.sessions {
             if now >= session.again {
                 session.again = now + AGAIN_MS;
-                session.pushed = Pushed::default();
+                (session.pushed, session.made_at) = (Pushed::default(), None);
+            }
+            if session.made_at.replace(view.index) == Some(view.index) && serves(&view.state, name)
+            {
+                continue;
             }
             if let Some(set) = session.pushed.next(&view, generation, name, age) {
                 turn.out.agents.push((name.clone(), ToAgent::Desired(session.number, set)));
@@ -331,4 +346,13 @@ impl Server {
         }
         self.propose(turn, commands, After::Nothing)
     }
+}
+
+/// Whether deployments go into the node's set. Such a one is made anew each time that it is asked for, which the product does
+/// when the state has changed.
+fn serves(state: &State, name: &NodeName) -> bool {
+    let is_replica = |key: &WorkerKey| key.attempt.task.run().is_none();
+    let has_part =
+        |node: &Arc<Node>| !node.gateway.is_empty() || node.workers.iter().any(is_replica);
+    !state.deployments.is_empty() && state.nodes.get(name).is_some_and(has_part)
 }

@@ -6,15 +6,15 @@ use runyard_consensus::{CannotApply, RestoreError, Serialise, StateMachine};
 use runyard_state::{Applied, Command, Entry, STATE_VERSION, State};
 use runyard_types::{DurationMs, decode, encode};
 
-use crate::aliases;
 use crate::world::trace;
+use crate::{aliases, deployments, secrets};
 
 /// An entry as a peer applied it.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
     pub(crate) index: u64,
     pub(crate) applied: Vec<Applied>,
-    /// Those of its commands that may move an alias, and were not refused.
+    /// Those of its commands that may change an alias, a deployment or a secret, and were not refused.
     pub(crate) moves: Vec<Command>,
     /// After it.
     pub(crate) state: State,
@@ -78,7 +78,9 @@ pub(crate) fn first_state() -> State {
 
 /// The state after the entry `index`, as snapshots have it.
 pub(crate) fn serialise(index: u64, state: &State) -> Vec<u8> {
-    encode(&(index, state))
+    let bytes = encode(&(index, state));
+    secrets::assert_hidden("a snapshot", &bytes);
+    bytes
 }
 
 impl StateMachine for Machine {
@@ -101,7 +103,10 @@ impl StateMachine for Machine {
         let Some(entry) = self.next.take() else { return Vec::new() };
         let (mut at, mut moves) = (entry.at, Vec::new());
         let apply = |command: Command| {
-            let moving = aliases::may_move(&command).then(|| command.clone());
+            let may_move = aliases::may_move(&command)
+                || deployments::may_move(&command)
+                || secrets::may_change(&command);
+            let moving = may_move.then(|| command.clone());
             let applied = self.state.apply(index, at, command);
             moves.extend(moving.filter(|_| applied.outcome.is_ok()));
             // The entry's time passes once, with its first command.

@@ -35,7 +35,7 @@ impl World {
         self.stop_orphans()?;
         self.tend_nodes()?;
         self.move_alias()?;
-        self.save_backup();
+        self.save_backup()?;
         if self.goal.is_none() {
             self.replace()?;
         }

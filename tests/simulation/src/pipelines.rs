@@ -1,5 +1,7 @@
 //! What the simulated users submit.
 
+use crate::random::Random;
+
 /// `true` has ended in a moment as a rule, and `work` may last. Chains, gangs, matrices, retries, exclusive stages, a gate that promotes, and
 /// classes of which the higher take the places of the lower.
 pub(crate) const ALL: [&str; 9] = [
@@ -76,3 +78,60 @@ stages:
   check: { run: work, priority: high, nodes: 2, resources: { cpu: 3 }, needs: train }
 ",
 ];
+
+/// A candidate that serves if its gate passes, first as a canary.
+const JUDGED: &str = r"
+version: 1
+name: judged
+stages:
+  train: { run: 'true', resources: { cpu: 0.1 }, outputs: { model: { path: out, type: model } } }
+  eval: { evaluates: { model: train.model }, run: 'true', resources: { cpu: 0.1 }, results: rows.csv }
+  gate:
+    gate:
+      results: eval
+      against: { model: digits@champion, if-none: absolute }
+      checks: { accuracy: { metric: correct, min: 0.85, margin: 2pt } }
+      promote: { model: train.model, to: digits@champion }
+  serve:
+    needs: gate
+    resources: { cpu: 0.1 }
+    deploy:
+      name: digits
+      model: digits@champion
+      run: serve
+      rollout: { strategy: canary, steps: [20%, 100%], hold: 5s }
+      keep-warm: 20s
+";
+
+/// No gate of its own, a secret, and no room for two of its kind.
+const UNJUDGED: &str = r"
+version: 1
+name: unjudged
+secrets: [KEY]
+stages:
+  serve:
+    secrets: [KEY]
+    resources: { cpu: 0.1, memory: 40GB }
+    deploy: { name: digits, model: digits@champion, run: serve, replicas: 3, keep-warm: 20s }
+";
+
+const SECRETIVE: &str = r"
+version: 1
+name: secretive
+secrets: [KEY, TOKEN]
+stages:
+  fetch: { run: 'true', resources: { cpu: 0.1 }, secrets: [TOKEN], retry: { max: 2, on: [error, failure], backoff: 1s } }
+  gang: { run: 'true', resources: { cpu: 0.1 }, nodes: 2, secrets: [KEY, TOKEN] }
+  plain: { run: 'true', resources: { cpu: 0.1 } }
+";
+
+/// What people submit who serve a model, of which there are so many `versions`, and keep secrets. Some name a version by its
+/// number, and some one that is not there.
+pub(crate) fn of_people(versions: u64, random: &mut Random) -> String {
+    match random.below(10) {
+        0..5 => JUDGED.to_owned(),
+        5..7 => UNJUDGED.to_owned(),
+        7 => UNJUDGED.replace("@champion", &format!("@{}", random.between(1, versions + 1))),
+        _ => SECRETIVE.to_owned(),
+    }
+}

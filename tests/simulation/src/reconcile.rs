@@ -2,12 +2,13 @@
 //! comes too late is refused when it is applied. What a gate's statistics would say is drawn.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use runyard_consensus::Fatal;
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
 use runyard_server::leader::{self, Kept, Outlook, Written};
 use runyard_state::entity::{GateVerdict, Run, Task, TaskState};
-use runyard_state::{ArchiveRuns, Command, DecideGate, Resolution, ResolveTasks, State};
+use runyard_state::{ArchiveRuns, Command, DecideGate, Deploy, Resolution, ResolveTasks, State};
 use runyard_types::{Cause, Digest, DurationMs, TaskKey};
 
 use crate::random::Random;
@@ -33,6 +34,7 @@ impl Server {
         }
         let gates = gates(&view.state, turn.random);
         self.propose(turn, gates, After::Nothing)?;
+        self.deploy(turn)?;
         self.place(turn)?;
         self.close_lost_logs(turn)?;
         self.begin_segment(turn);
@@ -57,6 +59,22 @@ impl Server {
         Ok(())
     }
 
+    /// New revisions, their way to all traffic, and their way back.
+    fn deploy(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+        let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
+        let Some(leader) = &self.leader else { return Ok(()) };
+        let (commands, _) = leader::deploy(&leader.live, &view.state, now, &|_, _, path| {
+            Err(format!("no simulated run has {path}"))
+        });
+        for command in commands {
+            if let Command::Deploy(deploy) = &command {
+                turn.out.deploys.push((Arc::clone(&view), Deploy::clone(deploy)));
+            }
+            self.propose(turn, vec![command], After::Nothing)?;
+        }
+        Ok(())
+    }
+
     fn place(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
@@ -76,7 +94,8 @@ impl Server {
         let Some(leaving) = leader::leaving(&view.state, &BTreeSet::new(), KEPT) else { return };
         leader.is_archiving = true;
         let (manifest, end) = (Digest::of(&leaving.begins().to_le_bytes()), leaving.begins() + 1);
-        turn.out.segment = Some(leaving.command(Written { manifest, end, replicas: Vec::new() }));
+        let replicas = vec![leaving.begins(); view.state.tasks.size()];
+        turn.out.segment = Some(leaving.command(Written { manifest, end, replicas }));
     }
 
     /// The segment is written.

@@ -11,7 +11,7 @@ use runyard_consensus::{
 };
 use runyard_proto::agent::Hello;
 use runyard_server::leader::{View, releases};
-use runyard_state::{Applied, ArchiveRuns, Command, Entry, Reply, SetPeer, Stamp, State};
+use runyard_state::{Applied, ArchiveRuns, Command, Deploy, Entry, Reply, SetPeer, Stamp, State};
 use runyard_types::{AttemptKey, DurationMs, NodeName, TimestampMs, WorkerKey, encode};
 
 use crate::clock::Clock;
@@ -19,6 +19,7 @@ use crate::leader::Leader;
 use crate::machine::{self, Journal, Machine};
 use crate::random::Random;
 use crate::seat::Seat;
+use crate::secrets::{self, Given};
 use crate::wire::{Answer, Asked, Call, Said, ToAgent, ToPeer};
 
 const GROUP: GroupId = GroupId(1);
@@ -58,6 +59,10 @@ pub(crate) struct Out {
     pub(crate) announcement: Option<(PeerId, SetPeer)>,
     /// It leads, and its disk takes so long that another is to.
     pub(crate) hands_over: bool,
+    /// Revisions that it has asked for, each with what it saw then.
+    pub(crate) deploys: Vec<(Arc<View>, Deploy)>,
+    /// What nodes were answered that asked for secrets.
+    pub(crate) given: Vec<Given>,
 }
 
 /// What goes on when a proposal has its reply.
@@ -86,6 +91,11 @@ enum Question {
         node: NodeName,
         session: u64,
         sent: u64,
+    },
+    /// The same, for a node that asks for the secrets of a worker.
+    Secrets {
+        node: NodeName,
+        worker: WorkerKey,
     },
 }
 
@@ -229,18 +239,19 @@ impl Server {
                 self.questions.insert(self.last_id, Question::User { user, number, known });
                 return self.step(turn, Input::Read { id: self.last_id });
             }
-            Asked::Submit(submission) => Command::SubmitRun(submission),
-            Asked::Change(command) => *command,
+            Asked::Submit(submission) => Some(Command::SubmitRun(submission)),
+            Asked::Change(command) => Some(*command),
+            Asked::SetSecret(setting) => setting.command(self.state()),
         };
         if self.leader.is_none() {
             let said = Said::Elsewhere(self.peer.status().leader);
             turn.out.users.push(Answer { user, number, said });
             return Ok(());
         }
-        if self.state().admits(&command).is_err() {
+        let Some(command) = command.filter(|command| self.state().admits(command).is_ok()) else {
             turn.out.users.push(Answer { user, number, said: Said::Refused });
             return Ok(());
-        }
+        };
         self.propose(turn, vec![command], After::User { user, number })
     }
 
@@ -278,6 +289,18 @@ impl Server {
         self.step(turn, Input::Read { id: self.last_id })
     }
 
+    /// Whose an attempt is now, only a leader knows that still is one.
+    pub(crate) fn ask_for_secrets(
+        &mut self,
+        turn: &mut Turn<'_>,
+        node: NodeName,
+        worker: WorkerKey,
+    ) -> Result<(), Fatal> {
+        self.last_id += 1;
+        self.questions.insert(self.last_id, Question::Secrets { node, worker });
+        self.step(turn, Input::Read { id: self.last_id })
+    }
+
     /// The state's elapsed clock at this moment.
     pub(crate) fn elapsed(&self, now: u64) -> u64 {
         let since = self.leader.as_ref().map_or(0, |leader| now - leader.last_entry);
@@ -298,6 +321,7 @@ impl Server {
         let delta = DurationMs(turn.now - std::mem::replace(&mut leader.last_entry, turn.now));
         let at = Stamp { wall: TimestampMs(turn.wall), delta };
         let data = encode(&Entry { min_version, at, commands });
+        secrets::assert_hidden("an entry of the log", &data);
         self.last_id += 1;
         self.after.insert(self.last_id, after);
         self.step(turn, Input::Propose { id: self.last_id, data })
@@ -389,8 +413,14 @@ impl Server {
                 (Question::Beat { node, session, sent }, Ok(_)) => {
                     self.confirm(turn, node, session, sent);
                 }
+                (Question::Secrets { node, worker }, Ok(_)) => {
+                    turn.out.given.push(Given::new(self.view(), node, worker));
+                }
                 (Question::Lead { .. }, Err(_)) => self.asked = 0,
-                (Question::User { .. } | Question::Beat { .. }, Err(_)) => {}
+                (
+                    Question::User { .. } | Question::Beat { .. } | Question::Secrets { .. },
+                    Err(_),
+                ) => {}
             }
         }
         Ok(())

@@ -86,6 +86,32 @@ pub struct Summary {
     pub promoted: u64,
     /// Times that somebody moved it by hand.
     pub overridden: u64,
+    /// Revisions that deploy stages made.
+    pub deployed: u64,
+    /// Revisions that followed an alias that somebody had moved.
+    pub followed: u64,
+    /// Deploy stages that failed because he for whom they acted was no operator.
+    pub not_deployed: u64,
+    /// Rollbacks that people asked for, and that were taken.
+    pub rolled_back: u64,
+    /// Those that were refused, for they named no revision that one can go back to.
+    pub never_served: u64,
+    /// Times that a gateway had gone back by itself, or a canary broke.
+    pub latched: u64,
+    /// Revisions that were an earlier one, started anew.
+    pub started_anew: u64,
+    /// Times that the alias went back with its deployment.
+    pub moved_back: u64,
+    /// Secrets that got another value, and those that were removed.
+    pub secrets_replaced: u64,
+    pub secrets_removed: u64,
+    /// Values that nodes were given, and times that they were refused.
+    pub secrets_given: u64,
+    pub secrets_refused: u64,
+    /// Secrets that were opened in a snapshot from another coordinator.
+    pub secrets_fetched: u64,
+    /// Secrets with which a group began anew from a backup.
+    pub secrets_restored: u64,
     /// Time from the last fault to rest.
     pub converged_ms: u64,
     /// Digest of the last state: equal for equal seeds.
@@ -132,6 +158,20 @@ impl Summary {
         self.expired += other.expired;
         self.promoted += other.promoted;
         self.overridden += other.overridden;
+        self.deployed += other.deployed;
+        self.followed += other.followed;
+        self.not_deployed += other.not_deployed;
+        self.rolled_back += other.rolled_back;
+        self.never_served += other.never_served;
+        self.latched += other.latched;
+        self.started_anew += other.started_anew;
+        self.moved_back += other.moved_back;
+        self.secrets_replaced += other.secrets_replaced;
+        self.secrets_removed += other.secrets_removed;
+        self.secrets_given += other.secrets_given;
+        self.secrets_refused += other.secrets_refused;
+        self.secrets_fetched += other.secrets_fetched;
+        self.secrets_restored += other.secrets_restored;
         self.converged_ms = self.converged_ms.max(other.converged_ms);
     }
 }

@@ -27,6 +27,11 @@ impl Agent {
             cpu_milli: 4_000,
             memory_bytes: 64 << 30,
             devices: (0..self.devices).map(device).collect(),
+            gateway: self
+                .gateway
+                .as_ref()
+                .map(|_| format!("{}:7445", self.name))
+                .unwrap_or_default(),
             ..Inventory::default()
         };
         Hello {

@@ -5,6 +5,8 @@ use runyard_proto::agent::{DesiredSet, Hello, Report, SealRequest};
 use runyard_state::{Command, SetPeer, SubmitRun};
 use runyard_types::{NodeName, RunName, WorkerKey};
 
+use crate::secrets::Setting;
+
 /// To a coordinator.
 #[derive(Debug, Clone)]
 pub(crate) enum ToPeer {
@@ -34,6 +36,8 @@ pub(crate) enum ToServer {
         worker: WorkerKey,
         request: SealRequest,
     },
+    /// It asks for those of a worker. No simulated stage waits for the answer.
+    Secrets(WorkerKey),
 }
 
 /// To an agent.
@@ -71,6 +75,7 @@ pub(crate) enum Asked {
     Submit(Box<SubmitRun>),
     /// Something that may as well come to nothing.
     Change(Box<Command>),
+    SetSecret(Setting),
     /// The newest state. `known`: the newest index that was applied anywhere when this was asked.
     Read {
         known: u64,

@@ -11,6 +11,7 @@ use runyard_types::{Digest, NodeName, WorkerKey};
 use crate::agent::{Agent, Local};
 use crate::client::{Client, Sight};
 use crate::clock::Clock;
+use crate::gateway::Gateway;
 use crate::history::History;
 use crate::kind::{Kind, Kinds};
 use crate::laws::Laws;
@@ -21,16 +22,20 @@ use crate::seat::Seat;
 use crate::server::{self, After, Server};
 use crate::summary::{Broken, Options, Summary};
 use crate::wire::{Answer, ToAgent, ToPeer};
-use crate::witness;
+use crate::{people, secrets, witness};
 
 /// Hosts and their devices.
 const HOSTS: [(&str, u32); 5] = [("n1", 2), ("n2", 2), ("n3", 2), ("n4", 1), ("n5", 0)];
+/// Those with a gateway, where people serve models.
+const GATEWAYS: [&str; 2] = ["n1", "n5"];
 /// After the last fault, all work must be at its end within this time.
 const BOUND_MS: u64 = 4 * 3_600_000;
 /// After this time another leads than who waits for its disk, in the worst of weathers.
 const HELD_UP_MAX_MS: u64 = 100_000;
 /// How often everything is checked, in steps.
 const FULL_CHECK: u64 = 1_000;
+/// How often all files are searched for secrets. Entries and snapshots are as they are made.
+const DISK_CHECK: u64 = 5_000;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Event {
@@ -69,6 +74,7 @@ pub(crate) enum Event {
     AgentTick(NodeName),
     AgentUp(NodeName),
     Client,
+    People,
     Operate,
     Fault,
 }
@@ -81,6 +87,8 @@ pub(crate) struct World {
     order: u64,
     pub(crate) queue: BTreeMap<(u64, u64), Event>,
     pub(crate) random: Random,
+    /// That of people who serve models and keep secrets, if there are any.
+    pub(crate) people: Option<Random>,
     pub(crate) network: Network,
     pub(crate) seats: Vec<Seat>,
     /// Of the group; raised by each recovery.
@@ -141,7 +149,11 @@ impl World {
             let name = NodeName::new(name).expect("our own names are valid");
             (name.clone(), Agent::new(name, *devices, Clock::draw(&mut random), 0..seats.len()))
         });
-        let hosts = hosts.collect();
+        let mut hosts: BTreeMap<NodeName, Agent> = hosts.collect();
+        let people = people::draw(options.seed);
+        for host in hosts.values_mut().filter(|_| people.is_some()) {
+            host.gateway = GATEWAYS.contains(&host.name.as_str()).then(Gateway::default);
+        }
         let tick_ms = *random.pick(&[50, 250, 500, 500, 500]).unwrap_or(&500);
         Self {
             options,
@@ -151,6 +163,7 @@ impl World {
             queue: BTreeMap::new(),
             network,
             random,
+            people,
             founders: seats.iter().map(|seat| seat.id).collect(),
             seats,
             generation: 1,
@@ -189,6 +202,9 @@ impl World {
         self.after(200, Event::Client);
         self.after(5_000, Event::Fault);
         self.after(10_000, Event::Operate);
+        if self.people.is_some() {
+            self.after(100, Event::People);
+        }
         while self.step < self.options.steps {
             self.next()?;
         }
@@ -208,6 +224,7 @@ impl World {
             }
         }
         self.check_all()?;
+        self.check_secrets()?;
         self.summary.steps = self.step;
         self.summary.simulated_ms = self.now;
         self.summary.converged_ms = self.now - healed;
@@ -303,6 +320,7 @@ impl World {
             | Event::PeerUp(_)
             | Event::AgentUp(_)
             | Event::Client
+            | Event::People
             | Event::Operate
             | Event::Fault => 0,
         }
@@ -325,6 +343,9 @@ impl World {
         self.happen(event)?;
         if self.step.is_multiple_of(FULL_CHECK) {
             self.check_all()?;
+        }
+        if self.step.is_multiple_of(DISK_CHECK) {
+            self.check_secrets()?;
         }
         Ok(())
     }
@@ -402,6 +423,7 @@ impl World {
                 self.use_it();
                 Ok(())
             }
+            Event::People => self.let_people_act(),
             Event::Operate => self.operate(),
             Event::Fault => {
                 if self.faults {
@@ -464,6 +486,15 @@ impl World {
         for (to, call) in read.into_iter().chain(act) {
             self.send(Place::USERS, Place::peer(to), Event::ToPeer(to, ToPeer::User(call)));
         }
+    }
+
+    /// Each coordinator can open them, and none has a value on its disk.
+    fn check_secrets(&self) -> Result<(), String> {
+        for peer in self.in_use().filter(|_| self.people.is_some()) {
+            self.check_opens(peer)?;
+            secrets::check_disk(&self.seats[peer].disk)?;
+        }
+        Ok(())
     }
 
     fn check_all(&self) -> Result<(), String> {

@@ -13,7 +13,7 @@ fn scale() -> u64 {
 }
 
 /// What the histories must have held between them, or they prove little.
-fn met(total: &Summary) -> [(&'static str, u64); 26] {
+fn met(total: &Summary) -> [(&'static str, u64); 40] {
     [
         ("coordinators crashed", total.coordinator_crashes),
         ("elections", total.elections),
@@ -29,6 +29,20 @@ fn met(total: &Summary) -> [(&'static str, u64); 26] {
         ("exclusive stages that stopped by themselves", total.expired),
         ("models promoted", total.promoted),
         ("aliases moved by hand", total.overridden),
+        ("revisions deployed", total.deployed),
+        ("revisions that followed an override", total.followed),
+        ("deploy stages without the role", total.not_deployed),
+        ("rollbacks by people", total.rolled_back),
+        ("rollbacks to what never served", total.never_served),
+        ("rollbacks by gateways", total.latched),
+        ("revisions started anew", total.started_anew),
+        ("aliases moved back", total.moved_back),
+        ("secrets replaced", total.secrets_replaced),
+        ("secrets removed", total.secrets_removed),
+        ("secrets given", total.secrets_given),
+        ("secrets refused", total.secrets_refused),
+        ("secrets in snapshots that were sent", total.secrets_fetched),
+        ("secrets in backups that were restored", total.secrets_restored),
         ("nodes drained", total.drained),
         ("nodes planned to be away", total.maintained),
         ("attempts that gave way", total.preempted),
@@ -78,8 +92,15 @@ fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
 
 #[test]
 fn a_seed_replays_to_the_last_byte() {
-    let options = Options { seed: 4_711, steps: 3_000, ..Options::default() };
-    let first = run(options).expect("nothing breaks");
-    let again = run(options).expect("nothing breaks");
-    assert_eq!(first, again);
+    // Up to the first history in which secrets are sealed.
+    for seed in 4_711..4_711 + SEEDS_MAX {
+        let options = Options { seed, steps: 3_000, ..Options::default() };
+        let first = run(options).expect("nothing breaks");
+        let again = run(options).expect("nothing breaks");
+        assert_eq!(first, again);
+        if first.secrets_replaced > 0 {
+            return;
+        }
+    }
+    panic!("no history had secrets");
 }

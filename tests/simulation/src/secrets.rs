@@ -1,0 +1,252 @@
+//! Secrets, as DESIGN §6.11 has them: their values are nowhere but with who sets them and who is given them, and each
+//! coordinator can open the one that was set last.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_consensus::sim::SimDisk;
+use runyard_pipeline::SecretName;
+use runyard_server::leader::{self, Nonce, SealingKey, View};
+use runyard_state::entity::{Role, WorkerPhase};
+use runyard_state::{Applied, Command, State};
+use runyard_types::{NodeName, Parent, ProjectName, WorkerKey, encode};
+
+use crate::people::has_role;
+use crate::summary::Summary;
+
+/// Each value begins and ends with it. Whoever looks for it need look at one byte in so many only.
+const MARK: &str = "~~~~~~~~";
+
+/// Values by the names of their secrets.
+type Values = BTreeMap<String, Vec<u8>>;
+
+/// The group's sealing key. It is never replaced here.
+fn key() -> SealingKey {
+    SealingKey::parse(&"5e".repeat(32)).expect("these are 64 hexadecimal digits")
+}
+
+/// Each admin knows one value, and sets no other: so it is known what a command has sealed without opening it.
+fn value_of(admin: &str) -> Vec<u8> {
+    format!("{MARK}{admin}{MARK}").into_bytes()
+}
+
+fn shows_value(bytes: &[u8]) -> bool {
+    let (mark, reach) = (MARK.as_bytes(), MARK.len() - 1);
+    let mut at = reach;
+    while at < bytes.len() {
+        let around = || &bytes[at - reach..bytes.len().min(at + mark.len())];
+        if bytes[at] == mark[0] && around().windows(mark.len()).any(|part| part == mark) {
+            return true;
+        }
+        at += mark.len();
+    }
+    false
+}
+
+/// No secret's value is in the bytes of `what`.
+pub(crate) fn check_hidden(what: &str, bytes: &[u8]) -> Result<(), String> {
+    match shows_value(bytes) {
+        true => Err(format!("the value of a secret is in {what}")),
+        false => Ok(()),
+    }
+}
+
+/// The same where the product calls, which takes no such answer.
+pub(crate) fn assert_hidden(what: &str, bytes: &[u8]) {
+    assert!(!shows_value(bytes), "the value of a secret is in {what}");
+}
+
+/// Nor in any file, be it synced or not.
+pub(crate) fn check_disk(disk: &SimDisk) -> Result<(), String> {
+    disk.files().iter().try_for_each(|(file, _)| {
+        check_hidden(&file.to_string_lossy(), &disk.bytes(file).unwrap_or_default())
+    })
+}
+
+/// An admin's call, with the nonce that the system's generator would give.
+#[derive(Debug, Clone)]
+pub(crate) struct Setting {
+    pub(crate) name: SecretName,
+    pub(crate) admin: String,
+    /// The value has a byte that no variable can hold.
+    pub(crate) is_malformed: bool,
+    pub(crate) nonce: Nonce,
+}
+
+impl Setting {
+    /// What a leader with this state proposes; `None` if it refuses.
+    pub(crate) fn command(self, state: &State) -> Option<Command> {
+        let mut value = value_of(&self.admin);
+        value.extend(self.is_malformed.then_some(0));
+        let place = (ProjectName::default_project(), self.name);
+        let set = leader::set_secret(state, &key(), self.nonce, place, &value, self.admin);
+        let set =
+            set.inspect_err(|refusal| assert_hidden("a refusal", refusal.message().as_bytes()));
+        set.ok().map(Command::SetSecret)
+    }
+}
+
+/// What a leader has answered a node that asked for the secrets of a worker.
+#[derive(Debug)]
+pub(crate) struct Given {
+    view: Arc<View>,
+    node: NodeName,
+    worker: WorkerKey,
+    answer: Result<Values, String>,
+}
+
+impl Given {
+    pub(crate) fn new(view: Arc<View>, node: NodeName, worker: WorkerKey) -> Self {
+        let answer = match leader::secrets_for(&view.state, &node, &worker, || Ok(key().into())) {
+            Ok(secrets) => {
+                Ok(secrets.into_iter().map(|one| (one.name, one.value.to_vec())).collect())
+            }
+            Err(refusal) => Err(refusal.message().to_owned()),
+        };
+        Self { view, node, worker, answer }
+    }
+
+    /// The secrets that its stage names, if the worker is that node's, of the current attempt, and about to start.
+    fn names(&self) -> Option<Vec<&SecretName>> {
+        let (state, key) = (&self.view.state, &self.worker.attempt);
+        let task = state.tasks.get(&key.task)?;
+        let attempt = task.attempts.last().filter(|last| last.number == key.number)?;
+        let worker = attempt.workers.get(self.worker.rank as usize)?;
+        let is_over = attempt.outcome.is_some() || attempt.stop.is_some();
+        if is_over || worker.node != self.node || worker.phase >= WorkerPhase::Running {
+            return None;
+        }
+        match &key.task.parent {
+            Parent::Stage { run, stage } => {
+                let run = state.run(&key.task.project, run)?;
+                let may =
+                    !state.knows_who_retried() || has_role(state, run.owner(), Role::Submitter);
+                Some(run.pipeline.stage(stage.as_str()).filter(|_| may)?.secrets.iter().collect())
+            }
+            Parent::Revision { deployment, revision } => {
+                let revision =
+                    state.deployment(&key.task.project, deployment)?.revision(*revision)?;
+                Some(revision.spec.secrets.keys().collect())
+            }
+        }
+    }
+}
+
+/// Whether the command is one of those that may change a secret.
+pub(crate) fn may_change(command: &Command) -> bool {
+    matches!(command, Command::SetSecret(_) | Command::RemoveSecret(_))
+}
+
+/// What admins have set, by the index from which it holds.
+#[derive(Debug, Default)]
+pub(crate) struct Secrets(BTreeMap<u64, Values>);
+
+impl Secrets {
+    /// Of a group that begins anew at that index.
+    pub(crate) fn of(index: u64, state: &State) -> Self {
+        let all = state.secrets.iter();
+        let values = all.map(|((_, name), secret)| (name.to_string(), value_of(&secret.set_by)));
+        Self([(index, values.collect())].into())
+    }
+
+    fn at(&self, index: u64) -> Values {
+        self.0.range(..=index).next_back().map(|(_, values)| values.clone()).unwrap_or_default()
+    }
+
+    /// An entry was applied, of which these commands were `taken`.
+    pub(crate) fn check_entry(
+        &mut self,
+        index: u64,
+        (before, after): (&State, &State),
+        taken: &[Command],
+        applied: &[Applied],
+    ) -> Result<(), String> {
+        for command in taken.iter().filter(|command| may_change(command)) {
+            let mut values = self.at(index);
+            match command {
+                Command::SetSecret(set) => {
+                    values.insert(set.name.to_string(), value_of(&set.principal));
+                }
+                Command::RemoveSecret(remove) => drop(values.remove(remove.name.as_str())),
+                _ => {}
+            }
+            self.0.insert(index, values);
+        }
+        if self.0.contains_key(&index) || !before.secrets.ptr_eq(&after.secrets) {
+            self.check_opens(index, after)?;
+        }
+        for one in applied.iter().filter(|_| !after.secrets.is_empty()) {
+            check_hidden("an answer", &encode(&one.outcome))?;
+            one.events.iter().try_for_each(|event| check_hidden("an event", &encode(&**event)))?;
+        }
+        Ok(())
+    }
+
+    /// Whoever has the state after that entry, and the key, has what was set last, and nothing that was removed.
+    pub(crate) fn check_opens(&self, index: u64, state: &State) -> Result<(), String> {
+        let mut opened = Values::new();
+        for ((project, name), secret) in state.secrets.iter() {
+            let value = leader::open_secret(&key(), project, name, &secret.sealed);
+            let value =
+                value.ok_or_else(|| format!("the secret {name} does not open at {index}"))?;
+            opened.insert(name.to_string(), value);
+        }
+        match self.at(index) {
+            due if due == opened => Ok(()),
+            due => Err(format!("at {index} the secrets are {}, not {}", told(&opened), told(&due))),
+        }
+    }
+
+    /// A node was given what its worker is to have, and nothing else.
+    pub(crate) fn check_given(&self, given: &Given, summary: &mut Summary) -> Result<(), String> {
+        let Given { view, node, worker, answer } = given;
+        let mut values = self.at(view.index);
+        let due: Option<Values> = given.names().and_then(|names| {
+            names.into_iter().map(|name| values.remove_entry(name.as_str())).collect()
+        });
+        match answer {
+            Ok(values) => summary.secrets_given += values.len() as u64,
+            Err(refusal) => {
+                check_hidden("a refusal", refusal.as_bytes())?;
+                summary.secrets_refused += 1;
+            }
+        }
+        if answer.as_ref().ok() == due.as_ref() {
+            return Ok(());
+        }
+        let (answer, due) = (answer.as_ref().map(told), due.as_ref().map(told));
+        Err(format!("{node} was answered {answer:?} for {worker}, and {due:?} is due"))
+    }
+}
+
+fn told(values: &Values) -> String {
+    let all = values.iter().map(|(name, value)| format!("{name}={}", value.escape_ascii()));
+    format!("[{}]", all.collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_seen_wherever_it_lies_and_by_either_end() {
+        for before in 0..20 {
+            for after in 0..20 {
+                let among =
+                    |text: &str| [&vec![0; before], text.as_bytes(), &vec![0; after]].concat();
+                assert!(shows_value(&among(MARK)), "{before}, {after}");
+                assert!(!shows_value(&among(&MARK[1..])), "{before}, {after}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_value_is_seen_on_a_disk() {
+        let (disk, peer) = (SimDisk::new(), runyard_consensus::PeerId(1));
+        crate::server::found(&disk, peer, &[peer]).expect("there is room");
+        assert_eq!(check_disk(&disk), Ok(()));
+        let (file, _) = disk.files().pop().expect("it has files");
+        disk.overwrite(&file, value_of("admin-1")).expect("it is there");
+        assert!(check_disk(&disk).is_err());
+    }
+}
