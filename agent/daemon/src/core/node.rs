@@ -36,6 +36,9 @@ pub(super) struct Worker {
     pub(super) wanted: bool,
     /// All of its log is in the store.
     pub(super) sealed: bool,
+    /// It ran, and has no log here any more. That is closed when no set names it: the end of its attempt would open it again, for
+    /// a log without an exit may have more to come.
+    pub(super) closes_later: bool,
 }
 
 /// Where it stands.
@@ -127,6 +130,7 @@ impl Worker {
             stop: None,
             wanted: false,
             sealed: false,
+            closes_later: false,
         }
     }
 

@@ -79,6 +79,9 @@ impl Core {
         let named: BTreeSet<&WorkerKey> = set.workers.iter().map(|worker| &worker.key).collect();
         for (key, worker) in &mut self.workers {
             worker.wanted = named.contains(key);
+            if !worker.wanted && std::mem::take(&mut worker.closes_later) {
+                effects.push(Effect::CloseLog(key.clone()));
+            }
         }
         self.hold(effects);
         let absent: Vec<WorkerKey> =
@@ -116,12 +119,13 @@ impl Core {
         worker.go = wanted.go;
         worker.after.clone_from(&wanted.after);
         worker.holds_ms = wanted.holds_ms;
+        worker.closes_later = wanted.started;
         self.workers.insert(key.clone(), worker);
         if starts {
             effects.push(Effect::Prepare(key.clone()));
         } else {
             self.report(key, effects);
-            effects.push(Effect::CloseLog(key.clone()));
+            effects.extend((!wanted.started).then(|| Effect::CloseLog(key.clone())));
         }
     }
 

@@ -235,14 +235,25 @@ fn what_ran_here_and_is_gone_is_never_started_anew() {
     let mut env = Env::new();
     let ran = DesiredWorker { started: true, ..wanted(1) };
     env.desired(set(1, std::slice::from_ref(&ran)));
-    assert_eq!(env.take(), ["persist 1/1", "report Released", "close"]);
+    assert_eq!(env.take(), ["persist 1/1", "report Released"]);
     let gone = Outcome::Ended { cause: Cause::Error, reason: FOLDER_GONE.into() };
     assert_eq!(env.outcome(1), Some(gone));
     env.desired(set(2, &[ran]));
     assert_eq!(env.take(), ["persist 1/2"]);
-    env.tell(Input::Sealed { key: key(1) });
-    env.desired(set(3, &[]));
-    assert_eq!(env.take(), ["persist 1/3", "remove"]);
+}
+
+#[test]
+fn the_log_of_what_ran_and_is_gone_is_closed_after_the_end_of_its_attempt() {
+    for tombstones in [Vec::new(), vec![stop(1, 5)]] {
+        let mut env = Env::new();
+        let ran = DesiredWorker { started: true, ..wanted(1) };
+        env.desired(DesiredSet { tombstones, ..set(1, &[ran]) });
+        assert_eq!(env.take(), ["persist 1/1", "report Released"]);
+        env.desired(set(2, &[])).desired(set(3, &[]));
+        assert_eq!(env.take(), ["persist 1/2", "close", "persist 1/3"]);
+        env.tell(Input::Sealed { key: key(1) });
+        assert_eq!(env.take(), ["remove"]);
+    }
 }
 
 #[test]
