@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use runyard_state::{CancelRun, Command, IdempotencyKey, RetryRun, SubmitRun};
+use runyard_state::{CancelRun, Command, IdempotencyKey, Once, RetryRun, SubmitRun};
 use runyard_types::{Digest, ProjectName, RunName, Uid};
 
 use crate::agent::next_of;
@@ -33,6 +33,8 @@ struct User {
     /// The coordinator that it asks.
     at: usize,
     pending: Option<Pending>,
+    /// The last change that it has asked for, with its key.
+    change: Option<Once>,
 }
 
 #[derive(Debug)]
@@ -80,7 +82,13 @@ impl Client {
         }
         let asked = match random.below(12) {
             _ if !new_work => return None,
-            0..=4 => Asked::Change(Box::new(self.change(failed, random)?)),
+            0..=3 => {
+                let command = self.change(failed, random)?;
+                let once = Once { key: Digest::of(&number.to_le_bytes()), command };
+                Asked::Once(Box::new(self.users[who].change.insert(once).clone()))
+            }
+            // As if its answer were lost.
+            4 => Asked::Once(Box::new(self.users[who].change.clone()?)),
             _ => {
                 let submission = submission(now, random);
                 let asked = Asked::Submit(Box::new(submission.clone()));

@@ -170,7 +170,7 @@ impl World {
             }
             // A fault planned for the life before struck in the start of this one; the crash takes it away.
             Err(error) if self.faults || !seat.start_failed => {
-                seat.start_failed = true;
+                seat.start_failed = !self.faults;
                 if self.options.trace {
                     crate::world::trace(self.now, &format!("{} did not start: {error}", seat.id));
                 }

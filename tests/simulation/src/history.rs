@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_consensus::PeerId;
-use runyard_state::{Applied, EventKind, Refusal, State};
-use runyard_types::{NodeName, ProjectName, RunName, Uid};
+use runyard_state::{Applied, EventKind, Refusal, Reply, State};
+use runyard_types::{Digest, NodeName, ProjectName, RunName, Uid};
 
 use crate::agent::Agent;
 use crate::checkpoints::Ended;
@@ -40,6 +40,8 @@ pub(crate) struct History {
     pub(crate) relieved: Vec<(u64, Option<u64>)>,
     /// What attempts had saved when they ended.
     pub(crate) ended: Ended,
+    /// What changes that were made have been answered, by their keys.
+    answers: BTreeMap<Digest, Reply>,
     rights: Rights,
     pub(crate) secrets: Secrets,
 }
@@ -49,7 +51,8 @@ impl Default for History {
         let (states, applied, made) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (given_up, relieved, ended) = (BTreeSet::new(), Vec::new(), Ended::default());
         let (newest, rights, secrets) = ((0, first_state()), Rights::default(), Secrets::default());
-        Self { newest, states, applied, made, given_up, relieved, ended, rights, secrets }
+        let answers = BTreeMap::new();
+        Self { newest, states, applied, made, given_up, relieved, ended, answers, rights, secrets }
     }
 }
 
@@ -65,6 +68,7 @@ impl History {
     /// The group began anew with this state: what it has forgotten never was.
     pub(crate) fn begin_anew(&mut self, index: u64, state: State) {
         self.made.retain(|uid, run| has_run(&state, *uid, run));
+        self.answers.retain(|key, _| state.has_answered(key));
         self.states.clear();
         self.applied.clear();
         self.ended = Ended::default();
@@ -81,7 +85,7 @@ impl History {
         hosts: &BTreeMap<NodeName, Agent>,
         summary: &mut Summary,
     ) -> Result<(), String> {
-        let Record { index, applied, moves, state } = record;
+        let Record { index, applied, moves, keys, state } = record;
         if index <= self.newest.0 {
             return match self.applied.get(&index) {
                 Some(known) if *known == applied => Ok(()),
@@ -98,7 +102,8 @@ impl History {
         if state.clock.elapsed.0 * 1_000 > (now + 1_000) * (1_000 + RATE_OFF_MAX) {
             return Err(format!("after {now} ms the state's clock is at {}", state.clock.elapsed));
         }
-        for one in &applied {
+        for (one, key) in applied.iter().zip(keys) {
+            key.map_or(Ok(()), |key| self.check_once(key, one, summary))?;
             witness::check_touched(&state, hosts, one)?;
             self.count(&state, one, summary)?;
         }
@@ -112,6 +117,24 @@ impl History {
         }
         self.newest = (index, state);
         Ok(())
+    }
+
+    /// A change that was made and comes again does nothing, and is answered as before.
+    fn check_once(
+        &mut self,
+        key: Digest,
+        one: &Applied,
+        summary: &mut Summary,
+    ) -> Result<(), String> {
+        let Some(first) = self.answers.get(&key) else {
+            self.answers.extend(one.outcome.iter().map(|reply| (key, reply.clone())));
+            return Ok(());
+        };
+        summary.answered_again += 1;
+        match one.outcome.as_ref() == Ok(first) && one.events.is_empty() {
+            true => Ok(()),
+            false => Err(format!("a change was answered {first:?}, and again it gave {one:?}")),
+        }
     }
 
     fn count(&mut self, state: &State, one: &Applied, summary: &mut Summary) -> Result<(), String> {

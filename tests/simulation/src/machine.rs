@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_consensus::{CannotApply, RestoreError, Serialise, StateMachine};
 use runyard_state::{Applied, Command, Entry, STATE_VERSION, State};
-use runyard_types::{DurationMs, decode, encode};
+use runyard_types::{Digest, DurationMs, decode, encode};
 
 use crate::world::trace;
 use crate::{aliases, deployments, secrets};
@@ -16,6 +16,8 @@ pub(crate) struct Record {
     pub(crate) applied: Vec<Applied>,
     /// Those of its commands that may change an alias, a deployment or a secret, and were not refused.
     pub(crate) moves: Vec<Command>,
+    /// For each of its commands, the key by which it is made once.
+    pub(crate) keys: Vec<Option<Digest>>,
     /// After it.
     pub(crate) state: State,
 }
@@ -101,12 +103,17 @@ impl StateMachine for Machine {
         crate::planted::run_as(self.knows == STATE_VERSION);
         self.index = index;
         let Some(entry) = self.next.take() else { return Vec::new() };
-        let (mut at, mut moves) = (entry.at, Vec::new());
+        let (mut at, mut moves, mut keys) = (entry.at, Vec::new(), Vec::new());
         let apply = |command: Command| {
-            let may_move = aliases::may_move(&command)
-                || deployments::may_move(&command)
-                || secrets::may_change(&command);
-            let moving = may_move.then(|| command.clone());
+            let (key, change) = match &command {
+                Command::Once(once) => (Some(once.key), &once.command),
+                change => (None, change),
+            };
+            keys.push(key);
+            let may_move = aliases::may_move(change)
+                || deployments::may_move(change)
+                || secrets::may_change(change);
+            let moving = may_move.then(|| change.clone());
             let applied = self.state.apply(index, at, command);
             moves.extend(moving.filter(|_| applied.outcome.is_ok()));
             // The entry's time passes once, with its first command.
@@ -115,7 +122,7 @@ impl StateMachine for Machine {
         };
         let applied: Vec<Applied> = entry.commands.into_iter().map(apply).collect();
         let state = self.state.clone();
-        self.journal.add(Record { index, applied: applied.clone(), moves, state });
+        self.journal.add(Record { index, applied: applied.clone(), moves, keys, state });
         applied
     }
 

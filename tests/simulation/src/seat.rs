@@ -32,7 +32,7 @@ pub(crate) struct Seat {
     pub(crate) is_telling: bool,
     /// Until then it stands still, and what comes waits.
     pub(crate) paused_until: u64,
-    /// Its last start failed.
+    /// Its last start failed, and that after the last fault was planned.
     pub(crate) start_failed: bool,
     /// It has left the group.
     pub(crate) is_gone: bool,

@@ -241,6 +241,8 @@ impl Server {
             }
             Asked::Submit(submission) => Some(Command::SubmitRun(submission)),
             Asked::Change(command) => Some(*command),
+            Asked::Once(once) if self.state().remembers_answers() => Some(Command::Once(once)),
+            Asked::Once(once) => Some(once.command),
             Asked::SetSecret(setting) => setting.command(self.state()),
         };
         if self.leader.is_none() {

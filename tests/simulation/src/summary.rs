@@ -86,6 +86,8 @@ pub struct Summary {
     pub promoted: u64,
     /// Times that somebody moved it by hand.
     pub overridden: u64,
+    /// Changes that came again when they were made already.
+    pub answered_again: u64,
     /// Revisions that deploy stages made.
     pub deployed: u64,
     /// Revisions that followed an alias that somebody had moved.
@@ -158,6 +160,7 @@ impl Summary {
         self.expired += other.expired;
         self.promoted += other.promoted;
         self.overridden += other.overridden;
+        self.answered_again += other.answered_again;
         self.deployed += other.deployed;
         self.followed += other.followed;
         self.not_deployed += other.not_deployed;

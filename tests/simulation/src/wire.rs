@@ -2,7 +2,7 @@
 
 use runyard_consensus::PeerId;
 use runyard_proto::agent::{DesiredSet, Hello, Report, SealRequest};
-use runyard_state::{Command, SetPeer, SubmitRun};
+use runyard_state::{Command, Once, SetPeer, SubmitRun};
 use runyard_types::{NodeName, RunName, WorkerKey};
 
 use crate::secrets::Setting;
@@ -75,6 +75,8 @@ pub(crate) enum Asked {
     Submit(Box<SubmitRun>),
     /// Something that may as well come to nothing.
     Change(Box<Command>),
+    /// The same with a key, by which it may come again.
+    Once(Box<Once>),
     SetSecret(Setting),
     /// The newest state. `known`: the newest index that was applied anywhere when this was asked.
     Read {

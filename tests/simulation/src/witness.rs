@@ -312,25 +312,12 @@ pub(crate) fn check_all(
     Ok(())
 }
 
-/// Whether all that is left open of the attempt are logs that were lost with their host's folders after the
-/// workers' release, or that a group which began anew takes for open and their host has let go of. No set names such a worker any more, so nobody ends its log.
-fn is_log_lost(state: &State, hosts: &Hosts, key: &AttemptKey) -> bool {
-    let Some((_, attempt)) = state.attempt(key) else { return false };
-    attempt.outcome.is_some()
-        && attempt.is_released()
-        && attempt.workers.iter().enumerate().all(|(rank, worker)| {
-            let own = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            let process = hosts[&worker.node].processes.get(&own);
-            worker.log.complete || process.is_some_and(|process| process.wiped || process.is_old)
-        })
-}
-
 /// What still keeps the cluster from being at rest; `None` if it is.
 pub(crate) fn unrest(state: &State, hosts: &Hosts) -> Option<String> {
     if let Some(run) = state.runs.values().find(|run| !run.state.is_final()) {
         return Some(format!("run {} is {}: {:?}", run.name, run.state.as_str(), run.stages));
     }
-    if let Some(key) = state.unsettled.iter().find(|key| !is_log_lost(state, hosts, key)) {
+    if let Some(key) = state.unsettled.first() {
         return Some(format!("attempt {key} is not settled: {:?}", state.attempt(key)));
     }
     if let Some(node) = state.nodes.values().find(|node| !node.workers.is_empty()) {

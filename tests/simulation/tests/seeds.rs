@@ -13,7 +13,7 @@ fn scale() -> u64 {
 }
 
 /// What the histories must have held between them, or they prove little.
-fn met(total: &Summary) -> [(&'static str, u64); 40] {
+fn met(total: &Summary) -> [(&'static str, u64); 41] {
     [
         ("coordinators crashed", total.coordinator_crashes),
         ("elections", total.elections),
@@ -29,6 +29,7 @@ fn met(total: &Summary) -> [(&'static str, u64); 40] {
         ("exclusive stages that stopped by themselves", total.expired),
         ("models promoted", total.promoted),
         ("aliases moved by hand", total.overridden),
+        ("changes that came again", total.answered_again),
         ("revisions deployed", total.deployed),
         ("revisions that followed an override", total.followed),
         ("deploy stages without the role", total.not_deployed),
