@@ -49,6 +49,9 @@ impl State {
         for name in &runs {
             self.let_go(&project, name, &mut archive);
         }
+        if !runs.is_empty() {
+            self.gather_tasks(&project);
+        }
         for replica in replicas {
             self.let_replica_go(replica);
         }
@@ -160,6 +163,18 @@ impl State {
     fn gather_events(&mut self) {
         let anew = |(number, event): (&_, &Arc<Event>)| (*number, Arc::new(Event::clone(event)));
         self.events = self.events.iter().map(anew).collect();
+    }
+
+    /// The same for the finished runs that stay of a project: their tasks lie in the gaps between those that have gone.
+    fn gather_tasks(&mut self, project: &ProjectName) {
+        let over = self.runs.values().filter(|run| run.project == *project && run.state.is_final());
+        let anew: Vec<Arc<Task>> = over
+            .flat_map(|run| self.tasks_of(run))
+            .map(|task| Arc::new(Task::clone(task)))
+            .collect();
+        for task in anew {
+            self.tasks.insert_mut(task.key.clone(), task);
+        }
     }
 }
 
