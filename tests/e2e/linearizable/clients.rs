@@ -13,7 +13,7 @@ use runyard_proto::v1;
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::models_client::ModelsClient;
 use runyard_proto::v1::runs_client::RunsClient;
-use runyard_transport::{AuthInterceptor, DialError, Target, Trust, certificate_from_pem};
+use runyard_transport::{AuthInterceptor, CallKey, DialError, Target, Trust, certificate_from_pem};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::service::interceptor::InterceptedService;
@@ -22,6 +22,8 @@ use tonic::{Code, Status};
 
 /// How long a client waits for an answer; then it does not know what came of its call.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// Who goes elsewhere asks so often for a change whose answer was lost, by one key: to the history that is one call.
+const TRIES: usize = 3;
 /// Who stays with a coordinator that does not answer lets it rest for so long: each lost call makes the history harder to
 /// judge.
 const REST: Duration = Duration::from_secs(1);
@@ -153,11 +155,20 @@ impl Clients {
             let mut next = Instant::now() + pause;
             let call = again.take().unwrap_or_else(|| self.choose(&mut dice));
             let pending = self.recorder.begin(number, &call);
-            let told = match timeout(PATIENCE, self.ask(self.peer(place), &call, &mut dice)).await {
-                Ok(Ok(answer)) => Told::Answer(answer),
-                Ok(Err(status)) => understood(&call, &status),
-                Err(_) => Told::Unknown("no answer in time".into()),
-            };
+            let key = CallKey::generate();
+            let mut told = self.try_at(place, (&call, key), &mut dice).await;
+            for _ in 1..TRIES {
+                if is_faithful || !has_key(&call) || !matches!(told, Told::Unknown(_)) {
+                    break;
+                }
+                place += dice.between(1, 3);
+                // A refusal is not remembered: the try that was lost may yet arrive, and meet none.
+                if let made @ Told::Answer(Answer::Moved { .. } | Answer::Cancelled) =
+                    self.try_at(place, (&call, key), &mut dice).await
+                {
+                    told = made;
+                }
+            }
             let is_answered = matches!(told, Told::Answer(_));
             match told {
                 Told::Answer(answer) => {
@@ -236,7 +247,20 @@ impl Clients {
         }
     }
 
-    async fn ask(&self, peer: Peer, call: &Call, dice: &mut Dice) -> Result<Answer, Status> {
+    async fn try_at(&self, place: u64, (call, key): (&Call, CallKey), dice: &mut Dice) -> Told {
+        match timeout(PATIENCE, self.ask(self.peer(place), (call, key), dice)).await {
+            Ok(Ok(answer)) => Told::Answer(answer),
+            Ok(Err(status)) => understood(call, &status),
+            Err(_) => Told::Unknown("no answer in time".into()),
+        }
+    }
+
+    async fn ask(
+        &self,
+        peer: Peer,
+        (call, key): (&Call, CallKey),
+        dice: &mut Dice,
+    ) -> Result<Answer, Status> {
         let (mut runs, mut models) = (RunsClient::new(peer.clone()), ModelsClient::new(peer));
         let alias_of = |alias: &str| alias.rsplit('@').next().unwrap_or_default().to_owned();
         match call {
@@ -252,7 +276,7 @@ impl Clients {
                     },
                     ..Default::default()
                 };
-                models.set_alias(request).await?;
+                models.set_alias(keyed(request, key)).await?;
                 Ok(Answer::Moved { revision: None })
             }
             Call::ReadAlias { alias } => {
@@ -276,7 +300,7 @@ impl Clients {
             }
             Call::Cancel { run } => {
                 let request = v1::CancelRequest { run: run.clone(), ..Default::default() };
-                runs.cancel(request).await?;
+                runs.cancel(keyed(request, key)).await?;
                 Ok(Answer::Cancelled)
             }
             Call::ReadRun { run } => {
@@ -293,6 +317,17 @@ impl Clients {
             }
         }
     }
+}
+
+/// Whether it is a change that a [`CallKey`] makes once. A submission has a key of its own.
+fn has_key(call: &Call) -> bool {
+    matches!(call, Call::SetAlias { .. } | Call::CompareAndSet { .. } | Call::Cancel { .. })
+}
+
+fn keyed<T>(message: T, key: CallKey) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    key.write(request.metadata_mut());
+    request
 }
 
 /// A run as lists show it. Whoever follows answers these itself, where it hands most other calls on to the leader.
