@@ -41,6 +41,11 @@ impl Client {
         Ok(Self { channel, auth: AuthInterceptor::new(token) })
     }
 
+    /// The same for one change, which is made once however often it is asked for.
+    pub(crate) fn keyed(&self) -> Self {
+        Self { channel: self.channel.clone(), auth: self.auth.clone().keyed() }
+    }
+
     /// What each call carries beside its message.
     pub(crate) fn metadata(&self) -> MetadataMap {
         let mut auth = self.auth.clone();

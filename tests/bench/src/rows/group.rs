@@ -1,7 +1,8 @@
 //! Changes a second that clients of three coordinators make, beside three members of etcd.
 //!
 //! A client sets a secret of 200 bytes: the least that users can do to put a value somewhere. It is authorised, audited,
-//! sealed, applied, and told to who watches; etcd puts the same under a key.
+//! sealed, applied, and told to who watches; etcd puts the same under a key. Neither knows a call that is repeated. The command
+//! line has each change made once, for which etcd has nothing: what that costs is measured last.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tonic::Status;
 
 use crate::Failure;
 use crate::args::Args;
-use crate::client::{Authorised, PROJECT};
+use crate::client::{Authorised, Client, PROJECT};
 use crate::cluster::program;
 use crate::figures::{Goal, Values, goal, heading, line};
 use crate::group::{Access, pid};
@@ -33,6 +34,16 @@ impl Writer for Secrets {
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), Status> {
         let (project, name, value) = (PROJECT.to_owned(), key.to_owned(), value.to_vec().into());
         self.0.set_secret(SetSecretRequest { project, name, value }).await.map(drop)
+    }
+}
+
+/// Sets secrets as the command line does: each call has a key, by which its answer is remembered.
+#[derive(Clone)]
+struct Once(Client);
+
+impl Writer for Once {
+    async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), Status> {
+        Secrets(self.0.keyed().fleet()).put(key, value).await
     }
 }
 
@@ -66,37 +77,57 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
     let leader = access.addresses.iter().position(is_leader).unwrap_or_default();
     let their_leader =
         tokio::task::block_in_place(|| etcd.as_ref().map(|etcd| etcd.leader(READY)).transpose())?;
-    for (place, apart) in [("at the leader", 0), ("at each in turn", 1)] {
+    let connect = async |apart: usize| {
         let (mut own, mut theirs) = (Vec::new(), Vec::new());
         for number in 0..CONNECTIONS_MAX {
-            own.push(Secrets(access.one(leader + number * apart).await?.fleet()));
+            own.push(access.one(leader + number * apart).await?);
             if let (Some(etcd), Some(leader)) = (&etcd, their_leader) {
                 theirs.push(etcd.connect(leader + number * apart).await?);
             }
         }
+        Ok::<_, Failure>((own, theirs))
+    };
+    for (place, apart) in [("at the leader", 0), ("at each in turn", 1)] {
+        let (own, theirs) = connect(apart).await?;
+        let own: Vec<_> = own.iter().map(|client| Secrets(client.fleet())).collect();
         for clients in CLIENTS {
-            compare(&format!("{clients} {place}"), (&own, &theirs), clients, args.rounds).await?;
+            let name = format!("{clients} {place}");
+            if let Some(ratio) = compare(&name, (&own, &theirs), clients, args.rounds).await? {
+                goal("of etcd's", ratio, Goal::AtLeast(1.0), 2);
+            }
         }
     }
-    let resident = |pid| memory(pid).resident_kib as f64 / 1_024.0;
-    let names = ["c1", "c2", "c3"].iter().map(|name| pid(&group, name));
-    let ours: Values = names.collect::<Result<Vec<_>, _>>()?.into_iter().map(resident).collect();
-    line("resident by then, MB: runyard", &ours.spread(0));
-    if let Some(etcd) = &etcd {
-        let theirs: Values = etcd.pids().map(resident).collect();
-        line("  etcd", &theirs.spread(0));
-        goal("of etcd's memory", ours.median() / theirs.median(), Goal::Below(0.5), 2);
+    if let Some(ratio) = compare_memory(&group, etcd.as_ref())? {
+        goal("of etcd's memory", ratio, Goal::Below(0.5), 2);
     }
-    Ok(())
+    let (own, theirs) = connect(0).await?;
+    let own: Vec<_> = own.into_iter().map(Once).collect();
+    for clients in CLIENTS {
+        let name = format!("{clients} at the leader, each made once");
+        compare(&name, (&own, &theirs), clients, args.rounds).await?;
+    }
+    compare_memory(&group, etcd.as_ref()).map(drop)
 }
 
-/// Both systems by turns, the same clients.
+/// Tells what is resident of each member, and returns the ratio of the medians.
+fn compare_memory(group: &Group, etcd: Option<&Etcd>) -> Result<Option<f64>, Failure> {
+    let resident = |pid| memory(pid).resident_kib as f64 / 1_024.0;
+    let names = ["c1", "c2", "c3"].iter().map(|name| pid(group, name));
+    let ours: Values = names.collect::<Result<Vec<_>, _>>()?.into_iter().map(resident).collect();
+    line("resident by then, MB: runyard", &ours.spread(0));
+    let Some(etcd) = etcd else { return Ok(None) };
+    let theirs: Values = etcd.pids().map(resident).collect();
+    line("  etcd", &theirs.spread(0));
+    Ok(Some(ours.median() / theirs.median()))
+}
+
+/// Both systems by turns, the same clients. Returns the median of their ratios.
 async fn compare(
     name: &str,
-    (own, theirs): (&[Secrets], &[EtcdKv]),
+    (own, theirs): (&[impl Writer], &[EtcdKv]),
     clients: usize,
     rounds: usize,
-) -> Result<(), Failure> {
+) -> Result<Option<f64>, Failure> {
     let (mut ours, mut peers, mut ratio) =
         (Rounds::default(), Rounds::default(), Values::default());
     for _ in 0..rounds {
@@ -109,10 +140,10 @@ async fn compare(
         }
     }
     line(&format!("{name}: runyard"), &ours.text());
-    if !theirs.is_empty() {
-        line("  etcd", &peers.text());
-        line("  ratio", &ratio.spread(2));
-        goal("of etcd's", ratio.median(), Goal::AtLeast(1.0), 2);
+    if theirs.is_empty() {
+        return Ok(None);
     }
-    Ok(())
+    line("  etcd", &peers.text());
+    line("  ratio", &ratio.spread(2));
+    Ok(Some(ratio.median()))
 }
