@@ -76,6 +76,9 @@ pub(crate) struct Answered {
     pub(crate) reply: Reply,
     /// By the summed clock.
     pub(crate) at: DurationMs,
+    /// Of a coordinator that has come in: it keeps its key on disk, and a person may have it ask again hours later.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) is_join: bool,
 }
 
 /// The truth. Cloning it is O(1): maps share structure, entities are behind `Arc`.

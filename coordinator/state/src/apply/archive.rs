@@ -14,6 +14,9 @@ use crate::state::{Reply, State};
 /// An agent closes the metrics of a worker soon after its log. One that never does holds nothing up for longer.
 const METRICS_WITHIN: DurationMs = DurationMs(10 * 60_000);
 
+/// Tasks that are put into memory anew at one time, in some milliseconds: as many as stay, unless a last run is larger.
+const GATHERED_MAX: usize = 5_000;
+
 impl State {
     /// All of them go, or none: they are in one segment.
     pub(super) fn archive_runs(&mut self, command: ArchiveRuns) -> Result<Reply, Refusal> {
@@ -170,6 +173,7 @@ impl State {
         let over = self.runs.values().filter(|run| run.project == *project && run.state.is_final());
         let anew: Vec<Arc<Task>> = over
             .flat_map(|run| self.tasks_of(run))
+            .take(GATHERED_MAX)
             .map(|task| Arc::new(Task::clone(task)))
             .collect();
         for task in anew {

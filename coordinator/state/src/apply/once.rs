@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use runyard_types::{Digest, DurationMs};
 
-use crate::command::Once;
+use crate::command::{Command, Once};
 use crate::refusal::Refusal;
 use crate::state::{Answered, Ctx, Reply, State};
 
@@ -24,10 +24,11 @@ impl State {
         if let Some(answered) = self.answers.get(&once.key) {
             return Ok(answered.reply.clone());
         }
+        let is_join = matches!(once.command, Command::EnterPeer(_));
         // What is refused has changed nothing: it may be asked for again.
         let reply = self.dispatch(ctx, once.command)?;
         self.forget_answers(&once.key);
-        let mut answered = Answered { reply: reply.clone(), at: self.clock.elapsed };
+        let mut answered = Answered { reply: reply.clone(), at: self.clock.elapsed, is_join };
         if let Reply::Tasks(tasks) = &mut answered.reply {
             tasks.truncate(TASKS_MAX);
             tasks.shrink_to_fit();
@@ -45,8 +46,12 @@ impl State {
     /// old, more go than come.
     fn forget_answers(&mut self, new: &Digest) {
         let now = self.clock.elapsed;
-        let kept = if self.answers.size() < MANY { REMEMBERED } else { REMEMBERED_AMONG_MANY };
-        let is_old = |answered: &Answered| now.0.saturating_sub(answered.at.0) >= kept.0;
+        let are_many = self.answers.size() >= MANY;
+        let is_old = |answered: &Answered| {
+            let kept =
+                if are_many && !answered.is_join { REMEMBERED_AMONG_MANY } else { REMEMBERED };
+            now.0.saturating_sub(answered.at.0) >= kept.0
+        };
         let behind = self.answers.range::<Digest, _>((Bound::Excluded(new), Bound::Unbounded));
         let sample = behind.chain(self.answers.iter()).take(LOOKED_AT);
         let old: Vec<Digest> =

@@ -1,9 +1,11 @@
 //! Idempotency keys: a submission that was acknowledged never runs twice, and no other change is made twice.
 
+use runyard_state::entity::TokenKind;
 use runyard_state::{Command, IdempotencyKey, NoteBackup, Once, Reply, SubmitRun};
 use runyard_types::{Digest, Uid};
 
 use super::env::{START_MS, TestEnv, retry, ulid};
+use super::peers::{enter, token};
 use super::pipelines::TWO;
 
 const DAY_MS: u64 = 86_400_000;
@@ -174,13 +176,19 @@ fn ask(env: &mut TestEnv, name: &str, changes: usize) -> Vec<Digest> {
 fn very_many_answers_are_remembered_for_minutes_only() {
     let mut env = TestEnv::new();
     env.finalize();
+    let joins: Vec<String> = (1..=100).map(|peer| format!("join-{peer}")).collect();
+    for (id, peer) in joins.iter().zip(1..) {
+        env.ok(token(id, TokenKind::PeerJoin));
+        env.ok(once(id, enter(peer, id)));
+    }
     let first = ask(&mut env, "first", 10_500);
     let kept = |env: &TestEnv| first.iter().filter(|key| env.state.has_answered(key)).count();
     assert_eq!(kept(&env), first.len(), "their callers may still try again");
     env.pass(300_000);
     let second = ask(&mut env, "second", 500);
     assert!(second.iter().all(|key| env.state.has_answered(key)));
-    let all = kept(&env) + second.len();
+    assert!(joins.iter().all(|id| env.state.has_answered(&Digest::of(id.as_bytes()))));
+    let all = kept(&env) + second.len() + joins.len();
     assert!((9_900..=10_000).contains(&all), "{all}");
 }
 

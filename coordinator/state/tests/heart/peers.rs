@@ -9,7 +9,7 @@ use runyard_types::{Digest, DurationMs};
 
 use super::env::TestEnv;
 
-fn token(id: &str, kind: TokenKind) -> Command {
+pub(super) fn token(id: &str, kind: TokenKind) -> Command {
     Command::CreateToken(CreateToken {
         id: id.into(),
         kind,
@@ -20,7 +20,7 @@ fn token(id: &str, kind: TokenKind) -> Command {
     })
 }
 
-fn enter(peer: u64, id: &str) -> Command {
+pub(super) fn enter(peer: u64, id: &str) -> Command {
     let (token, secret_hash) = (id.to_owned(), Digest::of(id.as_bytes()));
     Command::EnterPeer(EnterPeer { peer, token, secret_hash })
 }
