@@ -4,7 +4,7 @@ use runyard_state::entity::{Alias, GateVerdict, Model};
 use runyard_state::{Command, DecideGate, SetAlias, State};
 use runyard_types::{Digest, TaskKey};
 
-use crate::deployments::{Rights, goes_back};
+use crate::deployments::{Rights, deployment, goes_back};
 use crate::random::Random;
 
 /// Who moves it by hand.
@@ -68,7 +68,9 @@ pub(crate) fn check_moves(
                 due = Some(promoted(gate, due, after)?);
             }
             Command::SetAlias(set) => due = overridden(set, due, after)?,
-            command if goes_back(command) => due = gone_back(due, after, rights),
+            command if goes_back(command) && deployment(before) != deployment(after) => {
+                due = gone_back(due, after, rights)
+            }
             _ => {}
         }
     }

@@ -66,7 +66,7 @@ pub(crate) async fn close_removed(core: &Core, state: &State) {
     }
 }
 
-/// What still has a process or a place in the desired set is the agent's to close.
+/// What still has a process or a place in the desired set is the agent's to close, then or when it has left the set.
 fn is_open(worker: &Worker) -> bool {
     worker.phase == WorkerPhase::Released && !worker.log.complete
 }
