@@ -23,6 +23,11 @@ use crate::spec::Isolate;
 use crate::worker::WorkerDir;
 use crate::zygote::{PATH_MAX, ZYGOTE};
 
+/// How often a launch is asked for. One request may go to a keeper that is leaving, and two to a zygote that is dying: a killed
+/// one still takes the request that it was waiting for, and the kernel closes what came with it before the socket, so that the next
+/// is sent there as well. That one ends with the socket, and the last goes to a new zygote.
+const TRIES_MAX: u32 = 4;
+
 /// A worker that was not started.
 #[derive(Debug, thiserror::Error)]
 pub enum LaunchError {
@@ -34,7 +39,7 @@ pub enum LaunchError {
         /// Why.
         source: io::Error,
     },
-    /// The zygote was there and did not answer, twice.
+    /// The zygote was there and did not answer, however often it was asked.
     #[error("no shim for {dir}: the zygote does not answer")]
     Silent {
         /// The worker's folder.
@@ -126,27 +131,25 @@ impl Launcher {
         }
         // Its namespaces are a matter of its fork, which is before it reads its spec itself.
         let isolate = Isolate::of(&std::fs::read(dir.join("spec")).unwrap_or_default());
-        for attempt in 0.. {
+        let mut tries = 0;
+        loop {
             let secrets = secret_file(secrets).map_err(&request)?;
-            match self.ask(isolate, dir, secrets.as_ref(), attempt > 0) {
+            let source = match self.ask(isolate, dir, secrets.as_ref(), tries > 0) {
                 Ok(answer) if answer == "ok\n" => return Ok(()),
-                Ok(answer) if !answer.is_empty() => {
+                Ok(answer) if answer.is_empty() => io::ErrorKind::UnexpectedEof.into(),
+                Ok(answer) => {
                     let why = answer.trim_start_matches("error ").trim_end().to_string();
                     return Err(LaunchError::Refused { dir: dir.to_path_buf(), why });
                 }
-                // An end without an answer: the zygote, or the shim, died. A folder can be started
-                // only once, so asking again is safe.
-                Ok(_) if attempt == 0 => {}
-                Ok(_) => {
-                    let source = io::ErrorKind::UnexpectedEof.into();
-                    return Err(LaunchError::Silent { dir: dir.to_path_buf(), source });
-                }
-                Err(_) if attempt == 0 => {}
-                Err(source) => return Err(LaunchError::Silent { dir: dir.to_path_buf(), source }),
+                Err(source) => source,
+            };
+            // No answer: the zygote, or the shim, died. A folder can be started only once, so asking again is safe.
+            tries += 1;
+            if tries == TRIES_MAX {
+                return Err(LaunchError::Silent { dir: dir.to_path_buf(), source });
             }
             self.replace_zygote()?;
         }
-        unreachable!("the second attempt returns")
     }
 
     /// What starts `argv` in the room of a worker that runs, with the stage's variables and these. Its standard streams
@@ -227,7 +230,7 @@ impl Launcher {
         self.zygote.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a new zygote when the present one is dead, or dying.
+    /// Starts a new zygote when the present one has closed its socket.
     fn replace_zygote(&self) -> Result<(), LaunchError> {
         let mut slot = self.lock();
         if slot.as_ref().is_some_and(Zygote::listens) {
@@ -273,7 +276,7 @@ impl Zygote {
         procs.write_all(self.child.id().to_string().as_bytes())
     }
 
-    /// It has not closed its end, which is the first thing to go of a process that dies.
+    /// It has not closed its end. It may be dying all the same.
     fn listens(&self) -> bool {
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_PEEK;
         recv(self.socket.as_raw_fd(), &mut [0], flags) == Err(Errno::EAGAIN)

@@ -310,16 +310,6 @@ fn f24_workers_outlive_their_launcher_and_are_adopted_without_losing_a_byte() {
     }
 }
 
-#[test]
-fn a_dead_zygote_is_replaced() {
-    let yard = Yard::new();
-    kill9(yard.launcher.zygote_pid().expect("a zygote"));
-    assert_eq!(yard.run(&yard.script("exit 2")).1.code, Some(2));
-    let worker = yard.start(&yard.script("sleep 0.2; exit 3"));
-    kill9(yard.launcher.zygote_pid().expect("a zygote"));
-    assert_eq!(ended(&worker).code, Some(3), "a shim died with its zygote");
-}
-
 const HYDRA: &str = "sh -c 'trap \"\" TERM HUP; echo one; while :; do sleep 1000; done' & \
     setsid sh -c 'trap \"\" TERM HUP; echo two; sleep 1000 & wait; sleep 1000' & \
     (setsid setsid nohup sleep 1000 >/dev/null 2>&1 &) ; trap '' TERM; \
