@@ -1,5 +1,7 @@
 //! Finished runs that leave the state: what stands on them goes on.
 
+use std::sync::Arc;
+
 use runyard_state::entity::{Earlier, GateVerdict, Run, TaskResult};
 use runyard_state::{
     ArchiveRuns, Command, DeleteRun, LeavingReplica, Reply, RewriteArchive, Seal, SealChannel,
@@ -97,6 +99,28 @@ fn a_run_leaves_when_nothing_is_left_to_do_and_its_key_and_number_stay() {
         );
     }
     env.restart();
+    env.check_replay();
+}
+
+#[test]
+fn finished_tasks_that_stay_are_put_into_memory_anew_and_are_what_they_were() {
+    let mut env = TestEnv::with_nodes(1, 1);
+    for run in ["two-1", "two-2"] {
+        env.submit(TWO);
+        for stage in ["train", "report"] {
+            env.resolve();
+            env.work(&format!("{run}/{stage}"), &["n1"], Outcome::Succeeded);
+        }
+    }
+    env.submit(TWO);
+    let before = env.state.clone();
+    env.ok(Command::ArchiveRuns(archive(&env, &["two-1"])));
+    assert_eq!(env.state.tasks.size(), 4);
+    for (key, task) in &env.state.tasks {
+        assert_eq!(task, &before.tasks[key]);
+        let has_moved = !Arc::ptr_eq(task, &before.tasks[key]);
+        assert_eq!(has_moved, key.to_string().starts_with("two-2/"), "{key}");
+    }
     env.check_replay();
 }
 
