@@ -14,6 +14,8 @@ mod store;
 mod write;
 
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
 
 pub(crate) use error::ReadModelError;
