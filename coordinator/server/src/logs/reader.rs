@@ -218,8 +218,71 @@ impl Reading<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+
+    use futures::poll;
+    use runyard_state::entity::TaskResult;
+    use runyard_state::{Command, FinishAttempt, RemoveNode, STATE_VERSION, SetLiveness};
+    use runyard_types::{NodeName, Outcome};
+
     use super::*;
     use crate::http::testing::Stage;
+    use crate::live::Live;
+    use crate::reconcile::testing::Env;
+
+    /// A leader that stays new, and so would wait for a node for ever; the plan to follow a log that this node has yet to seal.
+    async fn new_leader(then: impl FnOnce(&mut Env, NodeName)) -> (Stage, LogPlan) {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: one\nstages: { a: { run: x } }\n");
+        env.queue("one-1/a", Vec::new());
+        let attempt = env.place("one-1/a", &["n1"]);
+        env.ok(Command::FinishAttempt(Box::new(FinishAttempt {
+            attempt: attempt.clone(),
+            outcome: Outcome::Succeeded,
+            exit: None,
+            decisive: None,
+            result: TaskResult::default(),
+            log_ends: vec![350],
+            used: Vec::new(),
+        })));
+        then(&mut env, "n1".parse().expect("a name"));
+        let mut stage = Stage::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+        stage.core.live = Arc::new(Live::by(|| 0));
+        let worker = WorkerKey { attempt, rank: 0 };
+        (stage, LogPlan { worker, from: 0, since_ms: 0, follow: true })
+    }
+
+    #[tokio::test]
+    async fn a_new_leader_does_not_wait_for_a_lost_node_to_end_a_log() {
+        let (stage, plan) = new_leader(|env, node| {
+            for liveness in [Liveness::Unreachable, Liveness::Lost] {
+                env.ok(Command::SetLiveness(SetLiveness { node: node.clone(), liveness }));
+                env.pass(120_000);
+            }
+        })
+        .await;
+        let (sink, reader) = mpsc::channel(4);
+        let followed = poll!(pin!(follow(&stage.core, &plan, &sink)));
+        assert!(matches!(followed, std::task::Poll::Ready(Ok(true))), "{followed:?}");
+        assert!(reader.is_empty(), "it is not said to be complete");
+    }
+
+    #[tokio::test]
+    async fn a_new_leader_does_not_wait_for_a_removed_node_on_behalf_of_a_reader_that_left() {
+        let (stage, plan) = new_leader(|env, node| {
+            env.ok(Command::RemoveNode(RemoveNode { node, force: true, principal: "ops".into() }));
+        })
+        .await;
+        let (sink, reader) = mpsc::channel(4);
+        let mut following = pin!(follow(&stage.core, &plan, &sink));
+        assert!(poll!(&mut following).is_pending(), "the log's end is still to come");
+        drop(reader);
+        let followed = tokio::time::timeout(Duration::from_secs(20), following).await;
+        assert!(matches!(followed, Ok(Ok(false))), "{followed:?}");
+    }
 
     #[tokio::test]
     async fn f17_an_agent_whose_call_was_lost_is_asked_anew_and_one_that_came_is_not() {
