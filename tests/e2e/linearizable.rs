@@ -77,20 +77,21 @@ fn play_all(mut group: Group, disks: &SmallDisks, turns: &[Turn]) {
     let runtime = runtime.expect("a runtime");
     for (fault, seed) in turns {
         let path = group.root().join(format!("history-{seed}.jsonl"));
-        let sick = play(&mut group, disks, &runtime, (*fault, *seed), &path);
-        print!("{fault}, seed {seed}: ");
+        let (sick, repeats) = play(&mut group, disks, &runtime, (*fault, *seed), &path);
+        print!("{fault}, seed {seed}, {repeats} changes answered when repeated: ");
         judge(&path, &sick);
     }
 }
 
-/// Lets clients call while a fault comes and goes. Says when it was there, by the history's time.
+/// Lets clients call while a fault comes and goes. Says when it was there, by the history's time, and how many repeated
+/// changes were answered.
 fn play(
     group: &mut Group,
     disks: &SmallDisks,
     runtime: &Runtime,
     (fault, seed): Turn,
     history: &Path,
-) -> Vec<Range<Duration>> {
+) -> (Vec<Range<Duration>>, u64) {
     let length = Duration::from_secs(given("RUNYARD_TEST_SECONDS").unwrap_or(1));
     let clients = Clients::new(group, runtime.handle(), ("shop", VERSIONS), history);
     let mut dice = Dice::of(seed);
@@ -122,8 +123,9 @@ fn play(
         drop(stop);
         load.join().expect("no client was told what it can't be");
     });
+    let repeats = clients.repeats();
     clients.finish().expect("all was written");
-    sick
+    (sick, repeats)
 }
 
 /// Holds what clients were told to have an order, and to be enough also at the times when the group was `sick`.

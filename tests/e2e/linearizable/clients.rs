@@ -70,6 +70,7 @@ pub(super) struct Clients {
     revisions: Mutex<BTreeMap<String, u64>>,
     stopped: AtomicBool,
     answers: AtomicU64,
+    repeats: AtomicU64,
 }
 
 impl Clients {
@@ -92,6 +93,7 @@ impl Clients {
             revisions: Mutex::default(),
             stopped: AtomicBool::new(false),
             answers: AtomicU64::new(0),
+            repeats: AtomicU64::new(0),
         };
         clients.meet(group);
         clients
@@ -137,6 +139,11 @@ impl Clients {
         self.answers.load(Ordering::Relaxed)
     }
 
+    /// How many changes were answered only when they were asked for again, by their key.
+    pub(super) fn repeats(&self) -> u64 {
+        self.repeats.load(Ordering::Relaxed)
+    }
+
     /// Lets each client finish the call that it is in.
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
@@ -167,6 +174,7 @@ impl Clients {
                     self.try_at(place, (&call, key), &mut dice).await
                 {
                     told = made;
+                    self.repeats.fetch_add(1, Ordering::Relaxed);
                 }
             }
             let is_answered = matches!(told, Told::Answer(_));
