@@ -78,13 +78,13 @@ fn play_all(mut group: Group, disks: &SmallDisks, turns: &[Turn]) {
     for (fault, seed) in turns {
         let path = group.root().join(format!("history-{seed}.jsonl"));
         let (sick, repeats) = play(&mut group, disks, &runtime, (*fault, *seed), &path);
-        print!("{fault}, seed {seed}, {repeats} changes answered when repeated: ");
+        print!("{fault}, seed {seed}, {repeats} changes confirmed when repeated: ");
         judge(&path, &sick);
     }
 }
 
 /// Lets clients call while a fault comes and goes. Says when it was there, by the history's time, and how many repeated
-/// changes were answered.
+/// changes were confirmed.
 fn play(
     group: &mut Group,
     disks: &SmallDisks,

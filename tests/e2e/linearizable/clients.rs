@@ -139,7 +139,7 @@ impl Clients {
         self.answers.load(Ordering::Relaxed)
     }
 
-    /// How many changes were answered only when they were asked for again, by their key.
+    /// How many changes were known to be made only when they were asked for again, by their key.
     pub(super) fn repeats(&self) -> u64 {
         self.repeats.load(Ordering::Relaxed)
     }
