@@ -23,9 +23,8 @@ use crate::spec::Isolate;
 use crate::worker::WorkerDir;
 use crate::zygote::{PATH_MAX, ZYGOTE};
 
-/// How often a launch is asked for. One request may go to a keeper that is leaving, and two to a zygote that is dying: a killed
-/// one still takes the request that it was waiting for, and the kernel closes what came with it before the socket, so that the next
-/// is sent there as well. That one ends with the socket, and the last goes to a new zygote.
+/// How often a launch is asked for. A keeper that is leaving may cost one request, and a zygote's death two: a killed zygote
+/// still takes the request that it was waiting for, and may close what came with it before its socket, so that it is sent another.
 const TRIES_MAX: u32 = 4;
 
 /// A worker that was not started.
@@ -39,7 +38,7 @@ pub enum LaunchError {
         /// Why.
         source: io::Error,
     },
-    /// The zygote was there and did not answer, however often it was asked.
+    /// No request was answered: zygotes or shims die as they come, or none could be sent.
     #[error("no shim for {dir}: the zygote does not answer")]
     Silent {
         /// The worker's folder.
@@ -145,6 +144,7 @@ impl Launcher {
             };
             // No answer: the zygote, or the shim, died. A folder can be started only once, so asking again is safe.
             tries += 1;
+            tracing::debug!(%source, tries, dir = %dir.display(), "a launch was not answered");
             if tries == TRIES_MAX {
                 return Err(LaunchError::Silent { dir: dir.to_path_buf(), source });
             }
@@ -198,8 +198,16 @@ impl Launcher {
             None => {
                 let (ours, theirs) = packets()?;
                 fds.insert(0, theirs.as_raw_fd());
-                let zygote = self.lock();
-                send(&zygote.as_ref().ok_or(io::ErrorKind::NotConnected)?.socket, &fds)?;
+                let mut zygote = self.lock();
+                let sent = send(&zygote.as_ref().ok_or(io::ErrorKind::NotConnected)?.socket, &fds);
+                // A socket that is being closed refuses requests for a moment in which it still seems to listen.
+                if let Err(
+                    Errno::EPIPE | Errno::ECONNRESET | Errno::ECONNREFUSED | Errno::ENOTCONN,
+                ) = sent
+                {
+                    *zygote = None;
+                }
+                sent?;
                 ours
             }
         };
