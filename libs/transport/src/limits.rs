@@ -17,7 +17,7 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 pub const PATIENT_WINDOW_BYTES: u32 = 128 << 10;
 /// The largest frame there.
 pub const PATIENT_FRAME_BYTES_MAX: u32 = 16 << 10;
-/// How long a ping may take behind long messages to a slow host.
+/// How long a ping may take behind long messages to a slow host. One that takes nothing at all has [`TCP_TIMEOUT`].
 pub const LONG_MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest HTTP/2 frame taken, in bytes. A ping waits until the frame before it is sent: over a link of 1 Mbit/s this one
 /// takes half a second, and after [`KEEPALIVE_TIMEOUT`] the connection would be cut.
@@ -42,6 +42,13 @@ pub const SERVER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// the client is sending.
 pub const SERVER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The kernel gives up a connection whose other end has for so long taken none of the bytes that wait for it, be it gone or only
+/// not reading, or has answered no probe. That ends what pings do not: HTTP/1, and a server that finds no room for its last words.
+/// gRPC's own libraries wait as long (gRFC A18).
+pub const TCP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The kernel probes an idle connection this often. Where pings go, it never has to.
+pub const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The time a client gives to one address: name resolution, TCP and TLS together.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time a client of the listener has from the accepted TCP connection to the end of the TLS
@@ -54,8 +61,8 @@ pub const HALF_OPEN_PER_IP_MAX: usize = 64;
 /// Unfinished handshakes kept in all; a further one costs another one its place.
 pub const HALF_OPEN_MAX: usize = 1_024;
 
-/// What a connection without a certificate must have said within [`FIRST_BYTES_WITHIN`]: HTTP/2's
-/// preface has as many bytes, and a request of HTTP/1 hardly fewer.
+/// What a caller must have said within [`FIRST_BYTES_WITHIN`]: HTTP/2's preface has as many bytes, and
+/// a request of HTTP/1 hardly fewer. Pings begin only after that.
 pub const FIRST_BYTES: usize = 24;
 /// From the end of the TLS handshake. Without it one byte would hold a connection for ever.
 pub const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(5);

@@ -35,8 +35,7 @@ pub fn undone(why: impl Into<String>) -> Status {
 /// Whether nothing was done for a call that failed so: it was refused before, or never sent. Then also one may be repeated
 /// that must not be carried out twice.
 pub fn is_undone(status: &Status) -> bool {
-    status.metadata().contains_key(UNDONE)
-        || causes(status).any(|error| error.is::<tonic::ConnectError>())
+    status.metadata().contains_key(UNDONE) || is_unconnected(status)
 }
 
 /// How a call is repeated: exponential delays, each drawn from its upper half, so that clients that
@@ -118,6 +117,11 @@ pub fn is_transport(status: &Status) -> bool {
             || error.is::<hyper::Error>()
     };
     causes(status).any(broken) && !causes(status).any(|error| error.is::<tonic::TimeoutExpired>())
+}
+
+/// Whether no connection came about for the call, as opposed to one that broke.
+pub fn is_unconnected(status: &Status) -> bool {
+    causes(status).any(|error| error.is::<tonic::ConnectError>())
 }
 
 /// Whether there is no connection because a certificate is good at another time, by the clock of either end: between

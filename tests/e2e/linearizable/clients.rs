@@ -13,7 +13,8 @@ use runyard_proto::v1;
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::models_client::ModelsClient;
 use runyard_proto::v1::runs_client::RunsClient;
-use runyard_transport::{AuthInterceptor, CallKey, DialError, Target, Trust, certificate_from_pem};
+use runyard_transport::retry::is_unconnected;
+use runyard_transport::{AuthInterceptor, CallKey, Target, Trust, certificate_from_pem};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::service::interceptor::InterceptedService;
@@ -360,9 +361,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// What a failed call says: a refusal is an answer, a lost one tells nothing.
 fn understood(call: &Call, status: &Status) -> Told {
-    let first: Option<&dyn std::error::Error> = std::error::Error::source(status);
-    let mut causes = std::iter::successors(first, |error| error.source());
-    if causes.any(|cause| cause.is::<DialError>()) {
+    if is_unconnected(status) {
         return Told::Failed(status.to_string());
     }
     // Said of the coordinator that was asked, whatever the leader made of the call.

@@ -71,6 +71,9 @@ pub enum DialError {
     /// TLS stands, HTTP/2 does not.
     #[error("no HTTP/2 connection with the coordinator")]
     Http(#[source] tonic::transport::Error),
+    /// The task that dialled is gone: the process is ending, or it has panicked.
+    #[error("the attempt to connect was broken off")]
+    BrokenOff,
     /// No address answered.
     #[error("no coordinator answered: {}", list(errors))]
     All { errors: Vec<DialError> },
@@ -243,6 +246,8 @@ impl Dialer {
                 },
             }
         };
+        // The other one's patience with a connection that says nothing runs from here.
+        let made = Instant::now();
         let grace = GRACE.max(begun.elapsed() * GRACE_TIMES);
         if !has_failed && matches!(timeout(grace, own).await, Ok(Ok(_))) {
             return false;
@@ -252,7 +257,7 @@ impl Dialer {
         tracing::info!(silent = %address, answers, "going to another coordinator");
         self.preferred.store(won.at, Ordering::Relaxed);
         let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
-        *spare = Some((Instant::now(), won));
+        *spare = Some((made, won));
         true
     }
 

@@ -272,6 +272,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_spare_connection_is_as_old_as_its_handshake_however_long_the_silent_one_was_given() {
+        const SLOW: Duration = Duration::from_millis(100);
+        let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+        let ((_stopped, silent), (front, slow)) = (stopped().await, stopped().await);
+        let (behind, _) = coordinator(&ca).await;
+        let dialer = dialer(&ca, vec![silent, slow], LONG);
+        let slowly = async {
+            let (mut caller, _) = front.accept().await.expect("it dials");
+            sleep(SLOW).await;
+            let mut behind = TcpStream::connect(behind.local_addr()).await.expect("it listens");
+            tokio::io::copy_bidirectional(&mut caller, &mut behind).await
+        };
+        tokio::select! {
+            is_silent = dialer.is_silent(0) => assert!(is_silent),
+            ended = slowly => panic!("it is not kept: {ended:?}"),
+        }
+        let (made, _) = dialer.spare.lock().expect("no panic").take().expect("it is kept");
+        assert!(made.elapsed() >= SLOW, "the silent one was given a multiple of that");
+    }
+
+    #[tokio::test]
     async fn one_that_takes_its_time_is_not_left() {
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let (mut first, address) = coordinator(&ca).await;

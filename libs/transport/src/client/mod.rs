@@ -2,6 +2,7 @@
 
 mod address;
 mod auth;
+mod connector;
 mod dial;
 mod line;
 mod proxy;

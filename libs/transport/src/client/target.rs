@@ -1,10 +1,9 @@
 //! Whom to call as whom, and the channels for it.
 
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
 use runyard_proto::{AGENT_SERVER_NAME, ROAMING_SERVER_NAME, USER_SERVER_NAME};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
@@ -15,8 +14,8 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::address::Address;
-use super::dial::{Dialer, Dialled};
-use super::line::Line;
+use super::connector::connector;
+use super::dial::Dialer;
 use super::shown::Shown;
 use super::verify::{GroupVerifier, Trust};
 use super::{DialError, PEER_SERVER_NAME};
@@ -234,25 +233,4 @@ fn endpoint() -> Endpoint {
         .http2_keep_alive_interval(limits::KEEPALIVE_INTERVAL)
         .keep_alive_timeout(limits::KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
-}
-
-/// Hands out `first` once, then dials.
-fn connector(
-    dialer: Arc<Dialer>,
-    first: Option<Dialled>,
-) -> impl tower::Service<http::Uri, Response = TokioIo<Line>, Error = DialError, Future: Send>
-+ Send
-+ 'static {
-    let first = Arc::new(Mutex::new(first));
-    tower::service_fn(move |_: http::Uri| {
-        let dialer = dialer.clone();
-        let ready = first.lock().unwrap_or_else(PoisonError::into_inner).take();
-        async move {
-            let dialled = match ready {
-                Some(dialled) => dialled,
-                None => dialer.dial().await?,
-            };
-            Ok(TokioIo::new(Line::new(dialled, dialer)))
-        }
-    })
 }

@@ -65,7 +65,7 @@ pub struct TlsConn {
     stream: Box<TlsStream<TcpStream>>,
     cork: Cork,
     info: ConnectInfo,
-    /// Of a caller without a certificate, until it has said enough to be somebody's request.
+    /// Until the caller has said enough to be somebody's request.
     opening: Option<Opening>,
     /// Its place among the connections without a certificate.
     ticket: Option<Ticket>,
@@ -94,7 +94,7 @@ impl TlsConn {
             }
             _ => (Identity::Anonymous, None),
         };
-        let opening = (identity == Identity::Anonymous).then(|| Opening {
+        let opening = Some(Opening {
             missing: FIRST_BYTES,
             until: Box::pin(tokio::time::sleep(FIRST_BYTES_WITHIN)),
         });
@@ -175,7 +175,7 @@ impl AsyncRead for TlsConn {
                 polled
             }
             Poll::Pending if opening.until.as_mut().poll(cx).is_ready() => {
-                let silent = "a connection without a certificate said nothing in time";
+                let silent = "the caller said nothing in time after its handshake";
                 Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, silent)))
             }
             Poll::Pending => polled,

@@ -7,22 +7,11 @@ use http_body_util::Full;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use runyard_transport::{Target, Trust, connect_agent, limits, raise_descriptor_limit, task};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::group::{Group, LONG, who};
-
-/// How long after `begun` the server closed the stream.
-async fn cut_after(mut stream: TlsStream<TcpStream>, begun: Instant) -> Duration {
-    let mut buffer = [0; 256];
-    loop {
-        let read = tokio::time::timeout(LONG, stream.read(&mut buffer)).await;
-        if matches!(read.expect("never cut"), Ok(0) | Err(_)) {
-            return begun.elapsed();
-        }
-    }
-}
+use crate::group::{Group, LONG, cut_after, who};
 
 #[tokio::test]
 async fn a38_silence_after_the_handshake_is_cut_and_a_few_bytes_do_not_help() {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -19,6 +19,7 @@ use runyard_transport::{
 use runyard_types::NodeName;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Channel;
@@ -138,6 +139,17 @@ pub(crate) fn agent_of(ca: &Ca, node: &str, now: SystemTime) -> AgentIdentity {
     let node = NodeName::new(node).expect("a name");
     let issued = ca.sign_agent(&request, &node, now).expect("signed");
     key.with_certificate(issued.certificate, ca.certificate().clone()).expect("it fits")
+}
+
+/// How long after `begun` the server closed the stream.
+pub(crate) async fn cut_after(mut stream: TlsStream<TcpStream>, begun: Instant) -> Duration {
+    let mut buffer = [0; 256];
+    loop {
+        let read = tokio::time::timeout(LONG, stream.read(&mut buffer)).await;
+        if matches!(read.expect("never cut"), Ok(0) | Err(_)) {
+            return begun.elapsed();
+        }
+    }
 }
 
 /// Whom the server sees.

@@ -7,6 +7,7 @@ mod a38_half_open;
 mod a38_silent;
 mod a40_versions;
 mod channels;
+mod f15_dead;
 mod f42_dates;
 mod group;
 mod renewal;
