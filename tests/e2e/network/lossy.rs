@@ -18,7 +18,7 @@ const BAD: Way = Way { delay: Duration::from_millis(5), overtaken: 25, doubled: 
 /// The command line goes on for half a minute while nobody answers, and its last call may take 20 s; the rest is for a host
 /// that is busy.
 const ANSWERED: Duration = Duration::from_secs(90);
-/// A kernel alone keeps a dead connection for a quarter of an hour.
+/// Pings end a dead connection within 13 s, and where they cannot, the kernel does after 20.
 const CUT: Duration = Duration::from_secs(30);
 
 /// Submits without a pause while something happens. Says what was acknowledged, and how many calls failed.
@@ -50,6 +50,37 @@ fn submit_during(group: &Group, folder: &Path, happens: impl FnOnce()) -> (Vec<S
         let failed = ended.iter().map(|(_, failed)| failed).sum();
         (ended.into_iter().flat_map(|(runs, _)| runs).collect(), failed)
     })
+}
+
+/// The warnings of these coordinators that they do not reach another one.
+fn cuts_told(group: &Group, names: &[String]) -> Vec<String> {
+    let log = |name: &String| fs_err::read_to_string(group.home(name).with_extension("log"));
+    let logs: String = names.iter().map(|name| log(name).expect("its log")).collect();
+    logs.lines().filter(|line| line.contains("a peer is cut")).map(str::to_owned).collect()
+}
+
+/// Nobody is told that a follower is gone; its connections end all the same, and each that misses another one says so once.
+fn a_follower_vanishes(group: &Group) {
+    let (network, leader) = (group.network(), group.leader());
+    let gone = others(group, &leader).remove(0);
+    let rest = others(group, &gone);
+    wait_for("the two to be connected", CUT, || {
+        network.connections(&leader, &gone).pop().ok_or("they are not".to_owned())
+    });
+    let told_before = cuts_told(group, &group.names()).len();
+
+    rest.iter().for_each(|other| network.cut(other, &gone));
+    for (on, with) in rest.iter().flat_map(|other| [(other, &gone), (&gone, other)]) {
+        wait_for(&format!("{on} to give up its connections with {with}"), CUT, || {
+            let open = network.connections(on, with);
+            if open.is_empty() { Ok(()) } else { Err(open.join("\n")) }
+        });
+    }
+    assert!(cuts_told(group, &group.names()).len() > told_before, "nobody says so");
+    // It has two ways to each of the others, and has dialled again and again.
+    let mut vain = cuts_told(group, &[gone]);
+    vain.retain(|line| line.contains("did not answer"));
+    assert!(vain.len() <= 2 * rest.len(), "{vain:#?}");
 }
 
 #[test]
@@ -90,20 +121,7 @@ fn f15_networks_that_flap_lose_and_die_give_an_answer_in_time_and_leave_nobody_b
         acknowledged.extend(lossy);
         group.wait_in_step();
 
-        // Nobody is told that this one is gone; its connections end all the same.
-        let gone = others(&group, &group.leader()).remove(0);
-        let rest = others(&group, &gone);
-        rest.iter().for_each(|other| network.cut(other, &gone));
-        for (on, with) in rest.iter().flat_map(|other| [(other, &gone), (&gone, other)]) {
-            wait_for(
-                &format!("{on} to give up its connections with {with}"),
-                CUT,
-                || match network.connections(on, with) {
-                    0 => Ok(()),
-                    left => Err(format!("{left} are open")),
-                },
-            );
-        }
+        a_follower_vanishes(&group);
         network.heal();
         group.wait_in_step();
 

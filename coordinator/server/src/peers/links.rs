@@ -15,7 +15,7 @@ use runyard_consensus::{Envelope, Inlet, PeerId, Role, SnapshotDownload, Transpo
 use runyard_proto::peer::peer_client::PeerClient;
 use runyard_proto::peer::{self, ReachRequest};
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
-use runyard_transport::retry::{is_transport, is_untimely};
+use runyard_transport::retry::{is_transport, is_unconnected, is_untimely};
 use runyard_transport::{Target, TlsIdentity, task};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -417,6 +417,7 @@ impl Links {
     /// Sends what is queued for a peer until the coordinator stops.
     async fn keep(self, peer: u64, lane: Lane, mut queue: mpsc::Receiver<Vec<u8>>) {
         let (mut pause, mut started) = (AGAIN, self.0.started.subscribe());
+        let mut is_told = false;
         // A way is opened when there is something to say.
         while let Some(first) = queue.recv().await {
             if self.left().is_cancelled() || self.0.put_back.is_cancelled() {
@@ -430,13 +431,18 @@ impl Links {
                     self.heed(&status);
                     if opened.elapsed() > AGAIN_MAX {
                         pause = AGAIN;
+                        // A dial that nobody answers takes as long, but only a way that has stood is cut anew.
+                        if !is_unconnected(&status) {
+                            is_told = false;
+                        }
                     }
                     // Of two lanes the one that is always tried.
                     let is_news = lane == Lane::Pulse
                         && is_untimely(&status)
                         && self.note_untimely(peer, true);
                     // Said once, and not for as long as it is away. A wrong clock shows only when a connection is made anew.
-                    if pause == AGAIN || is_news {
+                    if !is_told || is_news {
+                        is_told = true;
                         let peer = format_args!("{peer:016x}");
                         tracing::warn!(%peer, %status, "the way to a peer is cut");
                     }

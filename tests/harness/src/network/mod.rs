@@ -215,18 +215,19 @@ impl Network {
         }
     }
 
-    /// How many TCP connections a host believes to have with another one.
-    pub fn connections(&self, on: &str, with: &str) -> usize {
-        let table = self.on(on, || fs_err::read_to_string("/proc/thread-self/net/tcp"));
-        let with = self.host(with).address;
-        let is_open = |line: &str| {
-            // The second address is the other end's, as the machine has it in memory; 01 is an open connection.
-            let mut words = line.split_ascii_whitespace().skip(2);
-            let (other, state) = (words.next()?.split(':').next()?, words.next()?);
-            let other = u32::from_str_radix(other, 16).ok()?.to_ne_bytes();
-            (Ipv4Addr::from(other) == with && state == "01").then_some(())
-        };
-        table.expect("the kernel's table").lines().filter_map(is_open).count()
+    /// The TCP connections that a host believes to have with another one, a line for each: its ports and queues, and
+    /// how many bytes went each way how long ago.
+    ///
+    /// # Panics
+    /// When `ss` does not tell.
+    pub fn connections(&self, on: &str, with: &str) -> Vec<String> {
+        let mut ss = Command::new("ss");
+        ss.args(["--tcp", "--numeric", "--info", "--no-header", "--oneline"]);
+        ss.args(["state", "established", "dst", &self.host(with).address.to_string()]);
+        let said = self.on(on, || ss.output()).expect("ss comes with ip");
+        let complaint = String::from_utf8_lossy(&said.stderr);
+        assert!(said.status.success(), "ss on {on}: {complaint}");
+        String::from_utf8_lossy(&said.stdout).lines().map(str::to_owned).collect()
     }
 
     fn host(&self, name: &str) -> &Host {
