@@ -9,8 +9,8 @@ mod group;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -36,6 +36,13 @@ const OVER: Duration = Duration::from_secs(120);
 /// A node that is not heard for ten seconds is taken for unreachable.
 const LONGER_THAN_SILENCE: Duration = Duration::from_secs(13);
 const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.05; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
+
+/// For the tests whose load takes all the processors there are. Beside another one, a coordinator has so little of them that it
+/// answers no ping in time, however well it sheds its own load.
+fn in_turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The program, whose coordinators have as much as this says.
 struct Poor {
@@ -232,6 +239,7 @@ async fn fill(admin: &Admin, calls: usize) -> Vec<tokio::task::JoinHandle<()>> {
 #[test]
 fn f45_short_of_memory_nothing_new_is_taken_on_until_there_is_some() {
     const SPARE: u64 = 24 << 20;
+    let _turn = in_turn();
     let poor = Poor::new();
     let mut cluster = Cluster::builder(poor.program()).agents(1).start();
     let run = hold(&cluster);
@@ -301,6 +309,7 @@ fn f23_of_ten_times_too_many_callers_some_are_sent_away_and_no_node_is_missed() 
     // With so little memory 16 calls are worked on at once, and of one address 16 wait.
     const CALLERS: usize = 320;
     const CONNECTIONS: usize = 8;
+    let _turn = in_turn();
     let poor = Poor::new();
     poor.give("memory", 512 << 20);
     let cluster = Cluster::builder(poor.program()).agents(2).start();

@@ -34,6 +34,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 
 #[test]
 fn a39_while_a_project_floods_with_logs_metrics_and_bytes_the_others_go_on() {
+    let _turn = in_turn();
     let cluster = Cluster::builder(BINARY).agents(2).start();
     let (loud, calm, short) =
         (cluster.folder("loud"), cluster.folder("calm"), cluster.folder("short"));
