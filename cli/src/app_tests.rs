@@ -173,6 +173,9 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
     let guide = ["pipeline", "evaluate", "deploy"].map(|page| read(&format!("guide/{page}.md")));
     let of_stages = words(&guide.concat());
     let mut code = variables(&format!("{root}/cli/src"));
+    for name in ["client", "devcluster", "errors", "init", "output"] {
+        code.extend(variables(&format!("{root}/cli/{name}/src")));
+    }
     code.extend(variables(&format!("{root}/agent/devices/src")));
     // The clock of tests.
     code.remove("RUNYARD_NOW_MS");

@@ -2,14 +2,10 @@
 
 mod allocator;
 mod app;
-mod client;
 mod commands;
-mod context;
-mod errors;
-mod files;
-mod output;
-mod privacy;
-mod service;
+mod hardening;
+mod logging;
+mod sd_notify;
 
 use std::ffi::OsStr;
 use std::process::ExitCode;
@@ -33,8 +29,8 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let error = errors::Error::failed("cannot start the runtime").because(error);
-            return ExitCode::from(output::report(&error, &app.global).0);
+            let error = runyard_errors::Error::failed("cannot start the runtime").because(error);
+            return ExitCode::from(runyard_output::report(&error, app.global.wants_json()).0);
         }
     };
     let exit = runtime.block_on(app::run(app));

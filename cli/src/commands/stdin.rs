@@ -4,9 +4,8 @@ use std::io::Read;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, tcsetattr};
-
-use crate::context::Env;
-use crate::errors::{Context, Error, Kind, Result};
+use runyard_client::Env;
+use runyard_errors::{Context, Error, Kind, Result};
 
 /// The most that is read from stdin, in bytes.
 const BYTES_MAX: u64 = 1 << 20;

@@ -1,14 +1,10 @@
 //! Starts real clusters of processes for tests, on free ports, in a temporary directory.
 //!
-//! The supervisor is the one of `runyard dev`, taken in by its path, so that tests go through what
+//! The supervisor is the one of `runyard dev` (`runyard-devcluster`), so that tests go through what
 //! people run. A test names the binary: `Cluster::builder(env!("CARGO_BIN_EXE_runyard"))`.
 //!
 //! Invariant: nothing here knows the product but by its command line, its files and its services;
 //! and whatever becomes of a test, no process of it stays behind.
-
-#[path = "../../../cli/src/commands/dev/cluster/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "`dev` and `demo` use more of it than tests do")]
-mod cluster;
 
 mod apart;
 mod browser;
@@ -29,6 +25,8 @@ mod power;
 mod processes;
 mod running;
 mod wait;
+
+use runyard_devcluster as cluster;
 
 pub use browser::Browser;
 pub use builder::Builder;

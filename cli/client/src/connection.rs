@@ -1,0 +1,230 @@
+//! Which coordinators to call, whom to trust, and with what token.
+
+use std::fmt;
+use std::path::Path;
+
+use runyard_errors::{Context as _, Error, Kind, Result};
+use runyard_transport::token::UserToken;
+use runyard_transport::{Contexts, CredentialsFile, authorities_from_pem};
+use runyard_types::Name;
+use rustls::pki_types::CertificateDer;
+
+use crate::config::Config;
+use crate::files;
+use crate::options::Global;
+use crate::paths::Paths;
+
+/// A cluster to call.
+#[derive(Clone)]
+pub struct Connection {
+    pub addresses: Vec<String>,
+    /// The CA that the coordinators' certificates must come from, or several.
+    pub ca: Vec<CertificateDer<'static>>,
+    pub token: Option<UserToken>,
+    /// Where this came from, for people.
+    pub origin: String,
+    /// The context that named the addresses and the CA, if one did.
+    pub context: Option<Name>,
+    /// Whether `runyard dev` wrote where it is.
+    pub is_dev: bool,
+    /// Whether that was stopped since, as far as can be told: where nobody listens on this host, nobody is about to.
+    pub is_stopped: bool,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection")
+            .field("addresses", &self.addresses)
+            .field("origin", &self.origin)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Connection {
+    /// Flag > environment > files.
+    ///
+    /// A context's token goes to that context's addresses and nowhere else: an address that came
+    /// from a flag, the environment or a repository's file must not receive it. Nor does a token that
+    /// the user gives by a flag or the environment go where a folder's file points.
+    pub fn resolve(
+        global: &Global,
+        config: &Config,
+        paths: &Paths,
+        var: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self> {
+        let stored = stored(global, config, paths, &var)?;
+        let folders = stored.as_ref().is_some_and(|stored| stored.of_folder);
+        let address = global.address.clone().or_else(|| var("RUNYARD_ADDRESS"));
+        let ca = match global.ca.clone().or_else(|| var("RUNYARD_CA").map(Into::into)) {
+            Some(path) => Some(read_ca(&path)?),
+            None => None,
+        };
+        let folders = folders && address.is_none();
+        let mut connection = match (address, stored) {
+            (None, None) => return Err(no_cluster(paths)),
+            (None, Some(stored)) => Self::of(stored, ca),
+            (Some(address), stored) => {
+                let addresses = split_addresses(&address)?;
+                match (stored, ca) {
+                    (Some(stored), ca)
+                        if addresses.iter().all(|a| stored.credentials.addresses.contains(a)) =>
+                    {
+                        Self { addresses, context: None, ..Self::of(stored, ca) }
+                    }
+                    (_, Some(ca)) => {
+                        let origin = "--address or RUNYARD_ADDRESS".to_owned();
+                        Self {
+                            addresses,
+                            ca,
+                            token: None,
+                            origin,
+                            context: None,
+                            is_dev: false,
+                            is_stopped: false,
+                        }
+                    }
+                    (_, None) => {
+                        return Err(Error::usage(format!("no CA to trust for {address}")).help(
+                            "give the group's CA with --ca FILE or RUNYARD_CA, or log in with `runyard login`",
+                        ));
+                    }
+                }
+            }
+        };
+        if folders {
+            connection.keep_own_token(global, &var)?;
+        } else if let Some(path) = &global.token_file {
+            connection.token = Some(read_token(&files::read_secret(path)?)?);
+        } else if let Some(token) = var("RUNYARD_TOKEN") {
+            connection.token = Some(read_token(&token)?);
+        }
+        Ok(connection)
+    }
+
+    /// A folder named this cluster: it gets the token that its own file holds, never another.
+    fn keep_own_token(&self, global: &Global, var: &impl Fn(&str) -> Option<String>) -> Result<()> {
+        let given = match (&global.token_file, var("RUNYARD_TOKEN")) {
+            (Some(_), _) => "--token-file",
+            // `runyard dev` in a shell that has a token of another cluster: each keeps to its own.
+            (None, Some(_)) if self.token.is_none() => "RUNYARD_TOKEN",
+            _ => return Ok(()),
+        };
+        Err(Error::new(
+            Kind::Auth,
+            format!(
+                "the token of {given} is not sent to {}, which {} of this folder names",
+                self.addresses.join(", "),
+                self.origin
+            ),
+        )
+        .help("a folder's .runyard/config.toml may name one of your contexts (`context = …`), but not an address for your token; choose with --context NAME, or --address and --ca"))
+    }
+
+    fn of(stored: Stored, ca: Option<Vec<CertificateDer<'static>>>) -> Self {
+        let Stored { credentials, origin, context, of_folder, is_stopped } = stored;
+        // It names the cluster in a folder's file, and is the only one that does, and in a context of its own.
+        let is_dev = of_folder || context.as_ref().is_some_and(|name| name.as_str() == "dev");
+        let CredentialsFile { addresses, ca: stored_ca, token } = credentials;
+        let context = context.filter(|_| ca.is_none());
+        let ca = ca.unwrap_or(stored_ca);
+        Self { addresses, ca, token, origin, context, is_dev, is_stopped }
+    }
+}
+
+/// A token as it was given out; the error does not show it.
+pub fn read_token(text: &str) -> Result<UserToken> {
+    text.trim().parse().context(Kind::Auth, || "this is not a user's token".into())
+}
+
+/// The group's CA from a PEM file, or both while one follows the other.
+pub fn read_ca(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    authorities_from_pem(&files::read_text(path)?)
+        .context(Kind::Usage, || format!("`{}` holds no CA certificate", path.display()))
+}
+
+/// A context or credentials file.
+struct Stored {
+    credentials: CredentialsFile,
+    origin: String,
+    /// Its name, if it is a context.
+    context: Option<Name>,
+    /// Whether a folder's file named the cluster itself.
+    of_folder: bool,
+    /// Whether it is one of `runyard dev` that does not run, as far as can be told.
+    is_stopped: bool,
+}
+
+/// Nothing says which cluster is meant.
+fn no_cluster(paths: &Paths) -> Error {
+    let mut help =
+        "start one with `runyard dev`, or log in with `runyard login HOST:PORT --pin SHA256`"
+            .to_owned();
+    let known = Contexts::at(&paths.config).list().unwrap_or_default();
+    let known: Vec<String> = known.iter().map(ToString::to_string).collect();
+    if let Some(first) = known.first() {
+        help.push_str(&format!(
+            "; you know {}: `--context {first}` is for one call, `runyard context use {first}` for all",
+            known.join(", ")
+        ));
+    }
+    Error::usage("no cluster to talk to").help(help)
+}
+
+/// The context or credentials file in use, if any.
+fn stored(
+    global: &Global,
+    config: &Config,
+    paths: &Paths,
+    var: &impl Fn(&str) -> Option<String>,
+) -> Result<Option<Stored>> {
+    let contexts = Contexts::at(&paths.config);
+    let named = global.context.clone().or_else(|| var("RUNYARD_CONTEXT"));
+    let name = match (named, &config.credentials) {
+        (Some(name), _) => name,
+        (None, Some(file)) => {
+            return Ok(Some(Stored {
+                credentials: CredentialsFile::load(file)?,
+                origin: format!("`{}`", file.display()),
+                context: None,
+                of_folder: config.credentials_of_folder,
+                is_stopped: config.credentials_of_folder && runyard_devcluster::is_stopped(file),
+            }));
+        }
+        (None, None) => match (&config.context, contexts.current()?) {
+            (Some(name), _) => name.clone(),
+            (None, Some(name)) => name.to_string(),
+            (None, None) => return Ok(None),
+        },
+    };
+    let name = Name::new(&name).map_err(|error| Error::usage(format!("context: {error}")))?;
+    // A context does not tell where the cluster's files are. Far more often it was stopped than it has just died.
+    let is_stopped = name.as_str() == "dev";
+    Ok(Some(Stored {
+        credentials: contexts.load(&name)?,
+        origin: format!("context `{name}`"),
+        context: Some(name),
+        of_folder: false,
+        is_stopped,
+    }))
+}
+
+/// `a:1,b:2`: each a host and a port.
+pub fn split_addresses(text: &str) -> Result<Vec<String>> {
+    text.split(',')
+        .map(|address| {
+            let address = address.trim().trim_start_matches("https://").trim_end_matches('/');
+            let sound = address.rsplit_once(':').is_some_and(|(host, port)| {
+                !host.is_empty() && !host.contains(['/', '@', ' ']) && port.parse::<u16>().is_ok()
+            });
+            match sound {
+                true => Ok(address.to_owned()),
+                false => Err(Error::usage(format!("`{address}` is not an address"))
+                    .help("write HOST:PORT, e.g. trainer.example.org:7443")),
+            }
+        })
+        .collect()
+}
+
+#[cfg(test)]
+#[path = "connection_tests.rs"]
+mod tests;

@@ -1,0 +1,189 @@
+//! Where the group's coordinators are now, and by which authorities they are known: whoever has reached one learns it beside
+//! whatever a verb does.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use runyard_proto::v1;
+use runyard_transport::{Contexts, Pin, task};
+use runyard_types::Name;
+use rustls::pki_types::CertificateDer;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::rpc::{Client, once};
+
+/// How long a verb that is done waits for it.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between two questions of a verb that goes on for days, as one that follows a run: groups change seldom.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
+/// The same where nobody could answer, as between two leaders.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Addresses that no coordinator names any more are kept up to so many.
+const UNNAMED_MAX: usize = 4;
+
+/// What is being learned while a verb does its work, and is to be noted when it ends.
+#[derive(Debug, Default)]
+pub(super) struct Learning(Mutex<Option<oneshot::Receiver<()>>>);
+
+impl Learning {
+    /// Asks the group where it is, for as long as the verb takes: `client` finds the others when it loses the one that it
+    /// has. In a `context`, what is new is noted.
+    pub(super) fn begin(
+        &self,
+        client: &Client,
+        mut ca: Vec<CertificateDer<'static>>,
+        context: Option<(Contexts, Name)>,
+    ) {
+        let (asked, first) = oneshot::channel();
+        if context.is_some() {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(first);
+        }
+        let client = client.clone();
+        drop(task::spawn("learning", async move {
+            let mut asked = Some(asked);
+            loop {
+                let is_refreshed = refresh(&client, &mut ca, context.as_ref()).await;
+                // Whoever waits for the first answer hears that the sender is gone.
+                drop(asked.take());
+                sleep(if is_refreshed { REFRESH_INTERVAL } else { RETRY_INTERVAL }).await;
+            }
+        }));
+    }
+
+    /// Waits for what is to be noted, but not for long.
+    pub(super) async fn end(&self) {
+        let first = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(first) = first {
+            // Too late, or failed: the next verb learns it.
+            let _ = tokio::time::timeout(FINISH_TIMEOUT, first).await;
+        }
+    }
+}
+
+/// Whether the group has said where it is. Whatever goes wrong here is none of the verb's. `ca`: whom the client believes,
+/// which is what was learned last: the authority that it began with may go while it follows a run.
+async fn refresh(
+    client: &Client,
+    ca: &mut Vec<CertificateDer<'static>>,
+    context: Option<&(Contexts, Name)>,
+) -> bool {
+    let Ok(status) = once(client.fleet().status(v1::StatusRequest {})).await else { return false };
+    let named = coordinators(&client.addresses(), &status.peers);
+    *ca = authorities(ca, &status.authorities_der);
+    client.update_endpoints(&named, ca.clone());
+    let Some((contexts, name)) = context else { return true };
+    let noted = contexts.change(name, |known| {
+        let addresses = coordinators(&known.addresses, &status.peers);
+        let ca = authorities(&known.ca, &status.authorities_der);
+        let is_new = (&addresses, &ca) != (&known.addresses, &known.ca);
+        (known.addresses, known.ca) = (addresses, ca);
+        is_new
+    });
+    if let Err(error) = noted {
+        tracing::info!(%error, "where the coordinators are is not noted");
+    }
+    true
+}
+
+/// Whom to believe from now on, as a coordinator tells that was believed. Who knows none of these goes by one that stands above
+/// them, and keeps to that.
+pub fn authorities(
+    known: &[CertificateDer<'static>],
+    reported: &[Bytes],
+) -> Vec<CertificateDer<'static>> {
+    let reported: Vec<CertificateDer<'static>> =
+        reported.iter().map(|one| one.to_vec().into()).collect();
+    let pins = |all: &[CertificateDer<'_>]| {
+        all.iter().map(Pin::of).collect::<Result<Vec<_>, _>>().unwrap_or_default()
+    };
+    let of_known = pins(known);
+    match pins(&reported).iter().any(|pin| of_known.contains(pin)) {
+        true => reported,
+        false => known.to_vec(),
+    }
+}
+
+/// Where to look for the group from now on: first where its coordinators say that they are, of these those that were `known`
+/// before the others. What none of them names comes last: it may be a name that leads to any of them, or one that has left.
+pub fn coordinators(known: &[String], peers: &[v1::PeerView]) -> Vec<String> {
+    // One that was always alone has nothing to tell: whoever asks it knows the way, perhaps by a tunnel.
+    if peers.len() < 2 {
+        return known.to_vec();
+    }
+    let is_here = |address: &String| {
+        ["127.", "localhost:", "[::1]:"].iter().any(|here| address.starts_with(here))
+    };
+    // By these a coordinator on another host reaches itself alone.
+    let are_here = known.iter().all(is_here);
+    let there = peers.iter().filter(|peer| !matches!(peer.role.as_str(), "removed" | "halted"));
+    let mut named: Vec<&String> = Vec::new();
+    for address in there.flat_map(|peer| &peer.addresses) {
+        let leads_there = are_here || !is_here(address) || known.contains(address);
+        if leads_there && !named.contains(&address) {
+            named.push(address);
+        }
+    }
+    // Stable: those that are new stay as they are told.
+    named.sort_by_key(|address| known.iter().position(|one| one == *address).unwrap_or(usize::MAX));
+    let others = known.iter().filter(|address| !named.contains(address)).take(UNNAMED_MAX);
+    named.iter().copied().chain(others).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::slice::from_ref;
+
+    use runyard_transport::ca::Ca;
+
+    use super::*;
+
+    #[test]
+    fn whoever_knows_one_authority_of_the_group_learns_the_others_and_forgets_what_went() {
+        let made = |name| {
+            let ca = Ca::create(name, std::time::SystemTime::now()).expect("a CA");
+            ca.certificate().clone()
+        };
+        let (old, new, above) = (made("old"), made("new"), made("above"));
+        let reported = |all: &[&CertificateDer<'static>]| -> Vec<Bytes> {
+            all.iter().map(|one| one.to_vec().into()).collect()
+        };
+        let both = authorities(from_ref(&old), &reported(&[&old, &new]));
+        assert_eq!(both, [old, new.clone()]);
+        assert_eq!(authorities(&both, &reported(&[&new])), from_ref(&new));
+        assert_eq!(authorities(from_ref(&above), &reported(&[&new])), [above]);
+        assert_eq!(authorities(&both, &[]), both, "an older coordinator tells none");
+        assert_eq!(authorities(&both, &[b"junk".as_slice().into()]), both);
+    }
+
+    #[test]
+    fn whoever_knows_one_coordinator_learns_the_others_and_asks_those_that_left_last() {
+        let peer = |role: &str, addresses: &[&str]| v1::PeerView {
+            role: role.to_owned(),
+            addresses: addresses.iter().map(ToString::to_string).collect(),
+            ..v1::PeerView::default()
+        };
+        let peers = [
+            peer("leader", &["a:7443", "127.0.0.1:7443"]),
+            peer("voter", &["b:7443"]),
+            peer("halted", &["d:7443"]),
+            peer("removed", &[]),
+        ];
+        let from = |known: &[&str]| {
+            let known: Vec<String> = known.iter().map(ToString::to_string).collect();
+            coordinators(&known, &peers)
+        };
+        assert_eq!(from(&["b:7443"]), ["b:7443", "a:7443"]);
+        let here = from(&["127.0.0.1:7443"]);
+        assert_eq!(here, ["127.0.0.1:7443", "a:7443", "b:7443"]);
+        assert_eq!(coordinators(&here, &peers), here, "nor does the next call change it");
+        assert_eq!(from(&["gone:7443", "b:7443"]), ["b:7443", "a:7443", "gone:7443"]);
+        let settled = from(&["any.lab:7443"]);
+        assert_eq!(settled, ["a:7443", "b:7443", "any.lab:7443"]);
+        assert_eq!(coordinators(&settled, &peers), settled, "nothing is written again");
+        let alone = [peer("leader", &["0.0.0.0:7443"])];
+        assert_eq!(coordinators(&["a:1".into()], &alone), ["a:1"], "it has no others");
+    }
+}

@@ -1,0 +1,77 @@
+//! Opening the channel. The certificate must come from the group's CA, whatever the address.
+
+use runyard_errors::{Error, Kind};
+use runyard_output::Printer;
+use runyard_transport::{DialError, Target, Trust};
+use tokio::time::Instant;
+use tonic::transport::Channel;
+
+use super::retry::{Backoff, RETRY_POLICY};
+use crate::connection::Connection;
+
+/// A connection, and whom to dial when it is lost.
+pub(super) type Dialled = (Channel, Target);
+
+/// Connects to the first of the addresses that answers.
+pub(super) async fn dial(connection: &Connection) -> Result<Dialled, Error> {
+    try_dial(connection).await.map_err(|error| explain(connection, error))
+}
+
+/// The same for as long as calls are repeated, where a coordinator may be about to start, or others about to take over.
+pub(super) async fn dial_with_retry(
+    connection: &Connection,
+    printer: &Printer,
+) -> Result<Dialled, Error> {
+    let give_up = Instant::now() + RETRY_POLICY.budget;
+    let (mut backoff, mut has_warned) = (Backoff::default(), false);
+    loop {
+        match try_dial(connection).await {
+            Ok(dialled) => return Ok(dialled),
+            Err(error) if !is_transient(connection, &error) || Instant::now() >= give_up => {
+                return Err(explain(connection, error));
+            }
+            Err(error) if !has_warned => {
+                let seconds = RETRY_POLICY.budget.as_secs();
+                printer.note(&format!("{error}; trying again for {seconds} s"));
+                has_warned = true;
+            }
+            Err(error) => tracing::info!(%error, "no coordinator answers; trying again"),
+        }
+        backoff.sleep(None).await;
+    }
+}
+
+async fn try_dial(connection: &Connection) -> Result<Dialled, DialError> {
+    let target = Target::user(&connection.addresses, Trust::Any(connection.ca.clone()))?;
+    Ok((target.connect().await?, target))
+}
+
+/// Whether somebody may answer later: also on this host a coordinator may be about to start.
+fn is_transient(connection: &Connection, error: &DialError) -> bool {
+    match error {
+        DialError::Timeout { .. } | DialError::Tls { .. } | DialError::Http(_) => true,
+        DialError::Connect { .. } => !(connection.is_stopped && is_here(connection)),
+        DialError::All { errors } => errors.iter().all(|error| is_transient(connection, error)),
+        _ => false,
+    }
+}
+
+fn is_here(connection: &Connection) -> bool {
+    let here = |address: &String| address.starts_with("127.") || address.starts_with("localhost:");
+    connection.addresses.iter().all(here)
+}
+
+fn explain(connection: &Connection, error: DialError) -> Error {
+    let error = Error::from(error);
+    let told = format!("{} (from {})", error.message(), connection.origin);
+    let error = error.with_message(told);
+    match error.kind == Kind::Unreachable && is_here(connection) {
+        true if connection.is_dev => error.help(
+            "`runyard dev`, called where it was called before, starts it again; `runyard doctor` checks the way",
+        ),
+        true => error.help(
+            "is the coordinator running? `systemctl status runyard-server` tells of a service, `runyard server --dir DIR` starts one by hand",
+        ),
+        false => error,
+    }
+}

@@ -1,0 +1,161 @@
+//! A way into a running worker: bytes in both directions, and a few words beside them.
+
+use std::future::pending;
+use std::io;
+
+use runyard_errors::{Error, Kind, Result};
+use runyard_proto::v1::{
+    Errand, OpenRequest, WorkerInput, WorkerOutput, errand::What, worker_input, worker_output,
+};
+use runyard_transport::flow::{self, WINDOW_BYTES, Window};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, duplex};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use super::{Client, retry_if_not_executed};
+
+/// Messages on their way to the coordinator.
+const OUTGOING_MAX: usize = 16;
+
+/// A command that was started in a worker, or a connection to one of its ports.
+#[derive(Debug)]
+pub struct Way {
+    /// The worker's key.
+    pub worker: String,
+    requests: mpsc::Sender<OpenRequest>,
+    responses: Streaming<WorkerOutput>,
+}
+
+/// Says something beside the bytes.
+#[derive(Debug, Clone)]
+pub struct Words(mpsc::Sender<OpenRequest>);
+
+impl Words {
+    pub async fn send(&self, part: worker_input::Part) {
+        // Nobody hears it once the way is over.
+        let _ = self.0.send(input_request(part)).await;
+    }
+}
+
+fn input_request(part: worker_input::Part) -> OpenRequest {
+    OpenRequest { input: Some(WorkerInput { part: Some(part) }), ..OpenRequest::default() }
+}
+
+impl Client {
+    /// Opens a way into the running worker of a target; `rank`: of its gang. It is never opened twice: what is done there may
+    /// not bear it.
+    pub async fn open_exec_stream(
+        &self,
+        target: &str,
+        rank: Option<u32>,
+        what: What,
+    ) -> Result<Way> {
+        let first = OpenRequest {
+            project: self.project.clone(),
+            target: target.to_owned(),
+            rank,
+            errand: Some(Errand { what: Some(what) }),
+            input: None,
+        };
+        let (requests, mut responses) = retry_if_not_executed(|| async {
+            let (requests, receive) = mpsc::channel(OUTGOING_MAX);
+            // There is room: nothing else was said yet.
+            let _ = requests.send(first.clone()).await;
+            let answer = self.workers().open(ReceiverStream::new(receive)).await;
+            answer.map(|answer| answer.map(|responses| (requests, responses)))
+        })
+        .await?;
+        match responses.message().await?.and_then(|message| message.part) {
+            Some(worker_output::Part::Entered(entered)) => {
+                Ok(Way { worker: entered.worker, requests, responses })
+            }
+            _ => Err(Error::new(Kind::Internal, "the coordinator does not say which worker it is")),
+        }
+    }
+}
+
+impl Way {
+    pub fn control(&self) -> Words {
+        Words(self.requests.clone())
+    }
+
+    /// Moves bytes both ways until it is over; the exit code. Dropped before, it ends what it was opened for.
+    pub async fn serve(
+        self,
+        input: impl AsyncRead + Unpin,
+        stdout: impl AsyncWrite + Unpin,
+        stderr: impl AsyncWrite + Unpin,
+    ) -> Result<u32> {
+        let Self { worker, requests, mut responses } = self;
+        let window = Window::default();
+        let (out, out_arrived) = duplex(WINDOW_BYTES);
+        let (mut err, err_arrived) = duplex(WINDOW_BYTES);
+        let taken = |bytes| input_request(worker_input::Part::Taken(bytes));
+        let receiving = async {
+            let mut out = Some(out);
+            while let Some(message) =
+                responses.message().await.map_err(|status| lost(&worker, status))?
+            {
+                // Both have room for all that may be on its way: what is said beside it never waits.
+                match message.part {
+                    Some(worker_output::Part::Stdout(bytes)) => {
+                        if let Some(out) = &mut out {
+                            out.write_all(&bytes).await.map_err(closed)?;
+                        }
+                    }
+                    Some(worker_output::Part::Stderr(bytes)) => {
+                        err.write_all(&bytes).await.map_err(closed)?;
+                    }
+                    Some(worker_output::Part::End(_)) => out = None,
+                    Some(worker_output::Part::Taken(bytes)) => window.taken(bytes),
+                    Some(worker_output::Part::Exited(exited)) => {
+                        drop(err);
+                        return Ok(exited.code);
+                    }
+                    Some(worker_output::Part::Entered(_)) | None => {}
+                }
+            }
+            Err(lost(&worker, Status::unavailable("the answer ended too early")))
+        };
+        let feeding = async {
+            let data = |bytes| input_request(worker_input::Part::Data(bytes));
+            flow::send(input, &window, &requests, data, pending()).await;
+            let _ = requests.send(input_request(worker_input::Part::End(true))).await;
+            pending::<()>().await;
+        };
+        let writing = async {
+            tokio::try_join!(
+                receiving,
+                async { flow::write(out_arrived, stdout, &requests, taken).await.map_err(closed) },
+                async { flow::write(err_arrived, stderr, &requests, taken).await.map_err(closed) },
+            )
+        };
+        tokio::select! {
+            over = writing => over.map(|(code, (), ())| code),
+            // It never ends: who says no more still hears.
+            () = feeding => Ok(0),
+        }
+    }
+}
+
+fn closed(error: io::Error) -> Error {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => Error::new(Kind::OutputClosed, "output closed"),
+        _ => Error::failed("cannot write what came").because(error),
+    }
+}
+
+fn lost(worker: &str, status: Status) -> Error {
+    let error = Error::from(status);
+    match error.kind {
+        Kind::Unreachable => {
+            let told = format!(
+                "the way into {worker} was lost, and what ran there for you with it: {}",
+                error.message()
+            );
+            error.with_message(told).help("the worker itself goes on: try again")
+        }
+        _ => error,
+    }
+}

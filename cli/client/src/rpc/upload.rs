@@ -1,0 +1,269 @@
+//! Code and inputs up, outputs down.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use runyard_blobs::{Downloader, Published, RelPath, Remote, TransferError, Uploader};
+use runyard_errors::{Context as _, Error, Kind, Result};
+use runyard_output::Progress;
+use runyard_proto::PROGRAMS_PROJECT;
+use runyard_types::{Digest, ProjectName};
+use tonic::metadata::MetadataMap;
+use tonic::service::Interceptor;
+
+use super::Client;
+use crate::paths::Paths;
+
+/// A tree that the store has now.
+#[derive(Debug, Clone)]
+pub struct Sent {
+    /// Its digest.
+    pub root: String,
+    pub files: u64,
+    pub bytes: u64,
+    /// Bytes that had to be sent; the rest was there.
+    pub sent_bytes: u64,
+}
+
+impl From<Published> for Sent {
+    fn from(published: Published) -> Self {
+        Self {
+            root: published.root.to_string(),
+            files: published.files,
+            bytes: published.bytes,
+            sent_bytes: published.uploaded_bytes,
+        }
+    }
+}
+
+impl Client {
+    /// Sends the code in a folder: what neither .gitignore nor .runyardignore excludes.
+    pub async fn send_code(
+        &self,
+        folder: &Path,
+        paths: &Paths,
+        progress: &Progress,
+    ) -> Result<Sent> {
+        let folder = whole(folder)?;
+        let uploader = self.uploader("sending", "code", &folder, "code", paths, progress)?;
+        let sent = uploader.1.snapshot_code(&folder).await;
+        uploader.0.finish();
+        let published = sent.map_err(|error| {
+            transfer(error, &format!("cannot send the code in `{}`", folder.display()))
+        })?;
+        for skipped in &published.skipped {
+            progress.line(&format!("left out of the code: {} ({})", skipped.path, skipped.why));
+        }
+        Ok(published.into())
+    }
+
+    /// Sends a `file:` input: a file or folder below `folder`, or a link there to one anywhere on this
+    /// host, whatever git ignores.
+    pub async fn send_input(
+        &self,
+        folder: &Path,
+        path: &str,
+        paths: &Paths,
+        progress: &Progress,
+    ) -> Result<Sent> {
+        let folder = whole(folder)?;
+        let named = named(&folder, path)?;
+        if let Ok(real) = fs_err::canonicalize(&named)
+            && real != named
+        {
+            progress.line(&format!("● file:{path} is a link to {}", real.display()));
+        }
+        let uploader = self.uploader("sending", "input", &folder, path, paths, progress)?;
+        let sent = uploader.1.publish_named(&named).await;
+        uploader.0.finish();
+        let published =
+            sent.map_err(|error| transfer(error, &format!("cannot send `file:{path}`")))?;
+        Ok(published.into())
+    }
+
+    /// Sends a program that agents are to go on as.
+    pub async fn send_program(
+        &self,
+        file: &Path,
+        paths: &Paths,
+        progress: &Progress,
+    ) -> Result<Sent> {
+        let client = Self { project: PROGRAMS_PROJECT.to_owned(), ..self.clone() };
+        let file = fs_err::canonicalize(file)
+            .context(Kind::NotFound, || format!("there is no file `{}`", file.display()))?;
+        let uploader = client.uploader("sending", "program", &file, "", paths, progress)?;
+        let sent = uploader.1.publish_named(&file).await;
+        uploader.0.finish();
+        let published =
+            sent.map_err(|error| transfer(error, &format!("cannot send `{}`", file.display())))?;
+        Ok(published.into())
+    }
+
+    /// Fetches a tree into a folder that appears whole or not at all.
+    pub async fn fetch_tree(
+        &self,
+        root: &str,
+        place: &Path,
+        replace: bool,
+        progress: &Progress,
+    ) -> Result<()> {
+        let root = Digest::parse(root)
+            .context(Kind::Internal, || format!("the coordinator names no digest: `{root}`"))?;
+        let name = place.file_name().unwrap_or_default().to_string_lossy();
+        let part = place.with_file_name(format!(".{name}.{}.part", std::process::id()));
+        let bar = progress.bytes("fetching");
+        let told = bar.clone();
+        let downloader = Downloader::new(self.remote()?)
+            .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
+        let fetched = downloader.fetch(root, &part).await;
+        bar.finish();
+        let put = match fetched {
+            Ok(_) => put_in_place(&part, place, replace),
+            Err(error) => Err(transfer(error, &format!("cannot fetch `{}`", place.display()))),
+        };
+        if put.is_err() {
+            // What is left of it is no use to anybody; the error above says more than this one's.
+            let _ = fs_err::remove_dir_all(&part);
+        }
+        put
+    }
+
+    pub(super) fn uploader(
+        &self,
+        doing: &'static str,
+        kind: &str,
+        folder: &Path,
+        what: &str,
+        paths: &Paths,
+        progress: &Progress,
+    ) -> Result<(runyard_output::Bytes, Uploader)> {
+        let bar = progress.bytes(doing);
+        let told = bar.clone();
+        // One cache for each folder and input: it remembers what of it was read.
+        let key = Digest::of(format!("{kind}\0{}\0{what}", folder.display()).as_bytes());
+        let cache = paths.cache.join("stat").join(key.short());
+        let uploader = Uploader::new(self.remote()?)
+            .with_stat_cache(cache)
+            .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
+        Ok((bar, uploader))
+    }
+
+    fn remote(&self) -> Result<Remote> {
+        let project =
+            ProjectName::new(&self.project).map_err(|error| Error::usage(error.to_string()))?;
+        let request = self.reader().auth.call(tonic::Request::new(()))?;
+        let metadata: MetadataMap = request.metadata().clone();
+        Ok(Remote::new(self.channel.clone(), project).with_metadata(metadata))
+    }
+}
+
+/// The folder's own path, without links, so that each is known by one name.
+pub(super) fn whole(folder: &Path) -> Result<PathBuf> {
+    fs_err::canonicalize(folder)
+        .context(Kind::NotFound, || format!("there is no folder `{}`", folder.display()))
+}
+
+/// The place of a `file:` input.
+pub(super) fn named(folder: &Path, path: &str) -> Result<PathBuf> {
+    let within = RelPath::parse(path)
+        .context(Kind::Usage, || format!("`file:{path}` is no path beside the pipeline file"))?;
+    let place = folder.join(within.as_str());
+    // Who clones a repository has not asked to send what its links name on their host.
+    if let Ok(real) = fs_err::canonicalize(&place)
+        && !real.starts_with(folder)
+        && let Some(whose) = committed(folder, within.as_str())
+    {
+        let error = format!("`file:{path}` is a link to {}, and {whose}", real.display());
+        let help = "where that is meant, remove it from git: `git rm --cached` keeps the link";
+        return Err(Error::new(Kind::Usage, error).help(help));
+    }
+    Ok(place)
+}
+
+/// Why what is at `path`, or a link on the way there, may be others' doing; `None` if it is this host's own.
+fn committed(folder: &Path, path: &str) -> Option<&'static str> {
+    let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
+    let links = ends.map(|end| folder.join(&path[..end])).filter(|part| part.is_symlink());
+    links.into_iter().find_map(|link| {
+        // From where the link lies, for that may be a repository within another.
+        let (parent, name) = (link.parent()?, link.file_name()?);
+        parent.ancestors().find(|above| above.join(".git").exists())?;
+        let mut git = std::process::Command::new("git");
+        git.arg("--literal-pathspecs").arg("-C").arg(parent);
+        git.args(["ls-files", "--error-unmatch", "--"]).arg(name);
+        match git.output().ok().and_then(|said| said.status.code()) {
+            Some(0) => Some("was committed so"),
+            Some(1) => None,
+            _ => Some("`git ls-files` can't tell whether it was committed so"),
+        }
+    })
+}
+
+fn put_in_place(part: &Path, place: &Path, replace: bool) -> Result<()> {
+    if let Ok(there) = place.symlink_metadata() {
+        if !replace {
+            let error = format!("`{}` is there already", place.display());
+            return Err(Error::new(Kind::Conflict, error).help("--force replaces it"));
+        }
+        let removed = match there.is_dir() {
+            true => fs_err::remove_dir_all(place),
+            false => fs_err::remove_file(place),
+        };
+        removed.context(Kind::Failed, || format!("cannot replace `{}`", place.display()))?;
+    }
+    fs_err::rename(part, place)
+        .context(Kind::Failed, || format!("cannot put `{}` in its place", place.display()))
+}
+
+/// A transfer's error as one of ours.
+pub(super) fn transfer(error: TransferError, tried: &str) -> Error {
+    match error {
+        TransferError::Remote { source, .. } => {
+            let error = Error::from(source);
+            let told = format!("{tried}: {}", error.message());
+            error.with_message(told)
+        }
+        TransferError::File(_) | TransferError::Tree(_) => {
+            let help = "what is a link elsewhere can be named by `mount:`; .runyardignore leaves files out of the code";
+            Error::usage(tried).because(error).help(help)
+        }
+        other => Error::failed(tried).because(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_out_of_a_repository_is_followed_only_if_nobody_committed_it() {
+        let (elsewhere, dir) =
+            (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+        let folder = whole(dir.path()).expect("it is there");
+        let within = folder.join("vendor/lib");
+        fs_err::create_dir_all(&within).expect("made");
+        fs_err::create_dir_all(elsewhere.path().join("sub")).expect("made");
+        let git = |at: &Path, args: &[&str]| {
+            let mut git = std::process::Command::new("git");
+            git.arg("-C").arg(at).args(args).output().is_ok_and(|said| said.status.success())
+        };
+        // git reads the second as a pattern, unless it is told not to.
+        for link in ["data", ":x", "vendor/lib/data"] {
+            let place = folder.join(link);
+            std::os::unix::fs::symlink(elsewhere.path(), &place).expect("linked");
+            assert_eq!(named(&folder, link).expect("ours"), place);
+        }
+        assert!(git(&folder, &["init"]), "git is needed to build this, too");
+        assert_eq!(named(&folder, "data").expect("not committed"), folder.join("data"));
+        assert!(git(&within, &["init"]) && git(&within, &["add", "data"]));
+        assert!(git(&folder, &["--literal-pathspecs", "add", "data", ":x"]));
+        for path in ["data", "data/sub", ":x", "vendor/lib/data"] {
+            let error = named(&folder, path).expect_err("refused").to_string();
+            assert!(error.contains("was committed so"), "{error}");
+        }
+        let newer = "[core]\nrepositoryformatversion = 99\n";
+        fs_err::write(within.join(".git/config"), newer).expect("written");
+        let error = named(&folder, "vendor/lib/data").expect_err("refused").to_string();
+        assert!(error.contains("can't tell"), "{error}");
+    }
+}

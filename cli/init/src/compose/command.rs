@@ -1,0 +1,58 @@
+//! A script's command line.
+
+use std::collections::BTreeMap;
+
+use crate::options::Opt;
+use crate::python::Value;
+use crate::repository::{Script, is_relative};
+
+/// A script's command as it grows: options with flags as they come, the others in the script's order.
+#[derive(Debug, Clone)]
+pub(super) struct Line {
+    parts: Vec<String>,
+    by_place: BTreeMap<usize, String>,
+}
+
+impl Line {
+    pub(super) fn new(script: &Script) -> Self {
+        Self { parts: vec![script.launch.clone()], by_place: BTreeMap::new() }
+    }
+
+    /// Gives an option a value.
+    pub(super) fn give(&mut self, script: &Script, option: &Opt, value: &str) {
+        if !option.flag.is_empty() {
+            self.parts.push(format!("{} {value}", option.flag));
+            return;
+        }
+        let place = script.options.iter().position(|known| known.name == option.name);
+        self.by_place.insert(place.unwrap_or(usize::MAX), value.to_owned());
+    }
+
+    /// The command. What stands before an argument that is given must be given, too.
+    pub(super) fn text(&self, script: &Script) -> String {
+        let last = self.by_place.keys().next_back().copied();
+        let mut parts = self.parts.clone();
+        for (place, option) in script.options.iter().enumerate() {
+            if !option.flag.is_empty() {
+                continue;
+            }
+            match (self.by_place.get(&place), &option.default) {
+                (Some(value), _) => parts.push(value.clone()),
+                (None, Some(default)) if Some(place) < last => parts.push(literal(default)),
+                (None, None) if Some(place) < last => parts.push("\"\"".into()),
+                (None, _) => {}
+            }
+        }
+        parts.join(" ")
+    }
+}
+
+fn literal(value: &Value) -> String {
+    match value {
+        Value::Bool(value) => value.to_string(),
+        Value::Int(value) => value.to_string(),
+        Value::Float(value) => format!("{value:?}"),
+        Value::Text(text) if is_relative(text) => text.clone(),
+        _ => "\"\"".into(),
+    }
+}

@@ -1,0 +1,272 @@
+//! The stages of the file, one after another.
+
+mod eval;
+mod inputs;
+mod model_dir;
+mod release;
+mod results;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::yaml;
+use crate::options::Opt;
+use crate::python::Value;
+use crate::repository::{Repository, Script, within};
+use crate::role::{Role, role};
+
+/// What is known of the file so far.
+pub(super) struct Plan<'a> {
+    repository: &'a Repository,
+    name: &'a str,
+    root: &'a Path,
+    params: Vec<Opt>,
+    text: String,
+    notes: Vec<String>,
+    /// The folder that the training fills, if it is known.
+    model: Option<String>,
+    /// The model's file in it, if it is one and its name is known.
+    file: Option<String>,
+    /// What the stage `prepare` makes: names of outputs, and their paths.
+    made: Vec<(String, String)>,
+    /// Whether the evaluation hands over rows.
+    rows: Rows,
+    /// The stage at hand is written as a comment.
+    commented: bool,
+}
+
+/// Where a model is put that has no folder of its own.
+const OUT: &str = "out";
+
+/// What the evaluation hands over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Rows {
+    /// A row per example.
+    Examples,
+    /// Flat metrics only.
+    Flat,
+    Nothing,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(repository: &'a Repository, name: &'a str, root: &'a Path) -> Self {
+        let (params, text, notes) = (Vec::new(), String::new(), Vec::new());
+        let (model, file, made, rows) = (None, None, Vec::new(), Rows::Nothing);
+        Self {
+            repository,
+            name,
+            root,
+            params,
+            text,
+            notes,
+            model,
+            file,
+            made,
+            rows,
+            commented: false,
+        }
+    }
+    pub(super) fn params(&self) -> &[Opt] {
+        &self.params
+    }
+    pub(super) fn text(&self) -> String {
+        self.text.trim_start_matches('\n').to_owned()
+    }
+    pub(super) fn notes(self) -> Vec<String> {
+        self.notes
+    }
+
+    /// Writes all stages.
+    pub(super) fn all(&mut self) {
+        let repository = self.repository;
+        let Some(train) = &repository.train else { return self.hello() };
+        if let Some(prepare) = &repository.prepare {
+            self.prepare(prepare);
+        }
+        self.train(train);
+        if let Some(eval) = &repository.eval {
+            match self.model {
+                Some(_) => {
+                    self.eval(eval);
+                    self.gate();
+                }
+                None => self.unfinished(train, eval),
+            }
+        }
+        match (&repository.serve, &self.model) {
+            (Some(serve), Some(_)) => self.serve(serve),
+            (Some(serve), None) => {
+                self.notes.push(format!("{} is not in the file: it needs the model", serve.path));
+            }
+            (None, _) => {}
+        }
+        for (folder, files) in &repository.scattered {
+            self.notes.push(format!(
+                "{files} files in {folder} are no inputs, for git has others there: put them in a folder of their own"
+            ));
+        }
+        for absent in &repository.absent {
+            if !self.made.iter().any(|(_, path)| *path == absent.path) {
+                self.notes
+                    .push(format!("`{}`, which {} reads, is not here", absent.path, absent.script));
+            }
+        }
+    }
+
+    fn line(&mut self, line: &str) {
+        self.text.push_str(line);
+        self.text.push('\n');
+    }
+
+    fn hello(&mut self) {
+        self.line("  # No script that trains was found: neither a train.py, nor a command or a target of make of that");
+        self.line("  # name. Put the command here that does the work, and name what it writes:");
+        self.line("  #   run: python fit.py");
+        self.line("  #   outputs: { model: { path: out, type: model } }");
+        self.line("  hello:");
+        self.line("    run: echo \"put your command here\"");
+        self.notes.push("no script that trains was found; edit the stage `hello`".into());
+        if self.repository.notebooks {
+            self.notes.push(
+                "notebooks are not read; `jupyter nbconvert --to script` makes a script of one"
+                    .into(),
+            );
+        }
+    }
+
+    /// A stage of its own for data that is not here and that a script makes.
+    fn prepare(&mut self, script: &Script) {
+        let written = self.written(script);
+        let mut names = BTreeSet::new();
+        for absent in &self.repository.absent {
+            if written.iter().any(|write| is_around(write, &absent.path)) {
+                let name = yaml::new_name(&absent.path, &mut names);
+                self.made.push((name, absent.path.clone()));
+            }
+        }
+        if self.made.is_empty() {
+            self.notes.push(format!(
+                "{} is not in the file: make it a stage with outputs if runs should repeat it",
+                script.path
+            ));
+            return;
+        }
+        let folders: BTreeSet<&str> = self
+            .made
+            .iter()
+            .filter_map(|(_, path)| path.rsplit_once('/'))
+            .map(|(folder, _)| folder)
+            .collect();
+        let make = match folders.is_empty() {
+            true => String::new(),
+            false => format!("mkdir -p {} && ", folders.into_iter().collect::<Vec<_>>().join(" ")),
+        };
+        let mut line = self.command(script, false);
+        for option in script.options.iter().filter(|option| role(option, true) == Role::Out) {
+            if let (Some(Value::Text(path)), true) = (&option.default, option.told) {
+                line.give(script, option, path);
+            }
+        }
+        let command = format!("{make}{}", line.text(script));
+        let outputs: Vec<String> = self
+            .made
+            .iter()
+            .map(|(name, path)| format!("{name}: {{ path: {} }}", yaml::text(path)))
+            .collect();
+        self.line(
+            "  # Makes the data that is not here; it runs again only when something of it changes.",
+        );
+        self.line("  prepare:");
+        self.line(&format!("    run: {}", quoted(&command)));
+        // What it makes is not there for itself.
+        let made = std::mem::take(&mut self.made);
+        self.inputs(script);
+        self.made = made;
+        self.line(&format!("    outputs: {{ {} }}\n", outputs.join(", ")));
+    }
+
+    fn train(&mut self, script: &Script) {
+        let place = self.place(script);
+        let mut line = self.command(script, true);
+        if let Some((option, value)) = &place.give {
+            line.give(script, option, value);
+        }
+        let command = format!("{}{}{}", place.before, line.text(script), place.after);
+        self.line("  train:");
+        self.line(&format!("    run: {}", quoted(&command)));
+        self.inputs(script);
+        let gpu = if self.repository.environment.gpu { "gpu: 1, " } else { "" };
+        // One: what each agent of `dev` offers on a host of two. No memory: a guess would stop what needs more.
+        self.line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
+        match &place.folder {
+            Some(folder) => {
+                self.line(&format!(
+                    "    outputs: {{ model: {{ path: {}, type: model }} }}",
+                    yaml::text(folder)
+                ));
+            }
+            None => {
+                self.line("    # Name what it writes, so that other stages can take it:");
+                self.line("    # outputs: { model: { path: out, type: model } }");
+                self.notes.push(format!(
+                    "where does {} write its model? say it under `outputs:`",
+                    script.path
+                ));
+            }
+        }
+        (self.model, self.file) = (place.folder, place.file);
+    }
+
+    /// The evaluation of a model whose place is not known: it could only fail.
+    fn unfinished(&mut self, train: &Script, script: &Script) {
+        self.line(&format!(
+            "\n  # {} needs the model. Name its place under `outputs:` above, then uncomment this.",
+            script.path
+        ));
+        let before = self.text.len();
+        self.commented = true;
+        self.eval(script);
+        self.gate();
+        self.commented = false;
+        let block = self.text.split_off(before);
+        self.text.push_str(&commented(block.trim_start_matches('\n')));
+        self.notes.push(format!(
+            "the stage `eval` is commented out: it is not known where {} writes the model",
+            train.path
+        ));
+    }
+}
+
+/// Whether one path is the other, or lies in it.
+fn is_around(one: &str, other: &str) -> bool {
+    within(one, other) || within(other, one)
+}
+
+/// The last part of a path.
+fn last(path: &str) -> &str {
+    path.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
+}
+
+/// Whether a path looks like a file's.
+fn is_file(path: &str) -> bool {
+    last(path).contains('.')
+}
+
+/// Lines commented out so that taking `# ` away puts them back; comments stay as they are.
+fn commented(block: &str) -> String {
+    let line = |line: &str| match line.trim_start().starts_with('#') || line.is_empty() {
+        true => format!("{line}\n"),
+        false => format!("  # {}\n", line.strip_prefix("  ").unwrap_or(line)),
+    };
+    block.lines().map(line).collect()
+}
+
+/// A command as a YAML string: plain if it can be, in double quotes else.
+fn quoted(command: &str) -> String {
+    let plain =
+        !command.contains(": ") && !command.contains(" #") && !command.contains(['\'', '{', '}']);
+    match plain && !command.starts_with(['"', '&', '*', '!', '|', '>', '%', '@', '`']) {
+        true => command.to_owned(),
+        false => serde_json::Value::from(command).to_string(),
+    }
+}

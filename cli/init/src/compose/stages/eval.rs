@@ -1,0 +1,57 @@
+//! The evaluation: whose model it judges, and what rows it hands over.
+
+use super::super::{THREE_LINES, yaml};
+use super::results::{self, Handed};
+use super::{OUT, Plan, Rows, quoted};
+use crate::repository::Script;
+use crate::role::{Role, role};
+
+impl Plan<'_> {
+    pub(super) fn eval(&mut self, script: &Script) {
+        let takes = script.options.iter().find(|option| role(option, false) == Role::Model);
+        let folder = self.model.clone().unwrap_or_else(|| OUT.into());
+        let mut line = self.command(script, false);
+        let (mut at, mut before) = (String::new(), String::new());
+        match takes {
+            Some(option) => line.give(script, option, &self.model_path(script, option, &folder)),
+            // The script knows the place: the model is put there.
+            None if folder == OUT && !script.mentions(OUT) => {
+                before = "cp -r \"$RUNYARD_INPUT_MODEL\"/. . && ".to_owned();
+            }
+            None => at = folder,
+        }
+        let Handed { pattern: results, rows, make } = results::handed(script, &mut line);
+        if let Some(folder) = make {
+            before.push_str(&format!("mkdir -p {folder} && "));
+        }
+        let command = format!("{before}{}", line.text(script));
+        self.rows = rows;
+        self.line("\n  eval:");
+        let input = match at.as_str() {
+            "" => "train.model".to_owned(),
+            at => format!("{{ from: train.model, at: {} }}", yaml::text(at)),
+        };
+        self.line("    # The same stage judges any other version of the model, too.");
+        self.line(&format!("    evaluates: {{ model: {input} }}"));
+        self.line(&format!("    run: {}", quoted(&command)));
+        self.inputs(script);
+        match results {
+            Some(results) => self.line(&format!("    results: {}", yaml::text(&results))),
+            // It writes to $RUNYARD_RESULTS; what judges a model is an evaluation without more words.
+            None if rows == Rows::Examples => {}
+            None => {
+                self.line("    # One row per example lets a gate compare models with an interval. Three lines give them:");
+                for line in THREE_LINES {
+                    self.line(&format!("    #   {line}"));
+                }
+                self.line("    # Then uncomment the gate.");
+                let lines: String =
+                    THREE_LINES.iter().map(|line| format!("      {line}\n")).collect();
+                self.notes.push(format!(
+                    "{} writes no row per example; these three lines do:\n{lines}",
+                    script.path
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! A script's command and the data it reads.
+
+use std::collections::BTreeSet;
+
+use super::super::command::Line;
+use super::super::{MOUNT_BYTES, yaml};
+use super::{Plan, is_around, is_file, last};
+use crate::options::Opt;
+use crate::python::Value;
+use crate::repository::{Data, MODEL_ENDINGS, Script, is_relative, within};
+use crate::role::{Role, role};
+
+impl Plan<'_> {
+    /// A model option's value: the folder, or the file in it that the script expects.
+    pub(super) fn model_path(&self, script: &Script, option: &Opt, folder: &str) -> String {
+        let takes_folder = ["dir", "folder"].iter().any(|word| option.name.contains(word));
+        let default = match &option.default {
+            Some(Value::Text(path)) => Some(path.trim_start_matches("./")),
+            _ => None,
+        };
+        let below = |path: &str| match path.strip_prefix(folder) {
+            Some(rest) if within(path, folder) => rest.trim_start_matches('/').to_owned(),
+            _ => last(path).to_owned(),
+        };
+        let file = match (default, &self.file) {
+            _ if takes_folder => None,
+            (Some(path), _) if is_file(path) => Some(below(path)),
+            (Some(_), None) => None,
+            (_, Some(file)) => Some(file.clone()),
+            // The file that the training writes by a name of its own, unless the script adds that itself.
+            (None, None) => self.repository.train.as_ref().and_then(|train| {
+                let ends = |name: &&String| {
+                    name.rsplit_once('.').is_some_and(|(_, ending)| MODEL_ENDINGS.contains(&ending))
+                };
+                let written =
+                    train.writes.iter().chain(&train.literals).filter(|name| is_relative(name));
+                let name = written.filter(ends).map(|path| below(path)).next()?;
+                (!script.literals.contains(&name)).then_some(name)
+            }),
+        };
+        match file {
+            Some(file) if !file.is_empty() => format!("\"$RUNYARD_INPUT_MODEL\"/{file}"),
+            _ => "\"$RUNYARD_INPUT_MODEL\"".to_owned(),
+        }
+    }
+
+    /// `python train.py --lr "$RUNYARD_PARAM_LR" …`; parameters are declared on the way.
+    pub(super) fn command(&mut self, script: &Script, writes_model: bool) -> Line {
+        let mut line = Line::new(script);
+        let mut switches = Vec::new();
+        for option in &script.options {
+            match role(option, writes_model) {
+                Role::Value if option.switch => switches.push(option.flag.clone()),
+                Role::Value => self.parameter(script, option, &mut line),
+                Role::Data => self.data_option(script, option, &mut line),
+                Role::Path if option.required => self.parameter(script, option, &mut line),
+                Role::Path if option.told => {
+                    if let Some(Value::Text(path)) = &option.default {
+                        line.give(script, option, path);
+                    }
+                }
+                Role::Out | Role::Model | Role::Port | Role::Host | Role::Path => {}
+            }
+        }
+        if !switches.is_empty() {
+            let list = switches.join(" ");
+            self.notes
+                .push(format!("{} has switches that the file leaves off: {list}", script.path));
+        }
+        line
+    }
+
+    fn parameter(&mut self, script: &Script, option: &Opt, line: &mut Line) {
+        // A default that is no literal stays the script's own.
+        if !option.required && !yaml::fits(option) {
+            return;
+        }
+        // A parameter that only a comment uses would be an unused one.
+        if self.commented {
+            if option.required || option.told {
+                let value = option.default.as_ref().and_then(yaml::scalar);
+                line.give(script, option, &value.unwrap_or_else(|| option.name.to_uppercase()));
+            }
+            return;
+        }
+        match self.params.iter().find(|known| known.name == option.name) {
+            Some(known) if (&known.default, known.kind) != (&option.default, option.kind) => return,
+            Some(_) => {}
+            None => {
+                if option.required && option.default.is_none() {
+                    self.notes
+                        .push(format!("`-p {}=…` must be given: it has no default", option.name));
+                }
+                self.params.push(option.clone());
+            }
+        }
+        let variable = runyard_pipeline::variable_suffix(&option.name);
+        line.give(script, option, &format!("\"$RUNYARD_PARAM_{variable}\""));
+    }
+
+    /// Data lies where the script looks for it, so its own default serves where it has one.
+    fn data_option(&mut self, script: &Script, option: &Opt, line: &mut Line) {
+        let inside = |text: &str| {
+            let text = text.trim_start_matches("./").trim_end_matches('/');
+            self.repository
+                .data
+                .iter()
+                .any(|data| text == data.path || text.starts_with(&format!("{}/", data.path)))
+        };
+        match (&option.default, self.repository.data.first()) {
+            (Some(Value::Text(path)), _) if option.told && is_relative(path) => {
+                line.give(script, option, path);
+            }
+            (Some(Value::Text(path)), _)
+                if inside(path) || !option.required && path.contains(['/', '.']) => {}
+            (None, Some(data)) => line.give(script, option, &self.data_path(data, option)),
+            (None, None) if option.required => self.parameter(script, option, line),
+            (Some(_), _) => self.parameter(script, option, line),
+            (None, None) => {}
+        }
+    }
+
+    /// The data's place; the one file in a folder, where a file is asked for.
+    fn data_path(&self, data: &Data, option: &Opt) -> String {
+        let wants_file = option.name.contains("csv") || option.name.contains("file");
+        let only = fs_err::read_dir(self.root.join(&data.path)).ok().and_then(|entries| {
+            let mut names =
+                entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
+            names.next().filter(|_| names.next().is_none())
+        });
+        match (data.folder && wants_file, only) {
+            (true, Some(name)) if is_relative(&name) => {
+                format!("{}/{name}", data.path)
+            }
+            _ => data.path.clone(),
+        }
+    }
+
+    pub(super) fn inputs(&mut self, script: &Script) {
+        let data = &self.repository.data;
+        let named: Vec<&Data> = data.iter().filter(|data| script.speaks_of(&data.path)).collect();
+        let asks = script.options.iter().any(|option| role(option, false) == Role::Data);
+        let anyone =
+            || self.repository.scripts().any(|s| data.iter().any(|d| s.speaks_of(&d.path)));
+        let inputs: Vec<Data> = match named.is_empty() {
+            false => named.into_iter().cloned().collect(),
+            true if asks || !anyone() => data.clone(),
+            true => Vec::new(),
+        };
+        let made: Vec<_> =
+            self.made.iter().filter(|(_, path)| script.mentions(path)).cloned().collect();
+        let written = self.written(script);
+        let absent = self.repository.absent.iter().filter(|absent| {
+            script.mentions(&absent.path)
+                && !made.iter().any(|(_, path)| *path == absent.path)
+                && !written.iter().any(|path| is_around(path, &absent.path))
+        });
+        let absent: Vec<_> = absent.collect();
+        let alone = inputs.is_empty() && made.is_empty();
+        if alone && absent.is_empty() {
+            return;
+        }
+        self.line(if alone { "    # inputs:" } else { "    inputs:" });
+        for (name, path) in &made {
+            self.line(&format!(
+                "      {name}: {{ from: prepare.{name}, at: {} }}",
+                yaml::text(path)
+            ));
+        }
+        for absent in absent {
+            let file = serde_json::Value::from(format!("file:{}", absent.path));
+            let (name, at) = (yaml::name(&absent.path), yaml::text(&absent.path));
+            self.line(&format!(
+                "    #   {name}: {{ from: {file}, at: {at} }}   # it is not here yet"
+            ));
+        }
+        let mut names: BTreeSet<String> = made.into_iter().map(|(name, _)| name).collect();
+        for data in inputs {
+            let name = yaml::new_name(&data.path, &mut names);
+            self.data(&name, &data);
+        }
+    }
+
+    fn data(&mut self, name: &str, data: &Data) {
+        let size = runyard_output::bytes(data.bytes);
+        let at = yaml::text(&data.path);
+        let file = serde_json::Value::from(format!("file:{}", data.path));
+        if data.bytes < MOUNT_BYTES {
+            let link =
+                data.link.as_ref().map(|link| format!(" behind a link to {}", yaml::comment(link)));
+            let link = link.unwrap_or_default();
+            self.line(&format!(
+                "      {name}: {{ from: {file}, at: {at} }}   # {size}{link}; only what changed is sent"
+            ));
+            return;
+        }
+        let place = match &data.link {
+            Some(link) => link.clone(),
+            None => self.root.join(&data.path).display().to_string(),
+        };
+        let mount = serde_json::Value::from(format!("mount:{place}"));
+        self.line(&format!("      # {size} is much to send: it is mounted from the hosts, where each node must allow the path."));
+        self.line(&format!("      # To send it instead: {{ from: {file}, at: {at} }}"));
+        self.line(&format!("      {name}: {{ from: {mount}, at: {at} }}"));
+        self.notes.push(format!(
+            "`{}` ({size}) is a mount: have it at the same path on the nodes, or send it as `file:`",
+            data.path
+        ));
+    }
+}

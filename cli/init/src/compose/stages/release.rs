@@ -1,0 +1,139 @@
+//! What a model must pass, and how it is served.
+
+use super::{OUT, Plan, Rows, commented, quoted};
+use crate::repository::Script;
+use crate::role::{Role, role};
+
+/// Columns and metrics by their usual names.
+const MORE_IS_BETTER: &[&str] = &["accuracy", "f1", "auc", "score", "exact_match", "r2"];
+const LESS_IS_BETTER: &[&str] =
+    &["absolute_error", "squared_error", "error", "loss", "mae", "mse", "rmse", "latency_ms"];
+/// Signs that a model answers with numbers, which are never quite right.
+const OF_NUMBERS: &[&str] = &[
+    "Regressor",
+    "LinearRegression",
+    "Ridge(",
+    "Lasso(",
+    "SVR(",
+    "MSELoss",
+    "mean_squared_error",
+    "mean_absolute_error",
+];
+
+impl Plan<'_> {
+    pub(super) fn gate(&mut self) {
+        let name = self.name;
+        let named = self.metric();
+        let metric = named.unwrap_or("accuracy");
+        // How small an error can be depends on what is measured: the bound is there to be set.
+        let checks = match (self.rows, LESS_IS_BETTER.contains(&metric)) {
+            (Rows::Flat, false) => format!("{metric}: {{ metric: {metric}, min: 0.5 }}"),
+            (Rows::Flat, true) => format!("{metric}: {{ metric: {metric}, goal: min, max: 1e9 }}"),
+            (_, false) => format!("{metric}: {{ metric: {metric}, min: 0.5, margin: 2pt }}"),
+            (_, true) => {
+                format!("{metric}: {{ metric: {metric}, goal: min, max: 1e9, margin: 0.02 }}")
+            }
+        };
+        let against = match self.rows {
+            Rows::Flat => String::new(),
+            _ => format!("      against: {{ model: {name}@champion, if-none: absolute }}\n"),
+        };
+        let gate = format!(
+            "  gate:\n    gate:\n      results: eval\n{against}      checks:\n        {checks}\n      \
+             promote: {{ model: train.model, to: {name}@champion }}\n"
+        );
+        self.line("\n  # Lets a model pass that is good enough and no worse than the champion, by its examples.");
+        match self.rows {
+            Rows::Nothing => self.text.push_str(&commented(&gate)),
+            Rows::Flat if named.is_none() => {
+                self.text.push_str(&commented(&gate));
+                self.notes.push(
+                    "the gate is commented out: name a metric of the evaluation in it".into(),
+                );
+            }
+            Rows::Examples | Rows::Flat if self.commented => self.text.push_str(&gate),
+            Rows::Examples | Rows::Flat => {
+                self.text.push_str(&gate);
+                self.notes.push(format!(
+                    "the gate's bounds on `{metric}` are guesses: set what a model must reach, and how much worse than the champion it may be"
+                ));
+            }
+        }
+    }
+
+    /// The column that is judged: what predictions give, else a name that eval.py has among its texts.
+    fn metric(&self) -> Option<&'static str> {
+        let eval = self.repository.eval.as_ref()?;
+        let has = |word: &&&str| eval.literals.contains(**word);
+        let predictions =
+            ["y_true", "target", "label"].iter().any(|word| eval.literals.contains(*word));
+        if self.rows != Rows::Flat && (predictions || eval.literals.contains("correct")) {
+            let scripts = || [&self.repository.train, &self.repository.eval].into_iter().flatten();
+            let of_numbers = OF_NUMBERS.iter().any(|sign| scripts().any(|script| script.has(sign)));
+            return Some(if of_numbers { "absolute_error" } else { "correct" });
+        }
+        let named = MORE_IS_BETTER.iter().chain(LESS_IS_BETTER).find(has).copied();
+        named.or((self.rows != Rows::Flat).then_some("correct"))
+    }
+
+    pub(super) fn serve(&mut self, script: &Script) {
+        let name = self.name;
+        let mut line = self.command(script, false);
+        for option in &script.options {
+            match (role(option, false), &self.model) {
+                (Role::Port, _) => line.give(script, option, "\"$PORT\""),
+                (Role::Host, _) => line.give(script, option, "\"$HOST\""),
+                (Role::Model, Some(folder)) => {
+                    let path = self.model_path(script, option, folder);
+                    line.give(
+                        script,
+                        option,
+                        &path.replace("RUNYARD_INPUT_MODEL", "RUNYARD_MODEL"),
+                    );
+                }
+                _ => {}
+            }
+        }
+        let takes = |wanted| script.options.iter().any(|option| role(option, false) == wanted);
+        let listens = script.has("PORT") || script.launch.contains("$PORT") || takes(Role::Port);
+        let loads = match script.has("RUNYARD_MODEL") || takes(Role::Model) {
+            true => Some(String::new()),
+            false => self.placed(script),
+        };
+        let lacks = match (listens, &loads, self.rows) {
+            (false, ..) => Some("must listen on $PORT"),
+            (_, None, _) => Some("must load its model from $RUNYARD_MODEL"),
+            (.., Rows::Nothing) => Some("needs the gate"),
+            _ => None,
+        };
+        let command = format!("{}{}", loads.unwrap_or_default(), line.text(script));
+        let block = format!(
+            "  serve:\n    needs: gate\n    deploy:\n      name: {name}\n      model: {name}@champion\n      \
+             run: {}\n      ready: {{ path: {}, within: 60s }}\n      \
+             rollout: {{ strategy: canary, steps: [20%, 100%], hold: 1m }}\n",
+            quoted(&command),
+            ready(script)
+        );
+        self.line("\n  # Serves the champion behind the gateway; goes back by itself when the new one errs.");
+        let Some(why) = lacks else { return self.text.push_str(&block) };
+        self.line(&format!("  # Uncomment it then: {} {why}.", script.path));
+        self.text.push_str(&commented(&block));
+        self.notes.push(format!("the stage `serve` is commented out: {} {why}", script.path));
+    }
+
+    /// Puts the model where a server looks for it by itself; `None` if that is not known.
+    fn placed(&self, script: &Script) -> Option<String> {
+        let folder = self.model.as_ref()?;
+        if script.mentions(folder) {
+            return Some(format!("mkdir -p {folder} && cp -r \"$RUNYARD_MODEL\"/. {folder} && "));
+        }
+        let by_name = self.file.as_ref().is_some_and(|file| script.literals.contains(file));
+        (folder == OUT && by_name).then(|| "cp -r \"$RUNYARD_MODEL\"/. . && ".into())
+    }
+}
+
+/// The path that tells best whether a server is ready.
+fn ready(script: &Script) -> &'static str {
+    let usual = ["/ready", "/readyz", "/healthz", "/health", "/ping", "/live", "/status"];
+    usual.into_iter().find(|path| script.literals.contains(*path)).unwrap_or("/")
+}

@@ -1,0 +1,154 @@
+//! Configuration files that a script reads: where they say that something is written, and which data is read.
+
+use std::path::Path;
+
+use super::files::{Files, folder_of, joined};
+use super::script::{Script, is_relative, read_text};
+use crate::python::{Value, calls};
+
+/// Paths that configuration names.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Configured {
+    /// Where a model or all output goes.
+    pub(super) written: Vec<String>,
+    /// All of them.
+    pub(super) paths: Vec<String>,
+}
+
+/// Keys of places to write to.
+const OUT: &[&str] = &[
+    "out",
+    "output",
+    "outputs",
+    "outdir",
+    "save",
+    "export",
+    "checkpoint",
+    "checkpoints",
+    "ckpt",
+    "artifacts",
+];
+/// Keys of models, which may be names as well.
+const MODEL: &[&str] = &["model", "weights"];
+/// Keys that speak of something else that is written.
+const OTHER: &[&str] = &[
+    "log", "logs", "logging", "metrics", "report", "reports", "results", "figures", "name",
+    "every", "data",
+];
+/// Endings of files that hold models.
+pub(crate) const MODEL_ENDINGS: &[&str] = &[
+    "pt",
+    "pth",
+    "ckpt",
+    "pkl",
+    "pickle",
+    "joblib",
+    "h5",
+    "hdf5",
+    "keras",
+    "onnx",
+    "safetensors",
+    "bin",
+    "model",
+    "cbm",
+];
+
+/// Reads the configuration of a script: files that its text, its defaults or its arguments name, and hydra's.
+pub(super) fn of(
+    root: &Path,
+    files: &Files,
+    script: &Script,
+    text: &str,
+    given: &[String],
+) -> Configured {
+    let defaults = script.options.iter().filter_map(|option| match &option.default {
+        Some(Value::Text(path)) => Some(path.as_str()),
+        _ => None,
+    });
+    let named = script
+        .literals
+        .iter()
+        .map(String::as_str)
+        .chain(defaults)
+        .chain(given.iter().map(String::as_str));
+    let mut paths: Vec<String> = named
+        .map(|path| path.trim_start_matches("./"))
+        .filter(|path| (path.ends_with(".yaml") || path.ends_with(".yml")) && files.has(path))
+        .map(str::to_owned)
+        .collect();
+    paths.extend(of_hydra(files, &script.path, text));
+    paths.sort();
+    paths.dedup();
+    let mut configured = Configured::default();
+    for text in paths.iter().filter_map(|path| read_text(root, path)) {
+        read(&text, files, &mut configured);
+    }
+    configured
+}
+
+/// The main file of `@hydra.main(config_path="conf", config_name="config")`.
+fn of_hydra(files: &Files, script: &str, text: &str) -> Option<String> {
+    let calls = calls(text);
+    let main = calls.iter().find(|call| call.name == "hydra.main")?;
+    let word = |name: &str| match main.keyword(name) {
+        Some(Value::Text(text)) => Some(text.as_str()),
+        _ => None,
+    };
+    let mut folder = folder_of(script).to_owned();
+    for part in word("config_path").unwrap_or(".").split('/') {
+        folder = match part {
+            "" | "." => folder,
+            ".." => folder_of(&folder).to_owned(),
+            part => joined(&folder, part),
+        };
+    }
+    let path = joined(&folder, word("config_name")?.trim_end_matches(".yaml"));
+    Some(format!("{path}.yaml")).filter(|path| files.has(path))
+}
+
+/// Takes the paths among the values, line by line: what a file includes or puts together stays unknown.
+fn read(text: &str, files: &Files, configured: &mut Configured) {
+    for line in text.lines() {
+        let Some((key, value)) = line.split_once(':') else { continue };
+        let value = value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);
+        let value = value.trim_start_matches("./").trim_end_matches('/');
+        if !is_relative(value) {
+            continue;
+        }
+        let key = key.trim().trim_start_matches("- ").to_ascii_lowercase();
+        let has = |words: &[&str]| key.split(['_', '-', '.']).any(|part| words.contains(&part));
+        let is_place = has(&["dir", "path", "folder", "file"]);
+        let is_model =
+            value.rsplit_once('.').is_some_and(|(_, ending)| MODEL_ENDINGS.contains(&ending));
+        if !is_place && !is_model && !value.contains('/') {
+            continue;
+        }
+        configured.paths.push(value.to_owned());
+        let written = has(OUT) || has(MODEL) && (is_place || is_model);
+        if written && !has(OTHER) && !files.has(value) && !files.has_folder(value) {
+            configured.written.push(value.to_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_among_the_values() {
+        let text = "model: google/flan-t5\nname: x\ndata:\n  path: data/raw.csv\ntrain:\n  output_dir: 'outputs/run'  # all\n  \
+                    save_every: 10\nlog_dir: logs\nmodel_path: models/net.pt\nbase_dir: ${root}/x\npretrained_model: base/a.pt\n";
+        let mut found = Configured::default();
+        read(text, &Files::of(["base/a.pt"]), &mut found);
+        assert_eq!(found.written, ["outputs/run", "models/net.pt"]);
+        assert!(found.paths.contains(&"data/raw.csv".to_owned()), "{found:?}");
+    }
+
+    #[test]
+    fn the_file_of_hydra_lies_beside_its_script() {
+        let text = "@hydra.main(version_base=None, config_path='../conf', config_name='config')\ndef main(cfg): ...\n";
+        let files = Files::of(["conf/config.yaml", "src/train.py"]);
+        assert_eq!(of_hydra(&files, "src/train.py", text).as_deref(), Some("conf/config.yaml"));
+    }
+}

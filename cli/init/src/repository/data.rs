@@ -1,0 +1,218 @@
+//! Data that the code snapshot does not hold.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use super::config::MODEL_ENDINGS;
+use super::files::folder_of;
+use super::script::is_relative;
+use super::{Absent, Data, Repository};
+use crate::python::Value;
+use crate::role::{Role, role};
+
+/// Folders that are no data, ignored or not.
+const NO_DATA: &[&str] = &[
+    "venv",
+    "env",
+    "node_modules",
+    "build",
+    "dist",
+    "wandb",
+    "mlruns",
+    "lightning_logs",
+    "runs",
+    "logs",
+    "target",
+    "outputs",
+    "checkpoints",
+    "htmlcov",
+    "site",
+    "models",
+    "model",
+    "reports",
+    "results",
+    "artifacts",
+    "figures",
+    "predictions",
+    "tmp",
+    "cache",
+];
+const DATA_NAMES: &[&str] = &["data", "dataset", "datasets", "corpus", "inputs", "input"];
+const DATA_ENDINGS: &[&str] = &[
+    "csv", "tsv", "parquet", "jsonl", "json", "npz", "npy", "h5", "hdf5", "arrow", "tfrecord",
+    "feather", "png", "jpg", "jpeg", "wav", "flac", "txt", "gz", "zst", "zip", "db", "sqlite",
+];
+/// The most files of one folder that are inputs of their own.
+const FILES_MAX: usize = 16;
+/// Entries of a folder that are looked at to weigh it.
+const ENTRIES_MAX: usize = 200_000;
+
+/// What git ignores here, folders with a `/` at their end; `None` outside git.
+pub(super) fn ignored(root: &Path) -> Option<Vec<String>> {
+    let output = Command::new("git")
+        .arg("-C")
+        .arg(root)
+        .args(["-c", "core.fsmonitor=false"])
+        .args(["ls-files", "--others", "--ignored", "--exclude-standard", "--directory", "-z"])
+        .env("GIT_OPTIONAL_LOCKS", "0")
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .output()
+        .ok()?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    output
+        .status
+        .success()
+        .then(|| text.split('\0').filter(|p| !p.is_empty()).map(str::to_owned).collect())
+}
+
+/// Ignored data, and what links that are no code lead to; outside git, folders with a usual name.
+pub(super) fn find(
+    root: &Path,
+    ignored: Option<&[String]>,
+    links: &[String],
+    repository: &Repository,
+) -> Vec<Data> {
+    let mut candidates: Vec<String> = match ignored {
+        Some(paths) => paths.iter().map(|path| path.trim_end_matches('/').to_owned()).collect(),
+        None => DATA_NAMES.iter().map(|name| (*name).to_owned()).collect(),
+    };
+    candidates.extend(links.iter().cloned());
+    candidates.sort();
+    candidates.dedup();
+    candidates.into_iter().filter_map(|path| data(root, path, repository)).collect()
+}
+
+/// Takes out the files of folders that have too many for an input each; answers with these folders.
+pub(super) fn scattered(data: &mut Vec<Data>) -> Vec<(String, usize)> {
+    let mut files: BTreeMap<String, usize> = BTreeMap::new();
+    for one in data.iter().filter(|one| !one.folder) {
+        *files.entry(folder_of(&one.path).to_owned()).or_default() += 1;
+    }
+    files.retain(|_, count| *count > FILES_MAX);
+    data.retain(|one| one.folder || !files.contains_key(folder_of(&one.path)));
+    files.into_iter().collect()
+}
+
+fn data(root: &Path, path: String, repository: &Repository) -> Option<Data> {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    let own = |script: &super::Script| script.writes.iter().any(|write| within(write, &path));
+    let is_made =
+        [&repository.train, &repository.eval, &repository.serve].into_iter().flatten().any(own);
+    // A cluster of `runyard dev` has logs and blobs, which look like data. So do outputs that `artifacts get` put here.
+    let is_fetched = path.starts_with("artifacts/") && root.join(&path).join(".gitignore").exists();
+    let is_ours = is_fetched || path.split('/').any(|part| part == ".runyard");
+    let is_none = is_ours || name.starts_with('.') || NO_DATA.contains(&name);
+    if !is_relative(&path) || is_none || is_made {
+        return None;
+    }
+    let full = root.join(&path);
+    let is_link = full.symlink_metadata().ok()?.is_symlink();
+    let real = full.canonicalize().ok()?;
+    let metadata = real.metadata().ok()?;
+    let (bytes, like_data) = match metadata.is_dir() {
+        true => weigh(&real),
+        false => (metadata.len(), has_data_ending(&full)),
+    };
+    let named = repository.scripts().any(|script| script.speaks_of(&path));
+    if path.matches('/').count() > 1 && !named {
+        return None;
+    }
+    let usual = DATA_NAMES.contains(&name);
+    // A folder that git ignores is there for something; a link may lead to anything.
+    let meant = named || usual || metadata.is_dir() && !is_link;
+    let link = is_link.then(|| real.display().to_string());
+    (bytes > 0 && like_data && meant).then_some(Data {
+        path,
+        bytes,
+        folder: metadata.is_dir(),
+        link,
+    })
+}
+
+/// Data that scripts read and that is not there: by their defaults, and by the paths that they open.
+pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<Absent> {
+    let mut found: Vec<Absent> = Vec::new();
+    let written = |path: &str| {
+        let scripts =
+            [&repository.train, &repository.eval, &repository.serve].into_iter().flatten();
+        scripts
+            .flat_map(|script| script.writes.iter().chain(&script.lent))
+            .any(|write| within(path, write) || within(write, path))
+    };
+    for script in [&repository.train, &repository.eval].into_iter().flatten() {
+        let defaults = script.options.iter().filter_map(|option| match &option.default {
+            Some(Value::Text(path)) if role(option, false) == Role::Data => Some(path),
+            _ => None,
+        });
+        for path in defaults.chain(&script.reads) {
+            let path = path.trim_start_matches("./").trim_end_matches('/');
+            let is_data = path.contains('/') || has_data_ending(Path::new(path));
+            let of_a_model =
+                path.rsplit_once('.').is_some_and(|(_, end)| MODEL_ENDINGS.contains(&end));
+            if is_relative(path)
+                && is_data
+                && !of_a_model
+                && !root.join(path).exists()
+                && !written(path)
+                && !found.iter().any(|known| known.path == path)
+            {
+                found.push(Absent { path: path.to_owned(), script: script.path.clone() });
+            }
+        }
+    }
+    found
+}
+
+/// Whether `path` is `folder` or lies in it.
+pub(crate) fn within(path: &str, folder: &str) -> bool {
+    path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+fn has_data_ending(path: &Path) -> bool {
+    let ending = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    DATA_ENDINGS.contains(&ending.as_str())
+}
+
+/// The bytes of a folder, and whether any file looks like data.
+fn weigh(folder: &Path) -> (u64, bool) {
+    let (mut bytes, mut like_data, mut left) = (0u64, false, ENTRIES_MAX);
+    let mut folders: Vec<PathBuf> = vec![folder.to_owned()];
+    while let Some(folder) = folders.pop() {
+        let Ok(entries) = fs_err::read_dir(&folder) else { continue };
+        for entry in entries.flatten() {
+            left = left.saturating_sub(1);
+            let Ok(metadata) = entry.path().symlink_metadata() else { continue };
+            if metadata.is_dir() {
+                folders.push(entry.path());
+            } else if metadata.is_file() {
+                bytes = bytes.saturating_add(metadata.len());
+                like_data |= has_data_ending(&entry.path());
+            }
+        }
+        if left == 0 {
+            break;
+        }
+    }
+    (bytes, like_data)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_cluster_left_here_is_no_data() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        for folder in ["data", ".runyard/dev", "artifacts/digits-1"] {
+            fs_err::create_dir_all(dir.path().join(folder)).expect("folder");
+            fs_err::write(dir.path().join(folder).join("a.csv"), "1\n").expect("write");
+        }
+        fs_err::write(dir.path().join("artifacts/digits-1/.gitignore"), "*\n").expect("write");
+        let ignored = ["data/", ".runyard/dev/", "artifacts/digits-1/"].map(str::to_owned);
+        let found = find(dir.path(), Some(&ignored), &[], &Repository::default());
+        let paths: Vec<&str> = found.iter().map(|data| data.path.as_str()).collect();
+        assert_eq!(paths, ["data"]);
+    }
+}

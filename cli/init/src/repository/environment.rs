@@ -1,0 +1,133 @@
+//! The Python environment that a repository asks for.
+
+use std::path::Path;
+
+use super::files::Files;
+
+/// What `python:` will name, and what that brings.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Environment {
+    /// The list of requirements or the project; `None` leaves stages to the host's own Python.
+    pub(crate) file: Option<String>,
+    /// Folders of the repository in which stages find modules, `""` for itself.
+    sources: Vec<String>,
+    /// Whether it has a library that computes on GPUs.
+    pub(crate) gpu: bool,
+    /// What cannot be used as it is, and the remedy.
+    pub(crate) note: Option<String>,
+}
+
+const LISTS: &[&str] = &[
+    "requirements.txt",
+    "requirements/base.txt",
+    "requirements/main.txt",
+    "requirements/prod.txt",
+    "requirements/requirements.txt",
+];
+const GPU: &[&str] = &[
+    "torch",
+    "tensorflow",
+    "jax",
+    "cupy",
+    "transformers",
+    "vllm",
+    "lightning",
+    "pytorch-lightning",
+];
+
+impl Environment {
+    #[cfg(test)]
+    pub(super) fn new(file: &str, sources: &[&str]) -> Self {
+        let sources = sources.iter().map(|source| (*source).to_owned()).collect();
+        Self { file: Some(file.into()), sources, ..Self::default() }
+    }
+
+    pub(super) fn read(root: &Path, files: &Files) -> Self {
+        let text = |name: &str| fs_err::read_to_string(root.join(name)).unwrap_or_default();
+        let project = text("pyproject.toml");
+        let is_project = project.lines().any(|line| line.trim() == "[project]");
+        let list = LISTS.iter().find(|name| files.has(name));
+        let own = if files.has_folder("src") { "src" } else { "" };
+        if let Some(list) = list {
+            let text = text(list);
+            let with_project =
+                text.lines().any(|line| matches!(line.trim(), "-e ." | "." | "--editable ."));
+            let sources = if with_project { vec![own.to_owned()] } else { Vec::new() };
+            return Self { file: Some((*list).into()), sources, gpu: has_gpu(&text), note: None };
+        }
+        if is_project {
+            let file = Some("pyproject.toml".into());
+            return Self { file, sources: vec![own.into()], gpu: has_gpu(&project), note: None };
+        }
+        let others = [
+            ("pyproject.toml", "`poetry export -o requirements.txt` makes one"),
+            (
+                "environment.yml",
+                "`pip list --format freeze > requirements.txt` within it makes one",
+            ),
+            (
+                "environment.yaml",
+                "`pip list --format freeze > requirements.txt` within it makes one",
+            ),
+            ("Pipfile", "`pipenv requirements > requirements.txt` makes one"),
+        ];
+        let other = others.iter().find(|(name, _)| files.has(name));
+        let other =
+            other.filter(|(name, _)| *name != "pyproject.toml" || project.contains("[tool.poetry"));
+        let note = other.map(|(name, remedy)| {
+            format!("{name} is not read: stages need a list of requirements, and {remedy}; name it under `defaults: {{ python: … }}`")
+        });
+        Self { gpu: other.is_some_and(|(name, _)| has_gpu(&text(name))), note, ..Self::default() }
+    }
+
+    /// An environment has `python`; a host may have `python3` only.
+    pub(super) fn interpreter(&self) -> &'static str {
+        if self.file.is_some() { "python" } else { "python3" }
+    }
+
+    pub(super) fn finds(&self, source: &str) -> bool {
+        self.sources.iter().any(|known| known == source)
+    }
+
+    /// What a `PYTHONPATH` of one's own must go on with.
+    pub(super) fn rest_of_path(&self) -> &'static str {
+        if self.sources.is_empty() { "" } else { ":\"$PYTHONPATH\"" }
+    }
+}
+
+fn has_gpu(text: &str) -> bool {
+    let lower = text.to_ascii_lowercase();
+    let words = lower.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
+    words.into_iter().any(|word| GPU.contains(&word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(written: &[(&str, &str)]) -> Environment {
+        let dir = tempfile::tempdir().expect("tempdir");
+        for (name, text) in written {
+            let path = dir.path().join(name);
+            fs_err::create_dir_all(path.parent().expect("a parent")).expect("mkdir");
+            fs_err::write(path, text).expect("write");
+        }
+        Environment::read(dir.path(), &Files::read(dir.path()))
+    }
+
+    #[test]
+    fn the_file_that_can_be_installed_is_chosen() {
+        let project = ("pyproject.toml", "[project]\nname='x'\ndependencies = [\"torch>=2\"]\n");
+        let both = read(&[project, ("requirements.txt", "-e .\n"), ("src/x/a.py", "")]);
+        assert_eq!(both.file.as_deref(), Some("requirements.txt"));
+        assert!(both.finds("src") && !both.gpu);
+        let alone = read(&[project]);
+        assert!(alone.file.as_deref() == Some("pyproject.toml") && alone.gpu && alone.finds(""));
+        let tools = read(&[("pyproject.toml", "[tool.ruff]\n")]);
+        assert!(tools.file.is_none() && tools.note.is_none());
+        let poetry = read(&[("pyproject.toml", "[tool.poetry]\nname='x'\n")]);
+        assert!(
+            poetry.file.is_none() && poetry.note.is_some_and(|note| note.contains("poetry export"))
+        );
+    }
+}

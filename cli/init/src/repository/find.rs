@@ -1,0 +1,290 @@
+//! Which scripts of a repository do what.
+
+use std::path::Path;
+
+use super::environment::Environment;
+use super::files::{Files, folder_of};
+use super::invocations::{Told, invocations};
+use super::launch::{for_shell, launch};
+use super::script::{Script, read_text};
+use crate::python::calls;
+use crate::subcommands::{Subcommand, subcommands};
+
+/// What a script is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Job {
+    Prepare,
+    Train,
+    Eval,
+    Serve,
+}
+
+impl Job {
+    /// Names of scripts, the likeliest first.
+    fn names(self) -> &'static [&'static str] {
+        match self {
+            Self::Prepare => {
+                &["prepare", "preprocess", "prepare_data", "make_data", "make_dataset"]
+            }
+            Self::Train => &["train", "training", "fit", "train_model"],
+            Self::Eval => &["eval", "evaluate", "evaluation", "evaluate_model", "eval_model"],
+            Self::Serve => &["serve", "server", "serving", "app", "api"],
+        }
+    }
+
+    /// Words in the name of a command, a target of make or a longer file's name.
+    fn words(self) -> &'static [&'static str] {
+        match self {
+            Self::Prepare => &["prepare", "preprocess", "data", "dataset"],
+            Self::Train => &["train", "fit", "training"],
+            Self::Eval => &["eval", "evaluate", "evaluation", "score"],
+            Self::Serve => &["serve", "server"],
+        }
+    }
+
+    fn is_named(self, name: &str) -> bool {
+        name.split(['-', '_', '.']).any(|part| self.words().contains(&part))
+    }
+}
+
+/// Folders whose scripts are not those of the work itself.
+const ASIDE: &[&str] = &[
+    "test",
+    "tests",
+    "testing",
+    "docs",
+    "doc",
+    "examples",
+    "example",
+    "vendor",
+    "third_party",
+    "external",
+    "build",
+];
+/// Scripts that do the whole work, where none has a name of its own for training.
+const MAINS: &[&str] = &["main", "run", "model", "experiment", "pipeline", "__main__"];
+/// Signs that a script trains.
+const TRAINS: &[&str] = &[".fit(", ".backward(", ".train(", "train("];
+/// The most scripts that are read in search of one with commands.
+const READ_MAX: usize = 300;
+
+/// What is needed to find scripts and to understand them.
+#[derive(Debug)]
+pub(super) struct Search<'a> {
+    pub(super) root: &'a Path,
+    pub(super) files: &'a Files,
+    pub(super) environment: &'a Environment,
+    invocations: Vec<Told>,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(root: &'a Path, files: &'a Files, environment: &'a Environment) -> Self {
+        Self { root, files, environment, invocations: invocations(root, files) }
+    }
+
+    /// The script for a job: what the repository calls so itself, else the shallowest and best named
+    /// script, else a command of a script that has several.
+    pub(super) fn find(&self, job: Job) -> Option<Script> {
+        let called = self.invocations.iter().filter(|invocations| job.is_named(&invocations.name));
+        let by_call = called.filter_map(|invocations| self.called(job, invocations)).next();
+        by_call
+            .or_else(|| self.named(job))
+            .or_else(|| self.with_commands(job))
+            .or_else(|| (job == Job::Train).then(|| self.main()).flatten())
+    }
+
+    fn called(&self, job: Job, invocations: &Told) -> Option<Script> {
+        let text = read_text(self.root, &invocations.script)?;
+        let function = invocations.function.as_deref();
+        let launch = self.launch(&invocations.script, &text, function)?;
+        let commands = subcommands(&text);
+        let is_meant = |command: &Subcommand| match invocations.arguments.first() {
+            Some(first) => command.name == *first,
+            None => job.is_named(&command.name),
+        };
+        let command = match (commands.is_empty(), function) {
+            (false, _) => Some(commands.into_iter().find(is_meant)?),
+            (true, Some(function)) => Subcommand::of_function(&text, function),
+            (true, None) => None,
+        };
+        Some(self.understood(&invocations.script, text, launch, command, &invocations.arguments))
+    }
+
+    fn named(&self, job: Job) -> Option<Script> {
+        let mut found: Vec<(usize, usize, &str)> = Vec::new();
+        for path in self.files.python().into_iter().filter(|path| !is_aside(path)) {
+            let stem = stem(path);
+            let exact = job.names().iter().position(|name| *name == stem);
+            // `train_resnet.py`, `01-train.py`; data has many words in its scripts' names.
+            let Some(rank) = exact.or_else(|| {
+                (job != Job::Prepare && job.is_named(stem)).then_some(job.names().len())
+            }) else {
+                continue;
+            };
+            let depth = path.matches('/').count();
+            found.push((if exact.is_some() { depth } else { depth + 100 }, rank, path));
+        }
+        // Sources before scripts, as they stand in most repositories.
+        found.sort_by_key(|(depth, rank, path)| (*depth, *rank, !path.starts_with("src/"), *path));
+        found.into_iter().find_map(|(_, _, path)| {
+            let text = read_text(self.root, path)?;
+            if !subcommands(&text).is_empty() {
+                return self.command_of(job, path, text);
+            }
+            let application =
+                || (job == Job::Serve).then(|| self.application(path, &text)).flatten();
+            let launch = self.launch(path, &text, None).or_else(application)?;
+            Some(self.understood(path, text, launch, None, &[]))
+        })
+    }
+
+    /// How a web application is served that does not start itself.
+    fn application(&self, path: &str, text: &str) -> Option<String> {
+        let launch = launch(path, text, self.files, self.environment);
+        let calls = calls(text);
+        let made =
+            |name: &str| calls.iter().find(|call| call.method() == name)?.assigned.as_deref();
+        let named = |variable: &str| format!("{}:{variable}", launch.module);
+        let server = match (made("FastAPI").or_else(|| made("Starlette")), made("Flask")) {
+            (Some(variable), _) => format!("uvicorn {}", for_shell(&named(variable))),
+            (None, Some(variable)) => format!("flask --app {} run", for_shell(&named(variable))),
+            (None, None) => return None,
+        };
+        Some(format!("{} -m {server} --host \"$HOST\" --port \"$PORT\"", launch.python))
+    }
+
+    fn with_commands(&self, job: Job) -> Option<Script> {
+        let files = self.files.python().into_iter().filter(|path| !is_aside(path)).take(READ_MAX);
+        files.into_iter().find_map(|path| self.command_of(job, path, read_text(self.root, path)?))
+    }
+
+    fn command_of(&self, job: Job, path: &str, text: String) -> Option<Script> {
+        let command = subcommands(&text).into_iter().find(|command| job.is_named(&command.name))?;
+        let launch = self.launch(path, &text, None)?;
+        Some(self.understood(path, text, launch, Some(command), &[]))
+    }
+
+    fn main(&self) -> Option<Script> {
+        let files = self.files.python().into_iter().filter(|path| !is_aside(path));
+        files.filter(|path| MAINS.contains(&stem(path))).find_map(|path| {
+            let text = read_text(self.root, path)?;
+            let launch = self.launch(path, &text, None)?;
+            let trains = TRAINS.iter().any(|sign| text.contains(sign));
+            trains.then(|| self.understood(path, text, launch, None, &[]))
+        })
+    }
+
+    /// How a script is started; one that only defines things by the function that the project names for it.
+    fn launch(&self, path: &str, text: &str, function: Option<&str>) -> Option<String> {
+        let launch = launch(path, text, self.files, self.environment);
+        if !is_library(text) {
+            return Some(launch.command());
+        }
+        let named = || {
+            self.invocations
+                .iter()
+                .filter(|invocations| invocations.script == path)
+                .find_map(|invocations| invocations.function.as_deref())
+        };
+        let function = function.or_else(named).filter(|_| launch.is_importable())?;
+        let (python, module) = (&launch.python, &launch.module);
+        Some(format!("{python} -c \"from {module} import {function}; {function}()\""))
+    }
+
+    /// A script with the arguments that somebody gives it; the shortest command of the texts, where none is at
+    /// hand.
+    fn understood(
+        &self,
+        path: &str,
+        text: String,
+        mut launch: String,
+        command: Option<Subcommand>,
+        arguments: &[String],
+    ) -> Script {
+        let name =
+            command.as_ref().map(|command| command.name.clone()).filter(|name| !name.is_empty());
+        let fits = |invocations: &&Told| {
+            invocations.script == path
+                && (name.is_none() || invocations.arguments.first() == name.as_ref())
+                && !invocations
+                    .arguments
+                    .iter()
+                    .any(|word| matches!(word.as_str(), "--help" | "-h"))
+        };
+        let invocations = self
+            .invocations
+            .iter()
+            .filter(fits)
+            .map(|invocations| invocations.arguments.as_slice());
+        let mut arguments = match arguments {
+            [] => invocations.min_by_key(|arguments| arguments.len()).unwrap_or_default(),
+            given => given,
+        };
+        if let Some(name) = &name {
+            launch = format!("{launch} {name}");
+            arguments = arguments.get(1..).unwrap_or_default();
+        }
+        Script::read(self, path, text, launch, command, arguments)
+    }
+}
+
+fn stem(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default().trim_end_matches(".py")
+}
+
+fn is_aside(path: &str) -> bool {
+    let stem = stem(path);
+    folder_of(path).split('/').any(|folder| ASIDE.contains(&folder) || folder.starts_with('.'))
+        || stem.starts_with("test_")
+        || stem.ends_with("_test")
+}
+
+/// Whether a text only defines things for others: started, it would do nothing.
+fn is_library(text: &str) -> bool {
+    if text.contains("__name__ ==") || text.contains("__name__==") {
+        return false;
+    }
+    let (mut defines, mut does, mut quoted) = (false, false, false);
+    for line in text.lines() {
+        let marks = line.matches("\"\"\"").count() + line.matches("'''").count();
+        let was_quoted = quoted;
+        quoted ^= marks % 2 == 1;
+        if was_quoted || marks > 0 || !line.starts_with(|c: char| c.is_alphabetic() || c == '_') {
+            continue;
+        }
+        let word = line
+            .split(|c: char| !c.is_alphanumeric() && c != '_' && c != '.')
+            .next()
+            .unwrap_or_default();
+        match word {
+            "def" | "class" | "async" => defines = true,
+            "import" | "from" | "if" | "try" | "except" | "else" | "elif" | "finally" => {}
+            "for" | "while" | "with" => does = true,
+            _ => does |= line[word.len()..].starts_with('('),
+        }
+    }
+    defines && !does
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_only_defines_is_no_script() {
+        for text in [
+            "\"\"\"Trains\nfor you (fast)\n\"\"\"\nimport x\nA = f(1)\ndef train(): ...\n",
+            "class A:\n    def b(self): c()\n",
+        ] {
+            assert!(is_library(text), "{text}");
+        }
+        for text in [
+            "def a(): ...\nif __name__ == '__main__':\n    a()\n",
+            "def a(): ...\na()\n",
+            "pass\n",
+            "x = f()\n",
+        ] {
+            assert!(!is_library(text), "{text}");
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Command lines that a repository tells itself: in its Makefile, its README, and as scripts of its
+//! project. They show what is run, and with which arguments.
+
+use std::path::Path;
+
+use super::files::Files;
+
+/// A script with the arguments that somebody gives it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Told {
+    /// Relative to the repository.
+    pub(super) script: String,
+    /// The function that is called, where it is a script of the project.
+    pub(super) function: Option<String>,
+    pub(super) arguments: Vec<String>,
+    /// What it is called there: a target of make, or a script's name; empty in a text.
+    pub(super) name: String,
+}
+
+/// Texts beyond this length are not read, in bytes.
+const TEXT_BYTES_MAX: u64 = 1 << 20;
+
+/// All of them, those with a name first.
+pub(super) fn invocations(root: &Path, files: &Files) -> Vec<Told> {
+    let read = |names: &[&str]| {
+        let path = names.iter().map(|name| root.join(name)).find(|path| path.is_file())?;
+        let small = path.metadata().is_ok_and(|metadata| metadata.len() <= TEXT_BYTES_MAX);
+        small.then(|| fs_err::read(&path).ok()).flatten()
+    };
+    let text = |names: &[&str]| {
+        String::from_utf8_lossy(&read(names).unwrap_or_default()).replace("\\\n", " ")
+    };
+    let mut invocations = of_make(&text(&["Makefile", "makefile", "GNUmakefile"]), files);
+    invocations.extend(of_project(&text(&["pyproject.toml"]), files));
+    invocations.extend(of_text(&text(&["README.md", "README.rst", "README.txt", "README"]), files));
+    invocations
+}
+
+fn of_make(text: &str, files: &Files) -> Vec<Told> {
+    let (mut invocations, mut target) = (Vec::new(), "");
+    for line in text.lines() {
+        match line.strip_prefix('\t') {
+            Some(recipe) => invocations.extend(recipe.split("&&").filter_map(|part| {
+                command(part.trim_start_matches(['@', '-', ' ']), target, files)
+            })),
+            None if line.contains(':') && !line.contains('=') => {
+                target = line.split(':').next().unwrap_or_default().trim();
+            }
+            None => {}
+        }
+    }
+    invocations
+}
+
+/// `[project.scripts]`, and poetry's own.
+fn of_project(text: &str, files: &Files) -> Vec<Told> {
+    let table: toml::Table = toml::from_str(text).unwrap_or_default();
+    let at = |path: &[&str]| path.iter().try_fold(&table, |table, key| table.get(*key)?.as_table());
+    let scripts = at(&["project", "scripts"]).or_else(|| at(&["tool", "poetry", "scripts"]));
+    let invocations = scripts.into_iter().flatten().filter_map(|(name, value)| {
+        let (module, function) = value.as_str()?.split_once(':')?;
+        let script = files.module(module)?;
+        let function = Some(function.trim().to_owned());
+        Some(Told { script, function, arguments: Vec::new(), name: name.clone() })
+    });
+    invocations.collect()
+}
+
+/// Lines and quoted pieces of a text that are commands.
+fn of_text(text: &str, files: &Files) -> Vec<Told> {
+    let pieces = text.lines().flat_map(|line| line.split('`'));
+    pieces
+        .filter_map(|piece| command(piece.trim().trim_start_matches(['$', '>', ' ']), "", files))
+        .collect()
+}
+
+/// Understands `… python [-m MODULE | FILE] ARGUMENTS`.
+fn command(line: &str, name: &str, files: &Files) -> Option<Told> {
+    let words = words(line);
+    let python = |word: &String| {
+        let word = word.rsplit('/').next().unwrap_or_default();
+        ["python", "$(PY", "${PY", "$PY"].iter().any(|begin| word.starts_with(begin))
+    };
+    // What may stand before it: `uv run`, `CUDA_VISIBLE_DEVICES=0`.
+    let at = words.iter().take(4).position(python)?;
+    let mut rest = words[at + 1..].iter().map(String::as_str).skip_while(|word| *word == "-u");
+    let script = match rest.next()? {
+        "-m" => files.module(rest.next()?)?,
+        file => files.script(file)?,
+    };
+    let ends = |word: &&str| {
+        !matches!(*word, "&&" | "||" | "|" | ";" | ">" | ">>" | "#" | "&")
+            && !word.starts_with("2>")
+    };
+    let arguments = rest.take_while(ends).map(str::to_owned).collect();
+    Some(Told { script, function: None, arguments, name: name.to_owned() })
+}
+
+/// The words of a line of shell, without their quotes.
+fn words(line: &str) -> Vec<String> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    for c in line.chars() {
+        match quote {
+            Some(open) if c == open => quote = None,
+            Some(_) => word.get_or_insert_default().push(c),
+            None if c == '"' || c == '\'' => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
+            None if c.is_whitespace() => words.extend(word.take()),
+            None => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files() -> Files {
+        Files::of(["train.py", "src/churn/__init__.py", "src/churn/train.py", "tools/eval.py"])
+    }
+
+    fn shown(invocations: &[Told]) -> Vec<String> {
+        invocations
+            .iter()
+            .map(|one| format!("{}:{} {}", one.name, one.script, one.arguments.join(",")))
+            .collect()
+    }
+
+    #[test]
+    fn recipes_of_make() {
+        let text = "PY := python3\n.PHONY: train\ntrain: data\n\t@echo hi && CUDA_VISIBLE_DEVICES=0 python -m churn.train --out 'my models' > log\n\
+                    eval:\n\tuv run $(PYTHON_INTERPRETER) ./tools/eval.py $(DATA)\n\tpython missing.py\n";
+        assert_eq!(
+            shown(&of_make(text, &files())),
+            ["train:src/churn/train.py --out,my models", "eval:tools/eval.py $(DATA)"]
+        );
+    }
+
+    #[test]
+    fn scripts_of_the_project_and_lines_of_a_readme() {
+        let text = "[project.scripts]\nchurn-train = 'churn.train:main'\nother = 'numpy:x'\n";
+        let invocations = of_project(text, &files());
+        assert_eq!(shown(&invocations), ["churn-train:src/churn/train.py "]);
+        assert_eq!(invocations[0].function.as_deref(), Some("main"));
+        let text = "Run `python train.py lr=1` or\n\n    $ python3 tools/eval.py --x 1 # slow\n\npython is nice\n";
+        assert_eq!(shown(&of_text(text, &files())), [":train.py lr=1", ":tools/eval.py --x,1"]);
+    }
+}

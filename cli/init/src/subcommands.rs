@@ -1,0 +1,288 @@
+//! Scripts that do several things: `main.py train`, `main.py eval`; and functions that take their
+//! parameters from the command line.
+
+use std::collections::BTreeMap;
+
+use runyard_types::Name;
+
+use crate::options::{Kind, Opt, of_argparse, options};
+use crate::python::{Call, Parameter, Value, calls, signature};
+
+/// One of the things that a script does.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Subcommand {
+    /// As it is written on the command line.
+    pub(super) name: String,
+    /// The function that does it, if the text tells.
+    pub(super) function: String,
+    pub(super) options: Vec<Opt>,
+}
+
+impl Subcommand {
+    /// A function that is called by itself, so that no name of it stands on the command line.
+    pub(super) fn of_function(text: &str, function: &str) -> Option<Self> {
+        let decorators =
+            text.split(&format!("\ndef {function}(")).next().filter(|before| *before != text)?;
+        let begin = decorators.rfind("\n\n").unwrap_or(0);
+        let options = match options(&decorators[begin..]) {
+            none if none.is_empty() => own_options(text),
+            options => options,
+        };
+        Some(Self { name: String::new(), function: function.to_owned(), options })
+    }
+}
+
+/// What can stand behind a script's name; nothing where it does one thing only.
+pub(super) fn subcommands(text: &str) -> Vec<Subcommand> {
+    let parsers = of_parsers(text);
+    if !parsers.is_empty() {
+        return parsers;
+    }
+    let decorated = decorated(text);
+    // A typer application with one command has no name for it.
+    let alone = decorated.len() < 2 && text.contains("typer");
+    if !decorated.is_empty() && !alone {
+        return decorated;
+    }
+    if !text.contains("fire.Fire()") {
+        return Vec::new();
+    }
+    let functions = text.lines().filter_map(|line| line.strip_prefix("def ")?.split('(').next());
+    functions.filter(|name| !name.starts_with('_')).map(|name| called(text, name, name)).collect()
+}
+
+/// The options of a script that does one thing: argparse's and click's, or the parameters of the function
+/// that typer or fire calls.
+pub(super) fn own_options(text: &str) -> Vec<Opt> {
+    let options = options(text);
+    if !options.is_empty() || !(text.contains("typer") || text.contains("fire.Fire")) {
+        return options;
+    }
+    if let [only] = decorated(text).as_slice() {
+        return only.options.clone();
+    }
+    let called = calls(text)
+        .into_iter()
+        .find(|call| matches!(call.name.as_str(), "typer.run" | "fire.Fire"));
+    match called.as_ref().and_then(|call| call.positional.first()) {
+        Some(Value::Code(function)) => of_signature(text, function),
+        _ => Vec::new(),
+    }
+}
+
+/// The lines of a top-level function; the whole text where it has none of that name.
+pub(super) fn body<'t>(text: &'t str, function: &str) -> &'t str {
+    let head = format!("def {function}(");
+    let mut begin = None;
+    let mut at = 0;
+    for line in text.split_inclusive('\n') {
+        let outside = !line.trim().is_empty() && !line.starts_with([' ', '\t', ')', '#']);
+        match begin {
+            None if line.trim_start_matches("async ").starts_with(&head) => begin = Some(at),
+            Some(begin) if outside => return &text[begin..at],
+            _ => {}
+        }
+        at += line.len();
+    }
+    begin.map_or(text, |begin| &text[begin..])
+}
+
+/// argparse's: `p = commands.add_parser("train")`, and what is then added to `p`.
+fn of_parsers(text: &str) -> Vec<Subcommand> {
+    let mut found: Vec<Subcommand> = Vec::new();
+    let mut by_variable: BTreeMap<String, usize> = BTreeMap::new();
+    for call in calls(text) {
+        let owner = call.name.strip_suffix(".add_argument").and_then(|name| by_variable.get(name));
+        match (call.method(), call.positional.first(), owner) {
+            ("add_parser", Some(Value::Text(name)), _) => {
+                if let Some(variable) = &call.assigned {
+                    by_variable.insert(variable.clone(), found.len());
+                }
+                let function = function_of(text, name);
+                found.push(Subcommand { name: name.clone(), function, options: Vec::new() });
+            }
+            (_, _, Some(owner)) => found[*owner].options.extend(of_argparse(&call)),
+            _ => {}
+        }
+    }
+    found
+}
+
+/// The function that does what a name says, by the usual ways to call it.
+fn function_of(text: &str, name: &str) -> String {
+    let name = name.replace('-', "_");
+    let usual = ["", "cmd_", "run_", "do_", "command_"].map(|before| format!("{before}{name}"));
+    let usual = usual.into_iter().chain([format!("{name}_model"), format!("{name}_command")]);
+    let there = |function: &String| text.contains(&format!("def {function}("));
+    usual.into_iter().find(there).unwrap_or(name)
+}
+
+/// click's and typer's: functions below `@cli.command()`.
+fn decorated(text: &str) -> Vec<Subcommand> {
+    let mut found = Vec::new();
+    let mut decorators = String::new();
+    for line in text.lines() {
+        let definition = line.trim_start_matches("async ").strip_prefix("def ");
+        match definition.and_then(|rest| rest.split('(').next()) {
+            Some(function) => {
+                found.extend(subcommand(text, &decorators, function));
+                decorators.clear();
+            }
+            None if line.starts_with('@') || !decorators.is_empty() => {
+                decorators.push_str(line);
+                decorators.push('\n');
+            }
+            None => {}
+        }
+    }
+    found
+}
+
+fn subcommand(text: &str, decorators: &str, function: &str) -> Option<Subcommand> {
+    let by = |call: &&Call| call.method() == "command" && call.name != "click.command";
+    let calls = calls(decorators);
+    let command = calls.iter().find(by)?;
+    let name = match command.positional.first().or(command.keyword("name")) {
+        Some(Value::Text(name)) => name.clone(),
+        _ => function.replace('_', "-"),
+    };
+    let options = match options(decorators) {
+        none if none.is_empty() => of_signature(text, function),
+        options => options,
+    };
+    Some(Subcommand { name, function: function.to_owned(), options })
+}
+
+fn called(text: &str, name: &str, function: &str) -> Subcommand {
+    let options = of_signature(text, function);
+    Subcommand { name: name.to_owned(), function: function.to_owned(), options }
+}
+
+fn of_signature(text: &str, function: &str) -> Vec<Opt> {
+    let is_fire = text.contains("fire.Fire");
+    signature(text, function).iter().filter_map(|parameter| option(parameter, is_fire)).collect()
+}
+
+fn option(parameter: &Parameter, is_fire: bool) -> Option<Opt> {
+    let call = parameter.call.as_ref().filter(|call| call.name.starts_with("typer."));
+    // `x: int = typer.Option(5)`: the default is the call's; `...` is none.
+    let default = match (&parameter.default, call) {
+        (Some(Value::Code(_)), Some(call)) => call.positional.first().cloned(),
+        (default, _) => default.clone(),
+    };
+    let default = default.filter(|default| !matches!(default, Value::Code(_) | Value::None));
+    let optional = parameter.default.is_some() && (default.is_some() || call.is_none());
+    let has = |word: &str| parameter.annotation.iter().any(|known| known == word);
+    let kind = match &default {
+        _ if has("int") => Kind::Int,
+        _ if has("float") => Kind::Float,
+        _ if has("bool") => Kind::Bool,
+        Some(Value::Int(_)) if parameter.annotation.is_empty() => Kind::Int,
+        Some(Value::Float(_)) if parameter.annotation.is_empty() => Kind::Float,
+        Some(Value::Bool(_)) => Kind::Bool,
+        _ => Kind::Text,
+    };
+    // Several values have no parameter of one value.
+    if has("List")
+        || has("list")
+        || has("Tuple")
+        || has("tuple")
+        || matches!(default, Some(Value::List(_)))
+    {
+        return None;
+    }
+    let name = parameter.name.trim_matches('_').to_ascii_lowercase();
+    Name::new(&name).ok()?;
+    let positional = !is_fire
+        && match call {
+            Some(call) => call.method() == "Argument",
+            None => parameter.default.is_none(),
+        };
+    let flag = match (positional, is_fire) {
+        (true, _) => String::new(),
+        (false, true) => format!("--{}", parameter.name),
+        (false, false) => format!("--{}", parameter.name.replace('_', "-")),
+    };
+    let help = match call.and_then(|call| call.keyword("help")) {
+        Some(Value::Text(help)) => help.split_whitespace().collect::<Vec<_>>().join(" "),
+        _ => String::new(),
+    };
+    let (required, switch) = (!optional, kind == Kind::Bool && !is_fire);
+    Some(Opt {
+        flag,
+        name,
+        kind,
+        default,
+        required,
+        choices: Vec::new(),
+        help,
+        switch,
+        told: false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(found: &[Subcommand]) -> Vec<String> {
+        let options = |options: &[Opt]| {
+            let shown = options
+                .iter()
+                .map(|o| if o.flag.is_empty() { o.name.clone() } else { o.flag.clone() });
+            shown.collect::<Vec<_>>().join(" ")
+        };
+        found
+            .iter()
+            .map(|one| format!("{}={}: {}", one.name, one.function, options(&one.options)))
+            .collect()
+    }
+
+    #[test]
+    fn argparse_parsers_have_their_own_options() {
+        let text = "sub = p.add_subparsers()\nt = sub.add_parser('train', help='x')\n\
+                    e = sub.add_parser(\"eval\")\nt.add_argument('--lr', type=float)\n\
+                    e.add_argument('--model')\np.add_argument('--seed')\ndef cmd_train(a): ...\n";
+        assert_eq!(shown(&subcommands(text)), ["train=cmd_train: --lr", "eval=eval: --model"]);
+        assert!(subcommands("p.add_argument('--lr')\n").is_empty());
+    }
+
+    #[test]
+    fn click_groups_and_typer_applications() {
+        let click = "@click.group()\ndef cli(): ...\n@cli.command()\n@click.option('--lr', default=0.1)\n\
+                     def train(lr):\n    go()\n@cli.command('score')\n@click.argument('model')\ndef evaluate(model): ...\n";
+        assert_eq!(shown(&subcommands(click)), ["train=train: --lr", "score=evaluate: model"]);
+        let typer = "import typer\napp = typer.Typer()\n@app.command()\ndef train_model(data: str, n_trees: int = 5): ...\n\
+                     @app.command()\ndef eval(model: Path = typer.Option(..., help='m')): ...\n";
+        assert_eq!(
+            shown(&subcommands(typer)),
+            ["train-model=train_model: data --n-trees", "eval=eval: --model"]
+        );
+        assert!(subcommands(typer)[1].options[0].required);
+        let (one, _) = typer.split_at(typer.rfind("@app").expect("two"));
+        assert!(subcommands(one).is_empty(), "one command of typer has no name");
+        assert_eq!(own_options(one).len(), 2);
+        assert!(
+            subcommands("@click.command()\n@click.option('--x')\ndef main(x): ...\n").is_empty()
+        );
+    }
+
+    #[test]
+    fn functions_that_fire_calls() {
+        let text = "import fire\ndef train(lr=0.1, out='o'): ...\ndef _help(): ...\ndef score(model): ...\n";
+        let several = format!("{text}fire.Fire()\n");
+        assert_eq!(
+            shown(&subcommands(&several)),
+            ["train=train: --lr --out", "score=score: --model"]
+        );
+        let options = own_options(&format!("{text}fire.Fire(train)\n"));
+        assert_eq!(options.iter().map(|o| o.kind).collect::<Vec<_>>(), [Kind::Float, Kind::Text]);
+    }
+
+    #[test]
+    fn a_function_ends_where_the_next_statement_begins() {
+        let text = "A = 1\ndef train(\n    x,\n):\n    a()\n\n    b()\n# c\ndef eval(): ...\n";
+        assert_eq!(body(text, "train"), "def train(\n    x,\n):\n    a()\n\n    b()\n# c\n");
+        assert_eq!(body(text, "none"), text);
+    }
+}

@@ -1,0 +1,126 @@
+//! A list whose items come one after another: written as they come, and one document all the same.
+
+use runyard_errors::Result;
+use serde_json::{Value, json};
+
+use super::{Format, yaml};
+use crate::printer::API_VERSION;
+
+/// The text of a list that grows. Its length is not known, so nothing is kept back.
+#[derive(Debug)]
+pub struct Items {
+    format: Option<Format>,
+    count: u64,
+    /// How old they may be; 0 if they are not.
+    age_ms: u64,
+}
+
+impl Items {
+    pub(super) fn new(format: Option<Format>, age_ms: u64) -> Self {
+        Self { format, count: 0, age_ms }
+    }
+
+    /// Whether items are to be written as values at all.
+    pub fn wanted(&self) -> bool {
+        matches!(
+            self.format,
+            Some(Format::Json | Format::Yaml | Format::Jsonl | Format::Template(_))
+        )
+    }
+
+    /// The text of one more item.
+    pub fn item(&mut self, value: &Value) -> Result<String> {
+        let first = self.count == 0;
+        self.count += 1;
+        Ok(match &self.format {
+            Some(Format::Template(template)) => template.line(value)?,
+            Some(Format::Json) => {
+                let before = if first { self.head() } else { ",\n".to_owned() };
+                format!("{before}    {value}")
+            }
+            Some(Format::Yaml) => {
+                let before = if first { self.yaml_head("") } else { String::new() };
+                let item = yaml::document(&json!([value]));
+                let indented: String = item.lines().map(|line| format!("  {line}\n")).collect();
+                format!("{before}{indented}")
+            }
+            _ => format!("{value}\n"),
+        })
+    }
+
+    /// What makes the document whole.
+    pub fn end(self) -> String {
+        match (&self.format, self.count) {
+            (Some(Format::Json), 0) => format!("{}]\n}}\n", self.head().trim_end()),
+            (Some(Format::Json), _) => "\n  ]\n}\n".into(),
+            (Some(Format::Yaml), 0) => self.yaml_head(" []"),
+            _ => String::new(),
+        }
+    }
+
+    /// A list that is read while it is written has no index of its own.
+    fn head(&self) -> String {
+        let age = match self.age_ms {
+            0 => String::new(),
+            age_ms => format!("  \"age_ms\": {age_ms},\n"),
+        };
+        format!("{{\n  \"api_version\": \"{API_VERSION}\",\n{age}  \"index\": 0,\n  \"items\": [\n")
+    }
+
+    fn yaml_head(&self, items: &str) -> String {
+        let age = match self.age_ms {
+            0 => String::new(),
+            age_ms => format!("age_ms: {age_ms}\n"),
+        };
+        format!("api_version: {API_VERSION}\n{age}index: 0\nitems:{items}\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn all(format: Format, values: &[Value]) -> String {
+        all_of(0, format, values)
+    }
+
+    fn all_of(age_ms: u64, format: Format, values: &[Value]) -> String {
+        let mut items = Items::new(Some(format), age_ms);
+        let mut text: String =
+            values.iter().map(|value| items.item(value).expect("a text")).collect();
+        text.push_str(&items.end());
+        text
+    }
+
+    #[test]
+    fn however_many_come_it_is_one_document() {
+        for count in 0..3 {
+            let values: Vec<Value> = (0..count).map(|n| json!({ "n": n, "t": "a\n\"b" })).collect();
+            let text = all(Format::Json, &values);
+            let document: Value = serde_json::from_str(&text).expect("one document");
+            assert_eq!(document["api_version"], API_VERSION);
+            assert_eq!(document["items"], Value::from(values.clone()), "{text}");
+            assert_eq!(all(Format::Jsonl, &values).lines().count(), count);
+        }
+    }
+
+    #[test]
+    fn old_ones_say_so() {
+        for values in [&[][..], &[json!({ "a": 1 })]] {
+            let text = all_of(7, Format::Json, values);
+            let document: Value = serde_json::from_str(&text).expect("one document");
+            assert_eq!(document["age_ms"], 7, "{text}");
+            assert!(all_of(7, Format::Yaml, values).contains("\nage_ms: 7\n"));
+        }
+    }
+
+    #[test]
+    fn yaml_is_one_document_too() {
+        assert_eq!(all(Format::Yaml, &[]), "api_version: runyard.v1\nindex: 0\nitems: []\n");
+        let two = all(Format::Yaml, &[json!({ "a": 1, "b": 2 }), json!({ "a": 3 })]);
+        assert_eq!(
+            two,
+            "api_version: runyard.v1\nindex: 0\nitems:\n  - a: 1\n    b: 2\n  - a: 3\n"
+        );
+    }
+}

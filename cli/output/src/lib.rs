@@ -1,0 +1,37 @@
+//! Terminal output of the command line: tables, JSON, YAML, CSV, Markdown and progress.
+//!
+//! All output goes through a [`Printer`]: data to stdout in the format that the user chose,
+//! everything else to stderr. A type becomes printable by implementing [`Output`].
+
+mod color;
+mod csv;
+mod error;
+mod glyph;
+mod items;
+mod markdown;
+mod printer;
+mod progress;
+mod sanitise;
+mod screen;
+mod stage_summary;
+mod table;
+mod template;
+mod units;
+mod view;
+mod wrap;
+mod yaml;
+
+pub use color::{ColorChoice, enabled as color_enabled};
+pub use error::report;
+pub use glyph::{Tone, glyph, tone};
+pub use items::Items;
+pub use markdown::escape as escape_markdown;
+pub use printer::{Choices, Look, Printer, now_ms};
+pub use progress::{Bytes, Progress, ProgressChoice};
+pub use sanitise::{Sanitiser, plain};
+pub use screen::Screen;
+pub use stage_summary::{remains, waits};
+pub use table::{Cell, Column, Table};
+pub use units::{age, bytes, count, cpus, duration, energy, minute, money, number, percent, time};
+pub use view::{Format, FormatParser, Output, json_of};
+pub use wrap::{fitted, wrapped};

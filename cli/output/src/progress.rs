@@ -1,0 +1,288 @@
+//! Progress on stderr: live on a terminal, a line per change elsewhere.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use runyard_errors::Result;
+use runyard_proto::v1;
+use tokio::time::Instant;
+
+use super::{Printer, glyph, plain, tone};
+use crate::stage_summary::{cut, waits, words};
+
+/// `--progress`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum ProgressChoice {
+    /// tty on a terminal outside CI, else plain
+    #[default]
+    Auto,
+    /// Live
+    Tty,
+    /// One line per change
+    Plain,
+    None,
+}
+
+/// Between two looks at the clock.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// Stages shown live at a time; the rest are counted.
+const STAGES_SHOWN: usize = 16;
+
+impl ProgressChoice {
+    /// What `auto` means here.
+    fn settle(self, tty: bool, quiet: bool, var: impl Fn(&str) -> Option<String>) -> Self {
+        match self {
+            Self::Auto if quiet => Self::None,
+            Self::Auto => {
+                let ci = var("CI").is_some_and(|v| !v.is_empty() && v != "false");
+                match tty && !ci && var("TERM").as_deref() != Some("dumb") {
+                    true => Self::Tty,
+                    false => Self::Plain,
+                }
+            }
+            chosen => chosen,
+        }
+    }
+}
+
+/// What is shown while a verb works.
+#[derive(Debug, Clone)]
+pub struct Progress {
+    printer: Printer,
+    choice: ProgressChoice,
+    bars: MultiProgress,
+}
+
+impl Progress {
+    /// Nothing is shown yet.
+    pub fn new(printer: &Printer) -> Self {
+        let choice = printer
+            .progress
+            .settle(printer.stderr_tty, printer.quiet, |name| std::env::var(name).ok());
+        let target = match choice {
+            ProgressChoice::Tty => ProgressDrawTarget::stderr_with_hz(10),
+            _ => ProgressDrawTarget::hidden(),
+        };
+        Self { printer: printer.clone(), choice, bars: MultiProgress::with_draw_target(target) }
+    }
+
+    /// Whether anything is drawn and drawn over.
+    pub fn is_live(&self) -> bool {
+        self.choice == ProgressChoice::Tty
+    }
+
+    /// A line above what is live.
+    pub fn line(&self, text: &str) {
+        match self.choice {
+            ProgressChoice::None => {}
+            _ => self.bars.suspend(|| self.printer.warn(text)),
+        }
+    }
+
+    /// Data on stdout, above what is live.
+    pub fn data(&self, bytes: &[u8]) -> Result<()> {
+        self.bars.suspend(|| self.printer.data(bytes))
+    }
+
+    /// A bar for bytes that move.
+    pub fn bytes(&self, label: &'static str) -> Bytes {
+        let bar = self.bars.add(ProgressBar::new(0));
+        bar.set_style(style(
+            "{prefix} {bar:24} {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec}",
+        ));
+        bar.set_prefix(label);
+        Bytes { bar }
+    }
+
+    /// The stages of a run.
+    pub fn stages(&self) -> Stages {
+        Stages {
+            progress: self.clone(),
+            bars: Vec::new(),
+            seen: BTreeMap::new(),
+            run: v1::Run::default(),
+            drawn: Instant::now(),
+            waits: None,
+        }
+    }
+
+    /// Removes what is live.
+    pub fn clear(&self) {
+        // A terminal that cannot be written to has nothing to clear.
+        let _ = self.bars.clear();
+    }
+}
+
+fn style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).expect("the templates here are constants that parse")
+}
+
+/// A bar of bytes.
+#[derive(Debug, Clone)]
+pub struct Bytes {
+    bar: ProgressBar,
+}
+
+impl Bytes {
+    /// So many of so many.
+    pub fn set(&self, done: u64, total: u64) {
+        self.bar.set_length(total);
+        self.bar.set_position(done);
+    }
+    /// Removes the bar.
+    pub fn finish(&self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+/// The stages of a run as they go.
+#[derive(Debug)]
+pub struct Stages {
+    progress: Progress,
+    bars: Vec<ProgressBar>,
+    /// The words last shown for each stage.
+    seen: BTreeMap<String, String>,
+    /// As it was last, for times that go on.
+    run: v1::Run,
+    /// When that was shown.
+    drawn: Instant,
+    /// The stage that waits, and why.
+    waits: Option<(String, String)>,
+}
+
+impl Stages {
+    /// Waits for what comes next; until then, the times that are shown go on.
+    ///
+    /// # Cancel safety
+    /// As cancel-safe as `coming`.
+    pub async fn until<T>(&mut self, coming: impl Future<Output = T>) -> T {
+        let mut coming = std::pin::pin!(coming);
+        loop {
+            // By the last look, and not from now on: much may come in a second.
+            let due = self.drawn + TICK_INTERVAL;
+            tokio::select! {
+                come = &mut coming => return come,
+                // Cancel-safe: a clock.
+                () = tokio::time::sleep_until(due), if self.progress.is_live() => self.draw(),
+            }
+        }
+    }
+
+    /// Says why nothing of the run goes on; the same only once.
+    pub fn waits(&mut self, why: &v1::WhyResponse) {
+        let now = Some(waits(why));
+        if self.waits == now {
+            return;
+        }
+        self.waits = now;
+        match (self.progress.choice, &self.waits) {
+            (ProgressChoice::Tty, _) => self.draw(),
+            (ProgressChoice::Plain, Some((stage, words))) => {
+                self.progress.line(&format!("{} {stage}: {words}", glyph("queued")));
+            }
+            _ => {}
+        }
+    }
+
+    /// Shows a run's present state.
+    pub fn update(&mut self, run: &v1::Run) {
+        match self.progress.choice {
+            ProgressChoice::Tty => {
+                self.run = run.clone();
+                self.draw();
+            }
+            ProgressChoice::Plain => self.changes(run),
+            ProgressChoice::Auto | ProgressChoice::None => {}
+        }
+    }
+
+    fn draw(&mut self) {
+        self.drawn = Instant::now();
+        let (run, now) = (&self.run, crate::printer::now_ms());
+        let width = run.stages.iter().map(|s| s.name.len()).max().unwrap_or(0);
+        while self.bars.len() < run.stages.len().min(STAGES_SHOWN + 1) {
+            let bar = self.progress.bars.add(ProgressBar::new_spinner());
+            // Cut to the terminal's width: a line that goes on in the next one would stay there.
+            bar.set_style(style("{wide_msg}"));
+            self.bars.push(bar);
+        }
+        let color = self.progress.printer.stderr_color;
+        // Behind the sign, the name, and the spaces between.
+        let room = self
+            .progress
+            .printer
+            .stderr_width
+            .map(|all| usize::from(all).saturating_sub(width + 4));
+        for (stage, bar) in run.stages.iter().take(STAGES_SHOWN).zip(&self.bars) {
+            let waits = self.waits.as_ref();
+            let waits = waits.filter(|(name, _)| stage.state == "queued" && *name == stage.name);
+            let words = match waits {
+                Some((_, why)) => cut(why, room.unwrap_or(usize::MAX)),
+                None => words(stage, now),
+            };
+            let style = if color { tone(&stage.state).style() } else { anstyle::Style::new() };
+            bar.set_message(format!(
+                "{style}{}{style:#} {:width$}  {}",
+                glyph(&stage.state),
+                plain(&stage.name),
+                words
+            ));
+        }
+        if run.stages.len() > STAGES_SHOWN {
+            self.bars[STAGES_SHOWN]
+                .set_message(format!("  and {} more", run.stages.len() - STAGES_SHOWN));
+        }
+    }
+
+    fn changes(&mut self, run: &v1::Run) {
+        for stage in &run.stages {
+            // Without the time that passes: only changes are told.
+            let words = words(stage, 0);
+            if self.seen.get(&stage.name) != Some(&words) {
+                let first = !self.seen.contains_key(&stage.name);
+                if !(first && matches!(stage.state.as_str(), "waiting" | "queued")) {
+                    let (glyph, name) = (glyph(&stage.state), plain(&stage.name));
+                    self.progress.line(&format!("{glyph} {name}: {words}"));
+                }
+                self.seen.insert(stage.name.clone(), words);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Choices;
+
+    #[tokio::test]
+    async fn times_go_on_while_nothing_comes_and_while_much_does() {
+        let printer = Printer::new(Choices { progress: ProgressChoice::Tty, ..Choices::default() });
+        let mut stages = Progress::new(&printer).stages();
+        let stage =
+            v1::Stage { name: "train".into(), state: "running".into(), ..Default::default() };
+        stages.update(&v1::Run { stages: vec![stage], ..Default::default() });
+        let first = stages.drawn;
+        stages.until(tokio::time::sleep(TICK_INTERVAL * 3 / 2)).await;
+        let second = stages.drawn;
+        assert!(second > first, "nothing came");
+        let short = Duration::from_millis(20);
+        while second.elapsed() < TICK_INTERVAL * 2 {
+            stages.until(tokio::time::sleep(short)).await;
+        }
+        assert!(stages.drawn > second, "much came");
+    }
+
+    #[test]
+    fn auto_is_live_only_on_a_terminal_outside_ci() {
+        use ProgressChoice::{self as P, Auto, Plain, Tty};
+        let none = |_: &str| None;
+        let ci = |name: &str| (name == "CI").then(|| "true".to_owned());
+        assert_eq!(Auto.settle(true, false, none), Tty);
+        assert_eq!(Auto.settle(false, false, none), Plain);
+        assert_eq!(Auto.settle(true, false, ci), Plain);
+        assert_eq!(Auto.settle(true, true, none), P::None);
+        assert_eq!(Tty.settle(false, true, ci), Tty, "a choice is a choice");
+    }
+}

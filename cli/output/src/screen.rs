@@ -1,0 +1,111 @@
+//! A terminal that is drawn over again and again, and is as before at the end.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
+use runyard_errors::{Context as _, Kind, Result};
+use rustix::termios::tcgetwinsize;
+use tokio::fs::File;
+use tokio::io::AsyncReadExt as _;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::Printer;
+
+/// Another page of the terminal, without a cursor; and back.
+const ENTER: &[u8] = b"\x1b[?1049h\x1b[?25l";
+const LEAVE: &[u8] = b"\x1b[?25h\x1b[?1049l";
+
+/// The whole terminal, until it is dropped.
+#[derive(Debug)]
+pub struct Screen {
+    printer: Printer,
+    /// What is typed, and how the terminal was before; `None` where nobody types.
+    keys: Option<(File, Termios)>,
+    resized: Signal,
+}
+
+impl Screen {
+    /// Takes the terminal at stdout, and what is typed at stdin.
+    pub fn open(printer: &Printer) -> Result<Self> {
+        let failed = || "cannot use the terminal".to_owned();
+        let resized = signal(SignalKind::window_change()).context(Kind::Failed, failed)?;
+        let input = std::io::stdin();
+        let keys = match input.is_terminal() {
+            false => None,
+            true => {
+                let before = tcgetattr(&input).context(Kind::Failed, failed)?;
+                let mut plain = before.clone();
+                // Each key comes at once, and is not shown. Ctrl-C stays what it is.
+                plain.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO);
+                let own = std::os::fd::AsFd::as_fd(&input).try_clone_to_owned();
+                let own = own.context(Kind::Failed, failed)?;
+                tcsetattr(&input, SetArg::TCSADRAIN, &plain).context(Kind::Failed, failed)?;
+                Some((File::from_std(own.into()), before))
+            }
+        };
+        let screen = Self { printer: printer.clone(), keys, resized };
+        screen.printer.data(ENTER)?;
+        Ok(screen)
+    }
+
+    /// Columns and rows.
+    pub fn size(&self) -> (u16, u16) {
+        match tcgetwinsize(std::io::stdout()) {
+            Ok(size) if size.ws_col > 0 && size.ws_row > 0 => (size.ws_col, size.ws_row),
+            _ => (80, 24),
+        }
+    }
+
+    /// Shows a text in place of the one before; what is below the last row is left out.
+    pub fn draw(&self, text: &str) -> Result<()> {
+        let (_, rows) = self.size();
+        // What is left of the line before goes with each; a new line after the last row would move all up.
+        let lines: Vec<String> =
+            text.lines().take(rows.into()).map(|line| format!("{line}\x1b[K")).collect();
+        self.printer.data(format!("\x1b[H{}\x1b[J", lines.join("\n")).as_bytes())
+    }
+
+    /// Waits until it is time to draw anew; answers `false` when the user leaves.
+    pub async fn wait(&mut self, every: Duration) -> bool {
+        tokio::select! {
+            // All cancel-safe: a clock, signals, and a key that is read by the next who waits.
+            () = tokio::time::sleep(every) => true,
+            _ = self.resized.recv() => true,
+            () = left(&mut self.keys) => false,
+        }
+    }
+
+    /// Waits until the user leaves.
+    pub async fn left(&mut self) {
+        left(&mut self.keys).await;
+    }
+}
+
+async fn left(keys: &mut Option<(File, Termios)>) {
+    let typed = async {
+        let Some((keys, _)) = keys else { return std::future::pending().await };
+        let mut key = [0];
+        // Who is gone reads nothing more.
+        while matches!(keys.read(&mut key).await, Ok(1..)) {
+            // Escape, and what Ctrl-C is where nobody makes a signal of it.
+            if matches!(key[0], b'q' | b'Q' | 0x1b | 0x03) {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        () = typed => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        // A terminal that is gone needs nothing.
+        let _ = self.printer.data(LEAVE);
+        if let Some((_, before)) = &self.keys {
+            let _ = tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, before);
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! A stage in a line.
+
+use runyard_proto::v1;
+
+use super::{count, duration, fitted, glyph, plain};
+
+/// A stage's state in words; the time that it took is told when `now` is given or it has ended.
+pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
+    let tasks = &stage.tasks;
+    let mut words = plain(&stage.state);
+    if tasks.len() > 1 {
+        let done = tasks.iter().filter(|task| task.ended_ms > 0).count();
+        words.push_str(&format!(" {done}/{}", tasks.len()));
+    }
+    let cached = tasks.iter().filter(|task| task.cached).count();
+    if cached > 0 && cached == tasks.len() {
+        words.push_str(" from the cache");
+        let reason = tasks.first().map(|task| plain(&task.cache_reason)).unwrap_or_default();
+        if !reason.is_empty() {
+            words.push_str(&format!(" ({reason})"));
+        }
+        return words;
+    }
+    let attempt =
+        tasks.iter().filter(|task| task.ended_ms == 0).find_map(|task| task.attempts.last());
+    if let Some(attempt) = attempt {
+        let nodes: Vec<String> = attempt.workers.iter().map(|worker| plain(&worker.node)).collect();
+        if !nodes.is_empty() {
+            words.push_str(&format!(" on {}", nodes.join(", ")));
+        }
+        let prepares =
+            |worker: &&v1::Worker| worker.phase == "preparing" && !worker.detail.is_empty();
+        if let Some(worker) = attempt.workers.iter().find(prepares) {
+            // Where each change has its line, not each line of pip's is one.
+            let told = if now_ms > 0 { None } else { worker.detail.split(": ").next() };
+            words.push_str(&format!(": {}", plain(told.unwrap_or(&worker.detail))));
+        }
+    }
+    let started = tasks.iter().map(|task| task.started_ms).filter(|at| *at > 0).min().unwrap_or(0);
+    let ended = tasks.iter().map(|task| task.ended_ms).max().unwrap_or(0);
+    let over = tasks.iter().all(|task| task.ended_ms > 0);
+    // A gate or deployment is carried out by the coordinator: it has no attempt that started.
+    if over && ended > 0 && started > 0 {
+        words.push_str(&format!(" in {}", duration(ended, started, ended)));
+    } else if now_ms > 0 && started > 0 {
+        words.push_str(&format!(" {}", duration(now_ms, started, 0)));
+    }
+    let reason =
+        [&stage.reason, &tasks.first().map(|task| task.reason.clone()).unwrap_or_default()]
+            .into_iter()
+            .find(|reason| !reason.is_empty())
+            .map(|reason| plain(reason));
+    if let Some(reason) = reason {
+        words.push_str(&format!(": {reason}"));
+    }
+    words
+}
+
+/// What stays of a run's stages when they are gone from the terminal: what was decided, and what went wrong.
+pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
+    let stays = |stage: &&v1::Stage| match stage.state.as_str() {
+        "failed" | "error" => true,
+        "succeeded" => matches!(stage.kind.as_str(), "gate" | "deploy"),
+        _ => false,
+    };
+    let mut out = String::new();
+    for stage in run.stages.iter().filter(stays) {
+        let mut stage = stage.clone();
+        // What an installation wrote, and the like, is for `why`.
+        let brief = |text: &mut String| text.truncate(text.find('\n').unwrap_or(text.len()));
+        brief(&mut stage.reason);
+        stage.tasks.iter_mut().for_each(|task| brief(&mut task.reason));
+        let (name, words) = (plain(&stage.name), words(&stage, 0));
+        let line = format!("{} {name}: {}", glyph(&stage.state), words.trim_end_matches(':'));
+        out.push_str(&fitted(&line, width));
+    }
+    out
+}
+
+/// Stands before the command that tells more.
+const MORE: &str = " → ";
+/// Reasons of which the first words are told.
+const REASONS: usize = 3;
+
+/// Why a task waits, in few words: `GPUs busy on 2 nodes, draining on 1`.
+fn reasons(why: &v1::WhyResponse) -> String {
+    let mut said = Vec::new();
+    for reason in why.reasons.iter().filter(|reason| reason.nodes > 0).take(REASONS) {
+        // What follows is for `why`.
+        let short = reason.reason.split([',', '(']).next().unwrap_or_default();
+        let nodes = match said.is_empty() {
+            true => count(reason.nodes.into(), "node"),
+            false => reason.nodes.to_string(),
+        };
+        said.push(format!("{} on {nodes}", plain(short.trim_end())));
+    }
+    if said.is_empty() {
+        return plain(why.sentence.lines().next().unwrap_or_default());
+    }
+    if why.reasons.len() > REASONS {
+        said.push("…".to_owned());
+    }
+    said.join(", ")
+}
+
+/// The stage that waits, why, and who tells more.
+pub fn waits(why: &v1::WhyResponse) -> (String, String) {
+    let (run, task) = why.task.split_once('/').unwrap_or((&why.task, ""));
+    let stage = task.split('[').next().unwrap_or_default();
+    (plain(stage), format!("queued: {}{MORE}runyard why {}", reasons(why), plain(run)))
+}
+
+/// What [`waits`] says in a line of so many columns. The last reasons give way, not the command that tells all of them.
+pub(super) fn cut(words: &str, columns: usize) -> String {
+    let over = words.chars().count().saturating_sub(columns);
+    let Some((reasons, command)) = words.rsplit_once(MORE).filter(|_| over > 0) else {
+        return words.to_owned();
+    };
+    // Less one for the sign that something is missing.
+    let kept = reasons.chars().count().saturating_sub(over + 1);
+    let kept: String = reasons.chars().take(kept).collect();
+    format!("{}…{MORE}{command}", kept.trim_end_matches([' ', ',']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_waits_says_why_in_a_line() {
+        let reason =
+            |reason: &str, nodes| v1::Reason { reason: reason.into(), nodes, ..Default::default() };
+        let mut why = v1::WhyResponse {
+            task: "churn-3/train[2]".into(),
+            reasons: vec![
+                reason("GPUs busy (at most 1 free, 2 wanted)", 2),
+                reason("draining (maintenance: new fan)", 1),
+                reason("tainted a=b, which the stage does not tolerate", 1),
+                reason("no h100", 4),
+            ],
+            ..Default::default()
+        };
+        let (stage, words) = waits(&why);
+        assert_eq!(stage, "train");
+        assert_eq!(
+            words,
+            "queued: GPUs busy on 2 nodes, draining on 1, tainted a=b on 1, … → runyard why churn-3"
+        );
+        // The rest of 80 columns behind a stage's name, and less than the reasons themselves.
+        let narrow = cut(&words, 71);
+        assert_eq!(
+            narrow,
+            "queued: GPUs busy on 2 nodes, draining on 1, tai… → runyard why churn-3"
+        );
+        assert_eq!(cut(&words, 47), "queued: GPUs busy on 2 n… → runyard why churn-3");
+        assert_eq!(cut(&words, words.chars().count()), words);
+        why.reasons.clear();
+        why.sentence = "it is about to be placed".into();
+        assert_eq!(waits(&why).1, "queued: it is about to be placed → runyard why churn-3");
+    }
+
+    #[test]
+    fn what_was_decided_or_went_wrong_stays() {
+        let stage = |name: &str, kind: &str, state: &str, reason: &str| v1::Stage {
+            name: name.into(),
+            kind: kind.into(),
+            state: state.into(),
+            reason: reason.into(),
+            ..Default::default()
+        };
+        let mut run = v1::Run {
+            stages: vec![
+                stage("train", "task", "succeeded", ""),
+                stage("gate", "gate", "failed", "accuracy: lower than the champion"),
+                stage("serve", "deploy", "skipped", "gate failed"),
+            ],
+            ..Default::default()
+        };
+        let narrow = remains(&run, Some(30));
+        assert_eq!(narrow, "✗ gate: failed: accuracy:\n  lower than the champion\n");
+        run.stages = vec![
+            stage("train", "task", "failed", "pip failed:\nno such package"),
+            stage("serve", "deploy", "succeeded", "churn revision 2 serves"),
+        ];
+        assert_eq!(
+            remains(&run, Some(80)),
+            "✗ train: failed: pip failed\n✓ serve: succeeded: churn revision 2 serves\n"
+        );
+    }
+
+    #[test]
+    fn a_stage_is_told_in_a_line() {
+        let worker = v1::Worker { node: "gpu-01".into(), ..Default::default() };
+        let attempt =
+            v1::Attempt { state: "running".into(), workers: vec![worker], ..Default::default() };
+        let running = v1::Task { attempts: vec![attempt], started_ms: 1_000, ..Default::default() };
+        let stage =
+            |state: &str, tasks| v1::Stage { state: state.into(), tasks, ..Default::default() };
+        assert_eq!(
+            words(&stage("running", vec![running.clone()]), 61_000),
+            "running on gpu-01 1m00s"
+        );
+        let cached = v1::Task {
+            cached: true,
+            cache_reason: "same code, data and parameters as digits-1".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            words(&stage("succeeded", vec![cached]), 5),
+            "succeeded from the cache (same code, data and parameters as digits-1)"
+        );
+        let worker = v1::Worker {
+            node: "gpu-01".into(),
+            phase: "preparing".into(),
+            detail: "building the Python environment: Collecting torch".into(),
+            ..Default::default()
+        };
+        let attempt =
+            v1::Attempt { state: "placed".into(), workers: vec![worker], ..Default::default() };
+        let placed = v1::Task { attempts: vec![attempt], ..Default::default() };
+        let starting = stage("starting", vec![placed]);
+        let brief = "starting on gpu-01: building the Python environment";
+        assert_eq!(words(&starting, 0), brief);
+        assert_eq!(words(&starting, 5), format!("{brief}: Collecting torch"));
+        let done = v1::Task { started_ms: 1_000, ended_ms: 3_000, ..Default::default() };
+        assert_eq!(words(&stage("running", vec![done, running]), 0), "running 1/2 on gpu-01");
+    }
+}

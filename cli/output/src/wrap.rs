@@ -1,0 +1,55 @@
+//! Text in lines that fit a terminal.
+
+/// The words of a text in lines of so many columns at most; a word that is longer has one of its own.
+pub fn wrapped(text: &str, width: usize) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    for word in text.split(' ') {
+        let line = lines.last_mut().expect("there is always one");
+        let is_full = line.chars().count() + 1 + word.chars().count() > width;
+        if line.is_empty() {
+            word.clone_into(line);
+        } else if is_full {
+            lines.push(word.to_owned());
+        } else {
+            line.push(' ');
+            line.push_str(word);
+        }
+    }
+    lines
+}
+
+/// A line with its end, for a terminal of `width`: what has no room goes on below it, a little further in.
+pub fn fitted(line: &str, width: Option<u16>) -> String {
+    let text = line.trim_start();
+    let indent = " ".repeat(line.len() - text.len());
+    let taken = indent.len() + 2;
+    let room = width.map_or(usize::MAX, |width| usize::from(width).saturating_sub(taken));
+    format!("{indent}{}\n", wrapped(text, room).join(&format!("\n{indent}  ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_has_no_room_goes_on_further_in() {
+        let line = "  margin 2 pt: fail, by far";
+        assert_eq!(fitted(line, None), format!("{line}\n"));
+        assert_eq!(fitted(line, Some(20)), "  margin 2 pt:\n    fail, by far\n");
+        assert_eq!(fitted("", Some(20)), "\n");
+    }
+
+    #[test]
+    fn lines_end_between_words_and_nothing_is_lost() {
+        let text = "start the host anew; if it comes again, have it replaced";
+        assert_eq!(
+            wrapped(text, 22),
+            ["start the host anew;", "if it comes again,", "have it replaced"]
+        );
+        assert_eq!(wrapped("a GPU-00000000-0000 b", 8), ["a", "GPU-00000000-0000", "b"]);
+        for width in 0..60 {
+            assert_eq!(wrapped(text, width).join(" "), text);
+        }
+        assert_eq!(wrapped("", 8), [""]);
+    }
+}

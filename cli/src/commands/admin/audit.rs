@@ -1,0 +1,184 @@
+//! `runyard audit`: who asked for what, and what came of it.
+
+use std::net::IpAddr;
+
+use runyard_client::Env;
+use runyard_errors::{Exit, Result};
+use runyard_output::{Cell, Column, Look, Table, json_of, plain};
+use runyard_proto::v1;
+
+use super::user::named_project;
+use crate::commands::list::{List, Listed};
+use crate::commands::runs::logs::past;
+
+/// Flags of `audit`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Only from then on: a duration ago (7d) or an instant (2026-01-31T12:00:00Z)
+    #[arg(long, value_name = "WHEN")]
+    since: Option<String>,
+    /// Only up to then, in the same form
+    #[arg(long, value_name = "WHEN")]
+    until: Option<String>,
+    /// Only of this user
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    user: String,
+    /// Only what came from this address
+    #[arg(long, value_name = "IP")]
+    from: Option<IpAddr>,
+    /// Only calls with this in their names, as in SetUser
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    call: String,
+    /// Only what was about this, or has it in its name: a run, a node, a user, a token
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    about: String,
+    /// Only those that ended so
+    #[arg(long, value_enum)]
+    result: Option<Outcome>,
+    /// The newest so many; all if 0
+    ///
+    /// [default: 200]
+    // For people: programs get all, see `limit`.
+    #[arg(short = 'n', long, value_name = "N")]
+    limit: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Outcome {
+    Ok,
+    /// For want of a role, or of a good token
+    Refused,
+    Failed,
+    /// Its caller did not wait for the answer; it may have been done
+    Left,
+}
+
+/// What fits a screen or few.
+const SHOWN: u32 = 200;
+
+/// How many are wanted: a program that is given a part of them takes it for all.
+fn limit(asked: Option<u32>, is_structured: bool) -> u32 {
+    asked.unwrap_or(if is_structured { 0 } else { SHOWN })
+}
+
+/// An address as coordinators note it, whichever way it was written: they look for the same text.
+fn noted(address: IpAddr) -> String {
+    address.to_canonical().to_string()
+}
+
+/// Does what the verb says. Each coordinator has notes of its own: whichever is asked has those of the others, too.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let now_ms = env.printer.look().now_ms;
+    let at = |flag, text: Option<String>| text.map_or(Ok(0), |text| past(flag, &text, now_ms));
+    let result = args.result.map_or("", |result| match result {
+        Outcome::Ok => "ok",
+        Outcome::Refused => "refused",
+        Outcome::Failed => "failed",
+        Outcome::Left => "left",
+    });
+    let request = v1::AuditRequest {
+        since_ms: at("--since", args.since)?,
+        until_ms: at("--until", args.until)?,
+        user: args.user,
+        address: args.from.map(noted).unwrap_or_default(),
+        call: args.call,
+        // The flag alone: a setting would hide what concerns the whole group.
+        in_project: named_project(env),
+        subject: args.about,
+        result: result.to_owned(),
+        limit: limit(args.limit, env.printer.structured()),
+        group: true,
+    };
+    let client = env.reader().await?;
+    let read = client.read(|client| {
+        let (mut fleet, request) = (client.fleet(), request.clone());
+        async move { fleet.audit(request).await }
+    });
+    let mut stream = read.await?;
+    // Programs get each as it comes: there may be gigabytes. A table has to know all of its rows.
+    let (mut items, mut rows) = (env.printer.items(), Vec::new());
+    while let Some(entry) = stream.message().await? {
+        if entry.missing {
+            env.printer.warn(&format!(
+                "notes of coordinator {} are missing: {}",
+                entry.peer,
+                plain(&entry.message)
+            ));
+        } else if items.wanted() {
+            env.printer.data(items.item(&json_of("AuditEntry", &entry)?)?.as_bytes())?;
+        } else {
+            rows.push(entry);
+        }
+    }
+    match items.wanted() {
+        true => env.printer.data(items.end().as_bytes())?,
+        false => env.printer.show(&List { index: 0, items: rows })?,
+    }
+    Ok(Exit::OK)
+}
+
+impl Listed for v1::AuditEntry {
+    const MESSAGE: &'static str = "AuditEntry";
+
+    fn name(&self) -> String {
+        self.request.clone()
+    }
+
+    fn table(items: &[Self], look: &Look) -> Table {
+        let columns = [
+            Column::whole("TIME"),
+            Column::new("USER"),
+            Column::new("FROM"),
+            Column::new("CALL"),
+            Column::wide_if(
+                "PROJECT",
+                items.iter().all(|entry| matches!(entry.project.as_str(), "" | "default")),
+            ),
+            Column::new("ABOUT"),
+            Column::new("RESULT"),
+            Column::wide_if("TIMES", items.iter().all(|entry| entry.times < 2)),
+            Column::wide("TOKEN"),
+            Column::wide("REQUEST"),
+            Column::wide("COORDINATOR"),
+            Column::wide("MESSAGE"),
+        ];
+        let mut table = Table::new(columns, "Nothing was noted.");
+        for entry in items {
+            table.row([
+                Cell::time(look, entry.at_ms),
+                Cell::new(&entry.user),
+                Cell::new(&entry.address),
+                Cell::new(&entry.call),
+                Cell::new(&entry.project),
+                Cell::new(&entry.subject),
+                Cell::state(&entry.result),
+                Cell::new(entry.times),
+                Cell::new(&entry.token),
+                Cell::new(&entry.request),
+                Cell::new(&entry.peer),
+                Cell::new(&entry.message),
+            ]);
+        }
+        table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn programs_get_all_unless_they_ask_for_less() {
+        assert_eq!((limit(None, false), limit(None, true)), (SHOWN, 0));
+        assert_eq!((limit(Some(7), true), limit(Some(0), false)), (7, 0));
+    }
+
+    #[test]
+    fn an_address_is_found_however_it_is_written() {
+        for (written, wanted) in
+            [("10.0.0.7", "10.0.0.7"), ("::ffff:10.0.0.7", "10.0.0.7"), ("FD00:0:0::7", "fd00::7")]
+        {
+            assert_eq!(noted(written.parse().expect("an address")), wanted);
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! `runyard backup`: copies of the group's state, and going back to one.
+
+mod ls;
+mod save;
+
+use std::path::PathBuf;
+
+use runyard_client::Env;
+use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_output::{bytes, count, time};
+use runyard_proto::v1::ScheduleBackupsRequest;
+use runyard_server::{Authority, BackupError, InitError, Summary, Verified};
+use runyard_types::DurationMs;
+use serde_json::{Value, json};
+
+use crate::commands::host::server::{Dir, Given};
+
+/// Flags of `backup`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Save the group's state to a file, while the group works on
+    Save {
+        /// Where to; a file that is there is replaced once the new one is whole
+        file: PathBuf,
+    },
+    /// List the backups that the group has made by itself, in its blob store
+    Ls {
+        /// Look into this folder of blobs, or of backups, instead: no coordinator has to answer
+        #[arg(long, value_name = "DIR")]
+        dir: Option<PathBuf>,
+    },
+    /// Show or change how often the group makes a backup by itself, and how many stay
+    Schedule {
+        /// From one backup to the next, such as 6h; a second at least
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        every: Option<DurationMs>,
+        /// So many of the newest stay
+        #[arg(long, value_name = "N")]
+        keep: Option<u32>,
+        /// Make none any more; those that are there stay
+        #[arg(long, conflicts_with = "every")]
+        off: bool,
+    },
+    /// Say what a backup is; needs no key and no coordinator
+    Inspect {
+        /// The backup
+        file: PathBuf,
+    },
+    /// Check that a backup is whole, and that its state loads and holds together
+    Verify {
+        /// The backup
+        file: PathBuf,
+        /// The group's sealing key, a copy of a coordinator's sealing.key: checks that it opens the backup, and that
+        /// nobody changed that
+        #[arg(long, value_name = "FILE")]
+        key: Option<PathBuf>,
+        /// The folder of blobs, in use or not, or a copy of it: checks that all is there that the state names
+        #[arg(long, value_name = "DIR")]
+        blobs: Option<PathBuf>,
+    },
+    /// Make the directory of a first coordinator that goes on from a backup; then start it
+    Restore {
+        /// The backup
+        file: PathBuf,
+        #[command(flatten)]
+        dir: Dir,
+        /// The group's sealing key, a copy of a coordinator's sealing.key
+        #[arg(long, value_name = "FILE", required_unless_present = "new_authority")]
+        key: Option<PathBuf>,
+        /// Make a new certificate authority. Agents have to join anew, users to log in anew. If the sealing key is lost there
+        /// is no other way, and projects have to set their secrets anew, too
+        #[arg(long)]
+        new_authority: bool,
+        #[command(flatten)]
+        given: Given,
+    },
+}
+
+fn duration(text: &str) -> std::result::Result<DurationMs, String> {
+    DurationMs::parse(text).map_err(|error| error.to_string())
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    match args.verb {
+        Verb::Save { file } => {
+            let saved = save::save(&file, env).await?;
+            let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
+            let age = match saved.age_ms {
+                0 => String::new(),
+                ms => format!("; what it holds may be {} s old", ms.div_ceil(1_000)),
+            };
+            env.printer.note(&format!("saved {} to {}{age}", bytes(size), file.display()));
+            show(&saved, json!({ "file": file, "bytes": size }), env)?;
+        }
+        Verb::Ls { dir } => ls::list(dir.as_deref(), env).await?,
+        Verb::Schedule { every, keep, off } => {
+            let every_ms = every.map(DurationMs::get);
+            ls::schedule(ScheduleBackupsRequest { every_ms, keep, off }, env).await?;
+        }
+        Verb::Inspect { file } => {
+            let summary = runyard_server::inspect(&file).map_err(explain)?;
+            let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
+            show(&summary, json!({ "file": file, "bytes": size }), env)?;
+        }
+        Verb::Verify { file, key, blobs } => {
+            let verified = runyard_server::verify(&file, key.as_deref(), blobs.as_deref());
+            return verdict(&verified.map_err(explain)?, env);
+        }
+        Verb::Restore { file, dir, key, given, new_authority } => {
+            let dir = dir.resolve()?;
+            let given = given.authority();
+            let authority = match key.as_deref() {
+                Some(key) if !new_authority && given.is_none() => Authority::Sealed(key),
+                key => Authority::New { key, given: given.as_ref() },
+            };
+            let (is_sealed, is_open) = (matches!(authority, Authority::Sealed(_)), key.is_some());
+            let restored = runyard_server::restore(&file, &dir, authority).map_err(explain)?;
+            let (made, summary) = (&restored.made, &restored.summary);
+            let shown = dir.display();
+            let value = json!({
+                "group": made.group,
+                "generation": restored.generation,
+                "pin": made.pin,
+                "admin_token_file": made.admin_file,
+                "dir": dir,
+                "ca_pem": made.ca_pem,
+                "from": summary,
+            });
+            env.printer.answer(&value)?;
+            let as_of = time(summary.saved_ms.saturating_sub(summary.age_ms));
+            if !env.printer.structured() {
+                let text = format!(
+                    "group        {}\ngeneration   {}\nas of        {}\ndirectory    {shown}\npin          {}\nadmin token  {} (mode 0600; keep it)\n",
+                    made.group,
+                    restored.generation,
+                    as_of,
+                    made.pin,
+                    made.admin_file.display()
+                );
+                env.printer.data(text.as_bytes())?;
+            }
+            env.printer.warn(&forgotten(&as_of));
+            if !is_sealed {
+                env.printer.warn(&unknown(&made.pin, is_open));
+            }
+            let store = &summary.store;
+            match store.shared {
+                true => {
+                    env.printer.next(&format!("runyard server --dir {shown} --blobs {}", store.dir))
+                }
+                false => {
+                    env.printer.note(&format!(
+                        "its blobs are not in a backup: bring back {} as {shown}/blobs first",
+                        store.dir
+                    ));
+                    env.printer.next(&format!("runyard server --dir {shown}"));
+                }
+            }
+        }
+    }
+    Ok(Exit::OK)
+}
+
+/// What was changed since is changed no more in a group that has gone back; and what changes it again.
+const TAKEN_BACK: [(&str, &str); 7] = [
+    ("tokens that were revoked are good again", "runyard token revoke ID"),
+    (
+        "users that were removed or disabled are back, with the roles of then",
+        "runyard user rm NAME, runyard user set NAME --disable",
+    ),
+    (
+        "secrets that were replaced have their old values, and removed ones are back",
+        "runyard secrets set NAME, runyard secrets rm NAME",
+    ),
+    ("quotas are those of then", "runyard quota set PROJECT"),
+    (
+        "nodes that were removed are back, and those that joined are unknown",
+        "runyard nodes rm NODE, runyard token create agent",
+    ),
+    ("runs that were cancelled go on", "runyard cancel RUN"),
+    ("aliases and deployments are those of then", "runyard models ls, runyard deploy ls"),
+];
+
+fn forgotten(as_of: &str) -> String {
+    let lines = TAKEN_BACK.iter().map(|(what, command)| format!("  {what}: {command}\n"));
+    format!(
+        "The group is as it was at {as_of}. Once it runs, change again what was changed since:\n{}docs/guide/recover.md has more.",
+        lines.collect::<String>()
+    )
+}
+
+/// What a new authority asks of everybody; of projects, too, if nobody has the key that opens their secrets.
+fn unknown(pin: &str, is_open: bool) -> String {
+    let secrets =
+        if is_open { "" } else { "\n  projects set their secrets anew: runyard secrets set NAME" };
+    format!(
+        "Nobody knows its new authority yet. Once it runs:\n  users log in anew: runyard login HOST:7443 --pin {pin}\n  nodes join anew: runyard \
+         nodes rm NODE --force, runyard token create agent{secrets}\ndocs/guide/recover.md says how, under `The sealing key`."
+    )
+}
+
+/// Prints what a backup is, with `more` for programs.
+fn show(summary: &Summary, more: Value, env: &Env) -> Result<()> {
+    if env.printer.structured() {
+        let mut value = json!(summary);
+        if let (Some(fields), Value::Object(more)) = (value.as_object_mut(), more) {
+            fields.extend(more);
+        }
+        return env.printer.answer(&value);
+    }
+    env.printer.data(text(summary).as_bytes())
+}
+
+fn text(summary: &Summary) -> String {
+    let Summary { store, .. } = summary;
+    let place = if store.shared { "shared by the group" } else { "the coordinator's own" };
+    let lines = [
+        ("group", format!("{}, generation {}", summary.group, summary.generation)),
+        ("saved", format!("{} by coordinator {}", time(summary.saved_ms), summary.peer)),
+        ("up to", format!("entry {}", summary.index)),
+        (
+            "holds",
+            [
+                count(summary.runs, "run"),
+                count(summary.tasks, "task"),
+                count(summary.nodes, "node"),
+                count(summary.models, "model"),
+                count(summary.deployments, "deployment"),
+            ]
+            .join(", "),
+        ),
+        (
+            "needs",
+            format!("{} to blobs in {} ({place})", count(store.references, "reference"), store.dir),
+        ),
+        ("version", format!("{}, state version {}", summary.version, summary.state_version)),
+        ("sealing key", summary.key.clone()),
+    ];
+    lines.iter().map(|(name, value)| format!("{name:<13}{value}\n")).collect()
+}
+
+/// Prints how a backup did; exit code 1 if blobs are missing.
+fn verdict(verified: &Verified, env: &Env) -> Result<Exit> {
+    let missing = verified.blobs.as_ref().map_or(0, |blobs| blobs.missing);
+    if env.printer.structured() {
+        env.printer.answer(&json!(verified))?;
+    } else {
+        env.printer.data(text(&verified.summary).as_bytes())?;
+        let key = match verified.opened {
+            true => "nobody changed it, and its key opens",
+            false => "--key FILE would tell whether somebody changed it",
+        };
+        env.printer.note(&format!(
+            "it is whole; its state of {} loads; {key}",
+            bytes(verified.state_bytes)
+        ));
+        if let Some(blobs) = &verified.blobs {
+            env.printer.note(&format!("{missing} of {} blobs are missing", blobs.needed));
+            blobs.examples.iter().for_each(|one| env.printer.note(&format!("  {one}")));
+        }
+    }
+    Ok(if missing == 0 { Exit::OK } else { Exit::of(Kind::Failed) })
+}
+
+/// What to do about a backup that can't be used, or a group that can't begin anew.
+pub(super) fn explain(error: BackupError) -> Error {
+    let (kind, help) = match &error {
+        BackupError::Init(InitError::Exists { .. }) => (
+            Kind::Conflict,
+            "the group that is there is untouched; --dir names another directory".to_owned(),
+        ),
+        BackupError::Init(InitError::Missing { .. }) => {
+            (Kind::NotFound, "--dir names the coordinator's directory".into())
+        }
+        BackupError::Damaged { .. } | BackupError::State { .. } | BackupError::Changed { .. } => {
+            (Kind::Failed, "nothing was changed; take an older backup".into())
+        }
+        BackupError::OtherKey { .. } | BackupError::NoKey { .. } | BackupError::Key { .. } => (
+            Kind::Auth,
+            "the key is the file sealing.key in the directory of any coordinator of that group"
+                .into(),
+        ),
+        BackupError::OtherUser { owner, .. } => {
+            let call: Vec<String> = std::env::args().skip(1).collect();
+            (Kind::Conflict, format!("sudo -u '{owner}' runyard {}", call.join(" ")))
+        }
+        BackupError::Alone { dir } => {
+            (Kind::Conflict, format!("runyard server --dir {}", dir.display()))
+        }
+        BackupError::Directory { .. } => {
+            (Kind::Conflict, "the coordinator must be stopped; nothing was changed".into())
+        }
+        BackupError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
+            (Kind::NotFound, String::new())
+        }
+        _ => (Kind::Failed, String::new()),
+    };
+    let message = error.to_string();
+    let shown = Error::new(kind, message).because(error);
+    if help.is_empty() { shown } else { shown.help(help) }
+}

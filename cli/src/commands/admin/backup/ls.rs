@@ -1,0 +1,144 @@
+//! The backups that the group has made by itself, and when it makes them.
+
+use std::path::Path;
+
+use runyard_client::{Env, retry};
+use runyard_errors::Result;
+use runyard_output::{Cell, Column, Look, Output, Table, bytes, json_of};
+use runyard_proto::v1;
+use runyard_types::DurationMs;
+use serde_json::Value;
+
+use crate::commands::list::List;
+
+/// Lists what is in the group's blob store, or in the folder `dir` of one: there nobody has to answer.
+pub(super) async fn list(dir: Option<&Path>, env: &Env) -> Result<()> {
+    if let Some(dir) = dir {
+        let folder = runyard_server::backups_of(dir);
+        let found = runyard_server::list(&folder).map_err(super::explain)?;
+        let items = found.into_iter().map(v1::BackupFile::from).collect();
+        let empty = format!("No backups in {}.", folder.display());
+        return env.printer.show(&Files { list: List { index: 0, items }, empty });
+    }
+    let client = env.reader().await?;
+    let read = client.read(|client| {
+        let mut fleet = client.fleet();
+        async move { fleet.list_backups(v1::ListBackupsRequest {}).await }
+    });
+    let answer = read.await?;
+    let list = List { index: answer.index, items: answer.items };
+    env.printer.show(&Files { list, empty: "No backups by schedule yet.".to_owned() })?;
+    env.printer.note(&answer.schedule.as_ref().map(rule).unwrap_or_default());
+    answer.schedule.iter().for_each(|schedule| warn(schedule, env));
+    Ok(())
+}
+
+/// Changes the schedule, if anything of it is given, and says how it is.
+pub(super) async fn schedule(request: v1::ScheduleBackupsRequest, env: &Env) -> Result<()> {
+    let client = env.client().await?;
+    let schedule = if request == v1::ScheduleBackupsRequest::default() {
+        let answer = retry(|| {
+            let mut fleet = client.fleet();
+            async move { fleet.list_backups(v1::ListBackupsRequest {}).await }
+        });
+        answer.await?.schedule.unwrap_or_default()
+    } else {
+        client
+            .write(|client| {
+                let mut fleet = client.fleet();
+                async move { fleet.schedule_backups(request).await }
+            })
+            .await?
+    };
+    env.printer.show(&Schedule(&schedule))?;
+    warn(&schedule, env);
+    Ok(())
+}
+
+/// When backups are made, in words.
+fn rule(schedule: &v1::BackupSchedule) -> String {
+    match schedule.every_ms {
+        Some(ms) => {
+            format!("one every {}, of which the newest {} stay", DurationMs(ms), schedule.keep)
+        }
+        None => "none by schedule; `runyard backup schedule --every 6h` begins".to_owned(),
+    }
+}
+
+/// Says what is in the way of the next one.
+fn warn(schedule: &v1::BackupSchedule, env: &Env) {
+    if !schedule.trouble.is_empty() {
+        env.printer.warn(&format!("the next backup: {}", schedule.trouble));
+    }
+}
+
+struct Schedule<'a>(&'a v1::BackupSchedule);
+
+impl Output for Schedule<'_> {
+    fn json(&self) -> Result<Value> {
+        json_of("BackupSchedule", self.0)
+    }
+
+    fn names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn table(&self, look: &Look) -> Table {
+        let columns = [Column::new("EVERY"), Column::new("KEPT"), Column::new("NEWEST")];
+        let mut table = Table::new(columns, "");
+        let every =
+            self.0.every_ms.map_or_else(|| "off".to_owned(), |ms| DurationMs(ms).to_string());
+        table.row([Cell::new(every), Cell::new(self.0.keep), Cell::age(look, self.0.saved_ms)]);
+        table
+    }
+}
+
+/// The last part of a path, which is enough to tell one from the others.
+fn name_of(file: &str) -> &str {
+    file.rsplit_once('/').map_or(file, |(_, name)| name)
+}
+
+struct Files {
+    list: List<v1::BackupFile>,
+    /// Said where there are none.
+    empty: String,
+}
+
+impl Output for Files {
+    fn json(&self) -> Result<Value> {
+        self.list.to_json("BackupFile")
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.list.items.iter().map(|one| one.file.clone()).collect()
+    }
+
+    fn table(&self, look: &Look) -> Table {
+        let columns = [
+            Column::whole("SAVED"),
+            Column::new("AGE"),
+            Column::new("SIZE"),
+            Column::new("RUNS"),
+            Column::wide("ENTRY"),
+            Column::wide("GENERATION"),
+            Column::new("FILE"),
+        ];
+        let mut table = Table::new(columns, self.empty.clone());
+        for one in &self.list.items {
+            let saved = match one.trouble.as_str() {
+                "" => Cell::time(look, one.saved_ms),
+                _ => Cell::state("damaged"),
+            };
+            table.row([
+                saved,
+                Cell::age(look, one.saved_ms),
+                Cell::with_raw(bytes(one.bytes), one.bytes),
+                Cell::new(one.runs),
+                Cell::new(one.index),
+                Cell::new(one.generation),
+                Cell::new(&one.file).or_below(Cell::new(name_of(&one.file))),
+            ]);
+        }
+        table
+    }
+}

@@ -1,0 +1,178 @@
+//! `runyard cache`: what nodes keep so that the next stages begin sooner.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use runyard_client::{Client, Env, retry};
+use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_output::{Cell, Column, Look, Output, Table, bytes, json_of, plain};
+use runyard_proto::v1;
+use runyard_types::ByteSize;
+use serde_json::{Value, json};
+
+use crate::commands::value_parsers::{parse_duration, parse_size};
+
+/// Flags of `cache`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// List code, inputs, Python environments and images that nodes keep, and who needs them now
+    Ls(Nodes),
+    /// Remove what nobody needs now, the least recently used first
+    Prune {
+        #[command(flatten)]
+        nodes: Nodes,
+        /// Only what nobody has used for so long, such as 7d
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        older_than: Option<Duration>,
+        /// Of each kind, so much stays on each node, such as 50GiB
+        #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+        keep: Option<ByteSize>,
+        /// Only say what would go
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Nodes {
+    /// Only this node; may be repeated [default: all that are ready]
+    #[arg(long = "node", value_name = "NAME")]
+    nodes: Vec<String>,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = env.client().await?;
+    let (nodes, prune) = match args.verb {
+        Verb::Ls(nodes) => (nodes, None),
+        Verb::Prune { nodes, older_than, keep, dry_run } => {
+            let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+            let (unused_ms, keep_bytes) = (older_than.map(ms), keep.map(ByteSize::get));
+            if unused_ms.is_none() && keep_bytes.is_none() && !dry_run {
+                env.confirm("remove all that no worker needs now? it has to be fetched again")?;
+            }
+            (nodes, Some(v1::CachePrune { unused_ms, keep_bytes, dry_run }))
+        }
+    };
+    let names = match nodes.nodes.is_empty() {
+        true => ready(&client).await?,
+        false => nodes.nodes,
+    };
+    let asked = join_all(names.iter().map(|name| ask(&client, name, prune))).await;
+    let (mut found, mut silent) = (Vec::new(), Vec::new());
+    for (name, answer) in names.into_iter().zip(asked) {
+        match answer {
+            Ok(answer) => found.push((name, answer)),
+            Err(error) => silent.push(error),
+        }
+    }
+    if found.is_empty()
+        && let Some(error) = silent.pop()
+    {
+        return Err(error);
+    }
+    let troubles = found.iter().flat_map(|(node, found)| stays(node, &found.items));
+    let troubles: Vec<String> = troubles.chain(silent.iter().map(ToString::to_string)).collect();
+    let is_pruned = prune.is_some();
+    env.printer.show(&Caches { found, is_pruned })?;
+    troubles.iter().for_each(|trouble| env.printer.warn(trouble));
+    Ok(if troubles.is_empty() { Exit::OK } else { Exit::of(Kind::Failed) })
+}
+
+/// What could not be removed from a node, with the reason.
+fn stays<'a>(node: &'a str, items: &'a [v1::CacheItem]) -> impl Iterator<Item = String> + 'a {
+    let troubled = items.iter().filter(|item| !item.trouble.is_empty());
+    troubled.map(move |item| {
+        let (kind, name, trouble) = (&item.kind, plain(&item.name), plain(&item.trouble));
+        format!("{node} still has the {kind} {name}: {trouble}")
+    })
+}
+
+async fn ready(client: &Client) -> Result<Vec<String>> {
+    let nodes = retry(|| {
+        let mut fleet = client.fleet();
+        async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
+    });
+    let nodes = nodes.await?.items.into_iter();
+    let ready: Vec<String> =
+        nodes.filter(|node| node.liveness == "ready").map(|node| node.name).collect();
+    match ready.is_empty() {
+        true => Err(Error::not_found("no node is ready").help("`runyard nodes ls` says why")),
+        false => Ok(ready),
+    }
+}
+
+async fn ask(
+    client: &Client,
+    name: &str,
+    prune: Option<v1::CachePrune>,
+) -> Result<v1::NodeCacheResponse> {
+    let request = v1::NodeCacheRequest { name: name.to_owned(), prune };
+    // Repeated, it finds less to remove.
+    retry(|| {
+        let (mut fleet, request) = (client.fleet(), request.clone());
+        async move { fleet.node_cache(request).await }
+    })
+    .await
+}
+
+struct Caches {
+    found: Vec<(String, v1::NodeCacheResponse)>,
+    is_pruned: bool,
+}
+
+impl Output for Caches {
+    fn json(&self) -> Result<Value> {
+        let one = |(name, found): &(String, v1::NodeCacheResponse)| {
+            let mut value = json_of("NodeCacheResponse", found)?;
+            value["node"] = name.as_str().into();
+            Ok(value)
+        };
+        let items = self.found.iter().map(one).collect::<Result<Vec<_>>>()?;
+        Ok(json!({ "api_version": "runyard.v1", "items": items }))
+    }
+
+    fn names(&self) -> Vec<String> {
+        let items = self.found.iter().flat_map(|(_, found)| &found.items);
+        items.filter(|item| !item.name.is_empty()).map(|item| item.name.clone()).collect()
+    }
+
+    fn table(&self, look: &Look) -> Table {
+        let columns = [
+            Column::new("NODE"),
+            Column::new("KIND"),
+            Column::new("NAME"),
+            Column::new("SIZE"),
+            Column::new("USED"),
+            Column::wide_if("PRUNED", !self.is_pruned),
+            Column::new("NEEDED BY"),
+        ];
+        let mut table = Table::new(columns, "Nothing is kept yet.");
+        for (node, item) in self.found.iter().flat_map(|(n, f)| f.items.iter().map(move |i| (n, i)))
+        {
+            let name = match item.kind.as_str() {
+                "files" => format!("{} of code, inputs and models", item.count),
+                _ => plain(&item.name),
+            };
+            table.row([
+                Cell::new(node),
+                Cell::new(&item.kind),
+                Cell::new(name),
+                Cell::with_raw(bytes(item.bytes), item.bytes.to_string()),
+                Cell::age(look, item.used_ms),
+                Cell::with_raw(
+                    if item.pruned_bytes == 0 { String::new() } else { bytes(item.pruned_bytes) },
+                    item.pruned_bytes.to_string(),
+                ),
+                Cell::new(plain(&item.held_by)),
+            ]);
+        }
+        table
+    }
+}

@@ -1,0 +1,245 @@
+//! `runyard cert`: whose certificates there are, until when they hold, and others in their place.
+
+mod rotate_ca;
+
+use std::time::{Duration, Instant};
+
+use runyard_client::{Client, Env, authorities, retry};
+use runyard_errors::{Error, Exit, Result};
+use runyard_output::{Cell, Column, Look, Output, Table};
+use runyard_proto::v1;
+use serde_json::{Value, json};
+
+/// How long a node may take to come back with its new certificate.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Digits by which one authority is told from another.
+const SHORT: usize = 12;
+
+/// Flags of `cert`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// List those of the authority, the coordinators (for users and agents, and for each other) and the nodes; all but the first
+    /// renew by themselves
+    Ls,
+    /// Print the authority's certificate (PEM), for browsers, Prometheus and others who are to trust the group; both, while one
+    /// authority follows another
+    Ca,
+    /// Have nodes and coordinators renew their certificates now, or put another authority in the place of the group's; what runs
+    /// goes on
+    Rotate(Rotate),
+}
+
+#[derive(Debug, clap::Args)]
+struct Rotate {
+    /// Names of nodes
+    #[arg(value_name = "NODE", required_unless_present_any = ["all", "coordinators", "authority"])]
+    nodes: Vec<String>,
+    /// The id of a coordinator, as `cluster status` lists it; may be repeated
+    #[arg(long = "coordinator", value_name = "ID")]
+    coordinators: Vec<String>,
+    /// All coordinators, and all nodes that are connected
+    #[arg(long, conflicts_with_all = ["nodes", "coordinators"])]
+    all: bool,
+    #[command(flatten)]
+    authority: rotate_ca::Args,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    match args.verb {
+        Verb::Ls => {
+            let listed = list(env, &env.reader().await?).await?;
+            env.printer.show(&listed)?;
+        }
+        Verb::Ca => {
+            let (known, client) = (env.connection()?.ca, env.reader().await?);
+            let status = client.read(|client| {
+                let mut fleet = client.fleet();
+                async move { fleet.status(v1::StatusRequest {}).await }
+            });
+            let trusted = authorities(&known, &status.await?.authorities_der);
+            let pem: String = trusted.iter().map(runyard_transport::certificate_to_pem).collect();
+            env.printer.data(pem.as_bytes())?;
+        }
+        Verb::Rotate(Rotate { authority, .. }) if authority.is_meant() => {
+            rotate_ca::rotate(env, authority).await?;
+        }
+        Verb::Rotate(rotate) => renew(env, rotate).await?,
+    }
+    Ok(Exit::OK)
+}
+
+/// All that there are. Coordinators that can't tell are named on stderr.
+async fn list(env: &Env, client: &Client) -> Result<Certificates> {
+    let answer = client.read(|client| {
+        let mut fleet = client.fleet();
+        async move { fleet.list_certificates(v1::ListCertificatesRequest {}).await }
+    });
+    let v1::ListCertificatesResponse { index, items } = answer.await?;
+    let (silent, all): (Vec<_>, Vec<_>) =
+        items.into_iter().partition(|one| !one.trouble.is_empty());
+    for one in silent {
+        env.printer.warn(&format!("coordinator {} at {}: {}", one.peer, one.name, one.trouble));
+    }
+    Ok(Certificates { index, all })
+}
+
+async fn renew(env: &Env, rotate: Rotate) -> Result<()> {
+    let client = env.client().await?;
+    let Rotate { mut nodes, mut coordinators, all, .. } = rotate;
+    if all {
+        coordinators = heard(env, &client).await?;
+    }
+    // One after the other: where something is wrong, the others keep what they have.
+    for peer in &coordinators {
+        ask(&client, String::new(), peer.clone()).await?;
+    }
+    if all {
+        let known = retry(|| {
+            let mut fleet = client.fleet();
+            async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
+        })
+        .await?;
+        let (there, away): (Vec<_>, Vec<_>) =
+            known.items.into_iter().partition(|node| node.liveness == "ready");
+        for node in away {
+            env.printer.warn(&format!("{} is {}, and was not asked", node.name, node.liveness));
+        }
+        nodes = there.into_iter().map(|node| node.name).collect();
+    }
+    // All are asked before any is waited for.
+    let mut asked = Vec::new();
+    for name in &nodes {
+        asked.push((name, ask(&client, name.clone(), String::new()).await?));
+    }
+    let give_up = Instant::now() + RENEWAL_TIMEOUT;
+    for (name, before_ms) in asked {
+        wait_renewed(&client, name, before_ms, give_up).await?;
+    }
+    let mut renewed = list(env, &client).await?;
+    renewed.all.retain(|one| {
+        coordinators.contains(&one.peer) || (one.kind == "node" && nodes.contains(&one.name))
+    });
+    env.printer.show(&renewed)
+}
+
+/// The ids of the coordinators that are heard; the others are named on stderr.
+async fn heard(env: &Env, client: &Client) -> Result<Vec<String>> {
+    let status = client.read(|client| {
+        let mut fleet = client.fleet();
+        async move { fleet.status(v1::StatusRequest {}).await }
+    });
+    let mut peers = status.await?.peers;
+    peers.retain(|peer| peer.role != "removed");
+    let (away, there): (Vec<_>, Vec<_>) =
+        peers.into_iter().partition(|peer| peer.silent_ms.is_some() || peer.role == "halted");
+    for peer in away {
+        env.printer.warn(&format!("{} is away, and was not asked", peer.id));
+    }
+    Ok(there.into_iter().map(|peer| peer.id).collect())
+}
+
+/// Has a node, or a coordinator, renew its certificate. Until when the one holds that a node has until then.
+async fn ask(client: &Client, name: String, peer: String) -> Result<u64> {
+    let answer = retry(|| {
+        let request = v1::RotateCertificateRequest { name: name.clone(), peer: peer.clone() };
+        let mut fleet = client.fleet();
+        async move { fleet.rotate_certificate(request).await }
+    });
+    Ok(answer.await?.until_ms)
+}
+
+/// Waits for a session that was opened with a newer certificate.
+async fn wait_renewed(client: &Client, name: &str, before_ms: u64, give_up: Instant) -> Result<()> {
+    loop {
+        let node = retry(|| {
+            let (mut fleet, name) = (client.fleet(), name.to_owned());
+            async move { fleet.get_node(v1::GetNodeRequest { name }).await }
+        })
+        .await?;
+        if node.certificate_until_ms > before_ms {
+            return Ok(());
+        }
+        if Instant::now() >= give_up {
+            return Err(Error::failed(format!("{name} was asked, and has not renewed yet"))
+                .help(format!("its log says why: `runyard logs {name} --system`")));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+struct Certificates {
+    index: u64,
+    all: Vec<v1::Certificate>,
+}
+
+impl Output for Certificates {
+    fn json(&self) -> Result<Value> {
+        let items = self.all.iter().map(|one| {
+            json!({
+                "kind": one.kind,
+                "name": one.name,
+                "fingerprint": one.fingerprint,
+                "until_ms": one.until_ms,
+                "authority": one.authority,
+                "peer": one.peer,
+            })
+        });
+        let items: Vec<Value> = items.collect();
+        Ok(json!({ "api_version": "runyard.v1", "index": self.index, "items": items }))
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.all.iter().map(|one| one.name.clone()).filter(|name| !name.is_empty()).collect()
+    }
+
+    fn table(&self, look: &Look) -> Table {
+        let are_alike = self.all.iter().filter(|one| one.kind == "authority").count() < 2;
+        let columns = [
+            Column::new("KIND"),
+            Column::new("NAME"),
+            Column::whole("UNTIL"),
+            Column::wide_if("AUTHORITY", are_alike),
+            Column::new("FINGERPRINT"),
+        ];
+        let mut table = Table::new(columns, "");
+        let short = |pin: &str| pin.get(..SHORT).unwrap_or(pin).to_owned();
+        for one in &self.all {
+            table.row([
+                Cell::new(&one.kind),
+                Cell::new(&one.name),
+                Cell::time(look, one.until_ms),
+                Cell::with_raw(short(&one.authority), &one.authority),
+                // `login --pin` takes all of it.
+                Cell::new(&one.fingerprint).or_below(Cell::new(short(&one.fingerprint))),
+            ]);
+        }
+        table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fingerprint_is_whole_however_narrow_the_terminal_is() {
+        let pin = "0123456789abcdef".repeat(4);
+        let authority = v1::Certificate {
+            kind: "authority".into(),
+            name: "lab".into(),
+            fingerprint: pin.clone(),
+            ..Default::default()
+        };
+        let look = Look { now_ms: 0, wide: false, width: Some(80), color: false };
+        let shown = Certificates { index: 0, all: vec![authority] }.table(&look).render(&look);
+        assert!(shown.contains(&pin), "{shown}");
+    }
+}

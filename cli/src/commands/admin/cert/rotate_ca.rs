@@ -1,0 +1,68 @@
+//! `runyard cert rotate --authority`: another certificate authority in the place of the group's.
+
+use runyard_client::{Env, files, retry};
+use runyard_errors::{Error, Result};
+use runyard_proto::v1;
+
+use super::list;
+use crate::commands::host::server::Given;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Put another certificate authority beside the group's: both are trusted until `--finish`
+    #[arg(long, conflicts_with_all = ["nodes", "coordinators", "all"])]
+    authority: bool,
+    /// With `--authority`: the one before goes, once all coordinators and nodes know the other one
+    #[arg(long, requires = "authority")]
+    finish: bool,
+    /// With `--finish`: also if nodes may not know it; these would have to join anew
+    #[arg(long, requires = "finish")]
+    force: bool,
+    #[command(flatten)]
+    given: Given,
+}
+
+impl Args {
+    /// Whether it is about the authority.
+    pub(super) fn is_meant(&self) -> bool {
+        self.authority || self.given.is_given()
+    }
+}
+
+/// Begins, or ends, the time in which both are trusted.
+pub(super) async fn rotate(env: &Env, args: Args) -> Result<()> {
+    let Args { authority, finish, force, given } = args;
+    if given.is_given() && (finish || !authority) {
+        return Err(Error::usage(
+            "--ca-cert and --ca-key go with --authority, and not with --finish",
+        ));
+    }
+    let mut request = v1::RotateAuthorityRequest { finish, force, ..Default::default() };
+    if let Some(given) = given.authority() {
+        request.certificates_pem = files::read_text(&given.certificates)?;
+        request.key_pem = files::read_secret(&given.key)?;
+    }
+    if finish {
+        env.confirm("Whoever knows only the authority before is shut out. Go on?")?;
+    }
+    let client = env.client().await?;
+    let answer = retry(|| {
+        let (mut fleet, request) = (client.fleet(), request.clone());
+        async move { fleet.rotate_authority(request).await }
+    });
+    let answer = answer.await?;
+    let mut listed = list(env, &client).await?;
+    listed.all.retain(|one| one.kind == "authority");
+    env.printer.show(&listed)?;
+    if answer.is_alone {
+        env.printer.note(&format!("{} is the only one that is trusted", answer.fingerprint));
+        return Ok(());
+    }
+    env.printer.note(
+        "both are trusted now. Coordinators and nodes learn of the new one by themselves, and whoever is logged in by the next command; browsers, Prometheus and those with RUNYARD_CA need it from you:",
+    );
+    env.printer.next("runyard cert ca");
+    env.printer.note("when all have it:");
+    env.printer.next("runyard cert rotate --authority --finish");
+    Ok(())
+}

@@ -1,0 +1,289 @@
+//! `runyard cluster`: the coordinators of the group.
+
+mod invite;
+mod move_blobs;
+mod peers;
+
+pub(crate) use peers::{ends, troubles};
+
+use std::io::IsTerminal as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use runyard_client::{Client, Env, retry};
+use runyard_errors::{Error, Exit, Result};
+use runyard_output::{age, time};
+use runyard_proto::v1;
+use runyard_server::Recovered;
+use serde_json::json;
+
+use crate::commands::host::server::Dir;
+
+/// How long the coordinator that is named may take to lead: an election, on however busy a host.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Flags of `cluster`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// The coordinators of the group, and who leads
+    Status,
+    /// Let one more coordinator in: prints what to run on its host
+    #[command(
+        long_about = "Let one more coordinator in: prints the two commands to run on its host.\n\nThe first has a token that is \
+                      good once, for an hour. Asked again for the same host, it makes another, and the one before is worthless.\n\nA \
+                      second coordinator follows, and votes together with a third: of two that vote, neither can be lost."
+    )]
+    Add {
+        /// The new host, by a name or address that others reach it by
+        #[arg(default_value = "", hide_default_value = true)]
+        host: String,
+        /// Let a second one vote without a third: losing either of the two stops all changes then
+        #[arg(long)]
+        two: bool,
+    },
+    /// Move the blobs of a single coordinator to a folder that others will see, so that they can join
+    #[command(
+        long_about = "Move the blobs of a single coordinator to a folder that others will see, so that they can join.\n\nIt works on \
+                      while they are copied, and begins anew for a moment at the end. From then on it finds them there by itself. \
+                      Ctrl-C leaves it going; asked again, it says how far that is."
+    )]
+    MoveBlobs {
+        /// The folder, as on NFS, by its path on the coordinator's host; empty, or not there yet
+        dir: String,
+    },
+    /// Let a coordinator in that takes another's place: prints what to run on its host
+    #[command(
+        long_about = "Let a coordinator in that takes the place of one that is lost, or is to be retired: prints the two commands \
+                      to run on the new host.\n\nThe old one stays until the new one has caught up and votes, and leaves by itself \
+                      then, for ever. `runyard cluster status` shows how far that is."
+    )]
+    Replace {
+        /// The id of the old one, as `cluster status` lists it
+        id: String,
+        /// The new host, by a name or address that others reach it by [default: that of the old one]
+        #[arg(default_value = "", hide_default_value = true)]
+        host: String,
+    },
+    /// Take a coordinator out of the group, for ever
+    #[command(
+        long_about = "Take a coordinator out of the group, for ever.\n\nOf the two that three leave behind only the one that leads \
+                      votes, so that the other one can be lost, too."
+    )]
+    Remove {
+        /// Its id, as `cluster status` lists it
+        id: String,
+        /// Let both vote that are left: losing either stops all changes then
+        #[arg(long)]
+        two: bool,
+    },
+    /// Let another coordinator lead, as before work on the host of the one that does
+    TransferLeader {
+        /// The id of the one that is to lead, as `cluster status` lists it [default: the group chooses]
+        #[arg(default_value = "", hide_default_value = true)]
+        id: String,
+    },
+    /// End an upgrade: what only the new version can do begins, and the way back to the old one ends
+    #[command(
+        long_about = "End an upgrade: what only the new version can do begins, and the way back to the old one ends.\n\nUntil \
+                      then coordinators of both versions work together, and each can be started with the old one again. It \
+                      is refused while a coordinator runs the old one, and says which."
+    )]
+    Finalize {
+        /// Agents older than this get no new work from now on; what runs under them runs to its end
+        #[arg(long, value_name = "VERSION")]
+        oldest_agent: Option<String>,
+    },
+    /// Go on with one coordinator, when most of a group are lost for good
+    #[command(
+        long_about = "Go on with one coordinator, when most of a group are lost for good.\n\nRun it on the host \
+                      of the one that is left, with that one stopped. It says what may be lost before it asks; \
+                      where there is no terminal to ask at, --yes says that you know. The others are given up for \
+                      ever; new ones can join."
+    )]
+    Recover {
+        #[command(flatten)]
+        dir: Dir,
+    },
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    match args.verb {
+        // It asks no coordinator: there is no group that could answer.
+        Verb::Recover { dir } => return recover(&dir.resolve()?, env),
+        Verb::Status => {
+            let status = status(&env.reader().await?).await?;
+            let (version, known) = (status.state_version, status.known_state_version);
+            let backups = status.backups.clone().unwrap_or_default();
+            peers::show(env, status)?;
+            // What waits for the end of an upgrade is said below.
+            if !backups.trouble.is_empty() && known <= version {
+                env.printer.warn(&format!("the next backup: {}", backups.trouble));
+            }
+            if known > version {
+                env.printer.note(&format!(
+                    "the state has version {version}, and all coordinators know {known}: the way back to the old program is open"
+                ));
+                env.printer.next("runyard cluster finalize");
+            }
+        }
+        Verb::Finalize { oldest_agent } => {
+            env.confirm("end the upgrade? an older version can't be started any more after that")?;
+            let client = env.client().await?;
+            let status = retry(|| {
+                let (mut fleet, oldest_agent) = (client.fleet(), oldest_agent.clone());
+                async move { fleet.finalize(v1::FinalizeRequest { oldest_agent }).await }
+            })
+            .await?;
+            let (version, oldest) = (status.state_version, status.oldest_agent.clone());
+            peers::show(env, status)?;
+            env.printer.note(&format!("the state has version {version}"));
+            if !oldest.is_empty() {
+                env.printer.note(&format!("agents older than {oldest} get no new work"));
+            }
+        }
+        Verb::MoveBlobs { dir } => return move_blobs::move_to(env, dir).await,
+        Verb::Add { host, two } => {
+            let client = env.client().await?;
+            let made = client
+                .write(|client| {
+                    let (mut fleet, host) = (client.fleet(), host.clone());
+                    async move { fleet.add_peer(v1::AddPeerRequest { host, two }).await }
+                })
+                .await?;
+            if !made.peer.is_empty() {
+                env.printer.note(&format!("{} is in the group already: {}", made.host, made.peer));
+                env.printer.next("runyard cluster status");
+            }
+            invite::show(env, &made)?;
+        }
+        Verb::Replace { id, host } => {
+            env.confirm(&format!(
+                "put another coordinator in the place of {id}, which leaves for ever then?"
+            ))?;
+            let client = env.client().await?;
+            let made = client
+                .write(|client| {
+                    let (mut fleet, id, host) = (client.fleet(), id.clone(), host.clone());
+                    async move { fleet.replace_peer(v1::ReplacePeerRequest { id, host }).await }
+                })
+                .await?;
+            if !made.peer.is_empty() {
+                env.printer.note(&format!("{} has come to take the place of {id}", made.peer));
+            }
+            invite::show(env, &made)?;
+        }
+        Verb::Remove { id, two } => {
+            env.confirm(&format!("take coordinator {id} out of the group for ever?"))?;
+            let client = env.client().await?;
+            let status = retry(|| {
+                let (mut fleet, id) = (client.fleet(), id.clone());
+                async move { fleet.remove_peer(v1::RemovePeerRequest { id, two }).await }
+            })
+            .await?;
+            peers::show(env, status)?;
+            env.printer.note(&format!("{id} has left; stop its process and remove its directory"));
+        }
+        Verb::TransferLeader { id } => transfer_leader(env, id).await?,
+    }
+    Ok(Exit::OK)
+}
+
+async fn transfer_leader(env: &Env, to: String) -> Result<()> {
+    // As `cluster status` writes it.
+    let to = u64::from_str_radix(&to, 16).map_or(to, |id| format!("{id:016x}"));
+    let client = env.client().await?;
+    // The call may be cut by what it brings about, and is then made again.
+    let from = leader(&client).await?;
+    retry(|| {
+        let (mut fleet, from, to) = (client.fleet(), from.clone(), to.clone());
+        async move { fleet.transfer_leader(v1::TransferLeaderRequest { from, to }).await }
+    })
+    .await?;
+    if to.is_empty() {
+        env.printer.note("another coordinator takes over");
+        env.printer.next("runyard cluster status");
+        return Ok(());
+    }
+    let give_up = Instant::now() + LEADER_TRANSFER_TIMEOUT;
+    loop {
+        let leader = leader(&client).await?;
+        if leader == to {
+            env.printer.note(&format!("{to} leads now"));
+            return Ok(());
+        }
+        if Instant::now() >= give_up {
+            let leader = if leader.is_empty() { "nobody" } else { &leader };
+            return Err(Error::failed(format!("{to} was asked to lead, and {leader} leads"))
+                .help("`runyard cluster status` says how each of them is; the log of that one says why it did not take over"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The id of the coordinator that leads; empty while none does.
+async fn leader(client: &Client) -> Result<String> {
+    let leader = status(client).await?.peers.into_iter().find(|peer| peer.role == "leader");
+    Ok(leader.map(|leader| leader.id).unwrap_or_default())
+}
+
+fn recover(dir: &Path, env: &Env) -> Result<Exit> {
+    let recovery = runyard_server::recover(dir).map_err(super::backup::explain)?;
+    env.printer.warn(&losses(&recovery.found, env.printer.look().now_ms));
+    let (global, _) = env.settings();
+    let can_ask = std::io::stdin().is_terminal() && env.printer.stderr_tty;
+    if !global.yes && !can_ask {
+        return Err(Error::usage(
+            "nothing was changed: this gives up the other coordinators for ever",
+        )
+        .help("--yes says that they are lost, and that you know what is lost with them"));
+    }
+    env.confirm("give the others up for ever, and go on with what is here?")?;
+    let recovered = recovery.carry_out().map_err(super::backup::explain)?;
+    env.printer.answer(&json!({
+        "group": recovered.group,
+        "peer": recovered.peer,
+        "generation": recovered.generation,
+        "committed_index": recovered.committed,
+        "last_index": recovered.last_index,
+        "newest_ms": recovered.newest_ms,
+        "given_up": recovered.others.iter().map(|(id, _)| id).collect::<Vec<_>>(),
+        "dir": dir,
+    }))?;
+    let (group, peer) = (&recovered.group, &recovered.peer);
+    env.printer.note(&format!("coordinator {peer} is all of group {group} now"));
+    env.printer.next(&format!("runyard server --dir {}", dir.display()));
+    Ok(Exit::OK)
+}
+
+/// What is known here, and what therefore may be lost.
+fn losses(found: &Recovered, now_ms: u64) -> String {
+    let Recovered { committed, last_index, newest_ms, .. } = found;
+    let others: String =
+        found.others.iter().map(|(id, address)| format!("  {id}  {address}\n")).collect();
+    format!(
+        "Coordinator {} of group {} has all entries up to {last_index}; of those up to {committed} it knows that a \
+         majority had them.\nThe newest is of {}, {} ago. Whatever the others acknowledged after that is lost.\nThey are \
+         given up for ever, and must not run any more:\n{}",
+        found.peer,
+        found.group,
+        time(*newest_ms),
+        age(now_ms, *newest_ms),
+        others.trim_end()
+    )
+}
+
+async fn status(client: &Client) -> Result<v1::StatusResponse> {
+    let read = client.read(|client| {
+        let mut fleet = client.fleet();
+        async move { fleet.status(v1::StatusRequest {}).await }
+    });
+    read.await
+}

@@ -1,0 +1,86 @@
+//! What is to be done on the host of a new coordinator.
+
+use runyard_client::Env;
+use runyard_errors::Result;
+use runyard_output::{json_of, time};
+use runyard_proto::v1;
+use serde_json::Value;
+
+/// Shows the two commands that let a coordinator in, or who has come already.
+pub(super) fn show(env: &Env, made: &v1::AddPeerResponse) -> Result<()> {
+    let commands = commands(made);
+    if env.printer.structured() {
+        let mut value = json_of("AddPeerResponse", made)?;
+        value["commands"] = commands.iter().map(|line| Value::from(line.as_str())).collect();
+        return env.printer.answer(&value);
+    }
+    if commands.is_empty() {
+        return Ok(());
+    }
+    env.printer.data(format!("{}\n", commands.join("\n")).as_bytes())?;
+    env.printer.note(&advice(made));
+    env.printer.next("runyard cluster status");
+    Ok(())
+}
+
+/// What the commands can't say, which know nothing of the new host.
+fn advice(made: &v1::AddPeerResponse) -> String {
+    format!(
+        "Run these on the new host, which has to see {} as the others do. The token is good once, until {}.\nOn a host that has a \
+         coordinator already, give both another --dir, and the second its own --listen and --peer-listen.",
+        made.blobs,
+        time(made.expires_ms)
+    )
+}
+
+/// None where there is nothing left to do.
+fn commands(made: &v1::AddPeerResponse) -> Vec<String> {
+    if made.token.is_empty() {
+        return Vec::new();
+    }
+    let (dir, way) = (word(&made.dir), format!("{}@{}", made.token, made.addresses.join(",")));
+    let host = match made.host.as_str() {
+        "" => String::new(),
+        host => format!(" --host {}", word(host)),
+    };
+    vec![
+        // Everybody on a host can read what its programs were called with.
+        format!("RUNYARD_JOIN={} runyard server join --dir {dir}", word(&way)),
+        format!("runyard server --dir {dir}{host} --blobs {}", word(&made.blobs)),
+    ]
+}
+
+/// As a shell takes it back unchanged.
+fn word(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-:+@,=".contains(c);
+    match !text.is_empty() && text.chars().all(is_plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commands_are_whole_whatever_the_folders_are_called() {
+        let made = v1::AddPeerResponse {
+            token: "ryj_x".into(),
+            addresses: vec!["a:7443".into(), "b:7443".into()],
+            blobs: "/mnt/team's blobs".into(),
+            dir: "/var/lib/runyard".into(),
+            host: "c".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            commands(&made),
+            [
+                "RUNYARD_JOIN=ryj_x@a:7443,b:7443 runyard server join --dir /var/lib/runyard",
+                r"runyard server --dir /var/lib/runyard --host c --blobs '/mnt/team'\''s blobs'",
+            ]
+        );
+        assert!(advice(&made).contains("give both another --dir"), "on the host of the others");
+        assert!(commands(&v1::AddPeerResponse::default()).is_empty());
+    }
+}

@@ -1,0 +1,63 @@
+//! `runyard cluster move-blobs`: the blobs of a single coordinator come to where others will see them.
+
+use std::time::Duration;
+
+use runyard_client::{Env, is_retryable, retry_for};
+use runyard_errors::{Exit, Kind, Result};
+use runyard_output::{Progress, json_of};
+use runyard_proto::v1::{MoveBlobsRequest, MoveBlobsResponse};
+
+/// How long the coordinator may take to be back: it reads its log, and copies what came last.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Between two questions.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Waits until all is there. Ctrl-C ends the waiting, and nothing else.
+pub(super) async fn move_to(env: &Env, dir: String) -> Result<Exit> {
+    let again = format!("runyard cluster move-blobs {dir}");
+    tokio::select! {
+        // Dropped, it asks no more; the coordinator copies by itself.
+        moved = follow(env, dir) => moved.map(|()| Exit::OK),
+        _ = tokio::signal::ctrl_c() => {
+            env.printer.note("the coordinator goes on with it");
+            env.printer.next(&again);
+            Ok(Exit::of(Kind::Interrupted))
+        }
+    }
+}
+
+/// Asks for the move until it is done, and shows how far it is.
+async fn follow(env: &Env, dir: String) -> Result<()> {
+    let client = env.client().await?;
+    let progress = Progress::new(&env.printer);
+    let bar = progress.bytes("copying");
+    let moved = loop {
+        let asked = retry_for(RESTART_TIMEOUT, || {
+            let (mut fleet, dir) = (client.fleet(), dir.clone());
+            async move { fleet.move_blobs(MoveBlobsRequest { dir }).await }
+        });
+        let mut told = asked.await?;
+        // It ends when the coordinator begins anew.
+        let last = loop {
+            match told.message().await {
+                Ok(Some(moved)) if moved.is_done => break Some(moved),
+                Ok(Some(moved)) => bar.set(moved.copied_bytes, moved.all_bytes),
+                Err(status) if !is_retryable(&status) => return Err(status.into()),
+                Ok(None) | Err(_) => break None,
+            }
+        };
+        if let Some(moved) = last {
+            break moved;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    bar.finish();
+    env.printer.answer(&json_of("MoveBlobsResponse", &moved)?)?;
+    let MoveBlobsResponse { left, .. } = moved;
+    env.printer.note(&format!("the blobs lie in {dir}; the coordinator remembers that"));
+    if !left.is_empty() {
+        env.printer.note(&format!("{left}, where they were, can be removed"));
+    }
+    env.printer.next("runyard cluster add HOST");
+    Ok(())
+}

@@ -1,0 +1,352 @@
+//! The coordinators as a table: what is the same for all stands below it.
+
+use runyard_client::Env;
+use runyard_errors::Result;
+use runyard_output::{Cell, Column, Look, Output, Table, bytes, json_of, time};
+use runyard_proto::v1;
+use serde_json::Value;
+
+use crate::commands::list::List;
+
+/// A clock that is less off says nothing.
+const OFF_MS_MIN: u64 = 100;
+/// What was mended by itself is spoken of for a day.
+const TOLD_MS: u64 = 86_400_000;
+
+/// Shows the group, and what is wrong or under way in it.
+pub(super) fn show(env: &Env, status: v1::StatusResponse) -> Result<()> {
+    let told = told(&status);
+    env.printer.show(&Peers(status))?;
+    let Told { summary, troubles } = told;
+    env.printer.note(&summary);
+    troubles.iter().for_each(|trouble| env.printer.warn(trouble));
+    Ok(())
+}
+
+/// What is said beside the table.
+struct Told {
+    summary: String,
+    troubles: Vec<String>,
+}
+
+fn told(status: &v1::StatusResponse) -> Told {
+    let mut summary = vec![format!("term {}", status.term)];
+    if let Some(version) = same(&status.peers, |peer| peer.version.clone()) {
+        summary.push(format!("version {version}"));
+    }
+    summary.push(format!("state version {}", status.state_version));
+    if let Some(room) = status.blobs_disk.as_ref().filter(|room| room.state != "away") {
+        summary.push(format!("{} free for blobs", bytes(room.free_bytes)));
+    }
+    // Only one that others can reach has an address for them.
+    if let [peer] = status.peers.as_slice()
+        && peer.address.is_empty()
+    {
+        summary.push("`runyard cluster move-blobs DIR` lets others join".into());
+    }
+    let mut troubles = troubles(status);
+    match status.blobs_disk.as_ref().map(|room| room.state.as_str()) {
+        Some("full") => troubles.push(
+            "the disk of the blobs is full: new code and results wait until there is room".into(),
+        ),
+        Some("away") => troubles.push(
+            "the folder of the blobs is out of reach: code, logs and results wait until it is mounted again".into(),
+        ),
+        _ => {}
+    }
+    troubles.extend(status.peers.iter().filter_map(|peer| rebuilt(peer, status.now_ms)));
+    troubles.extend(
+        status.ending.iter().map(|one| format!("{}: {}", ends(one, status.now_ms), one.remedy)),
+    );
+    for awaited in &status.awaited {
+        let v1::AwaitedPeer { host, until_ms, replaces } = awaited;
+        let host = if host.is_empty() { "a new coordinator" } else { host };
+        let place = match replaces.as_str() {
+            "" => String::new(),
+            id => format!(", in the place of {id}"),
+        };
+        troubles.push(format!("{host} may join until {}{place}", time(*until_ms)));
+    }
+    Told { summary: summary.join(" · "), troubles }
+}
+
+/// Says of a coordinator that its disk damaged what can be built anew, if that was lately.
+fn rebuilt(peer: &v1::PeerView, now_ms: u64) -> Option<String> {
+    let at_ms = peer.log_disk.as_ref()?.rebuilt_ms;
+    (at_ms > 0 && now_ms.saturating_sub(at_ms) < TOLD_MS).then(|| {
+        format!(
+            "{}: the files of its lists and searches were broken at {}, and are built anew; nothing is lost, but look at its disk if that comes again",
+            peer.id,
+            time(at_ms)
+        )
+    })
+}
+
+/// What is wrong with the group as a whole, and with each coordinator.
+pub(crate) fn troubles(status: &v1::StatusResponse) -> Vec<String> {
+    let group = Some(&status.trouble).filter(|trouble| !trouble.is_empty()).cloned();
+    let ill = status.peers.iter().filter(|peer| !peer.trouble.is_empty());
+    group.into_iter().chain(ill.map(|peer| format!("{}: {}", peer.id, peer.trouble))).collect()
+}
+
+/// Which certificate ends or has ended, and when.
+pub(crate) fn ends(ending: &v1::EndingCertificate, now_ms: u64) -> String {
+    let v1::EndingCertificate { kind, name, until_ms, .. } = ending;
+    let what = match kind.as_str() {
+        "authority" => format!("the certificate of the authority {name}"),
+        "node" => format!("the certificate of node {name}"),
+        kind => format!("the coordinator's certificate for {kind}"),
+    };
+    let ends = if *until_ms < now_ms { "ended" } else { "ends" };
+    format!("{what} {ends} at {}", time(*until_ms))
+}
+
+/// What is the same for all that are in the group.
+fn same<T: PartialEq>(peers: &[v1::PeerView], of: impl Fn(&v1::PeerView) -> T) -> Option<T> {
+    let mut here = peers.iter().filter(|peer| peer.role != "removed").map(of);
+    let first = here.next()?;
+    here.all(|other| other == first).then_some(first)
+}
+
+struct Peers(v1::StatusResponse);
+
+impl Output for Peers {
+    fn json(&self) -> Result<Value> {
+        let status = &self.0;
+        let peers = List { index: status.applied_index, items: status.peers.clone() };
+        let mut value = peers.to_json("PeerView")?;
+        // Raft's: it grows with each election.
+        value["term"] = status.term.into();
+        // Of what the group does now; each peer says what it knows.
+        value["state_version"] = status.state_version.into();
+        if !status.oldest_agent.is_empty() {
+            value["oldest_agent"] = status.oldest_agent.clone().into();
+        }
+        if let Some(room) = &status.blobs_disk {
+            value["blobs_disk"] = json_of("DiskRoom", room)?;
+        }
+        let awaited = status.awaited.iter().map(|peer| json_of("AwaitedPeer", peer));
+        let ending = status.ending.iter().map(|one| json_of("EndingCertificate", one));
+        value["ending"] = ending.collect::<Result<Vec<_>>>()?.into();
+        value["trouble"] = status.trouble.as_str().into();
+        value["awaited"] = awaited.collect::<Result<Vec<_>>>()?.into();
+        Ok(value)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.peers.iter().map(|peer| peer.id.clone()).collect()
+    }
+
+    /// Of an old group those that were removed would be most: they are in wide tables, and for programs.
+    fn text(&self, look: &Look) -> Option<String> {
+        let mut here = self.0.clone();
+        here.peers.retain(|peer| look.wide || peer.role != "removed");
+        Some(Self(here).table(look).render(look))
+    }
+
+    fn table(&self, look: &Look) -> Table {
+        let (peers, state_version) = (&self.0.peers, self.0.state_version);
+        let all_heard = peers.iter().all(|peer| peer.silent_ms.is_none());
+        let all_know = same(peers, |peer| peer.state_version) == Some(state_version);
+        let is_off = |peer: &v1::PeerView| peer.clock_off_ms.unwrap_or_default().unsigned_abs();
+        let all_right = peers.iter().all(|peer| is_off(peer) < OFF_MS_MIN);
+        let columns = [
+            Column::whole("ID"),
+            Column::new("ROLE"),
+            Column::wide_if("HEARD", all_heard),
+            Column::wide("ADDRESS"),
+            Column::new("FOR USERS AND AGENTS"),
+            Column::wide("APPLIED"),
+            Column::new("BEHIND"),
+            Column::new("DISK FREE"),
+            Column::wide_if("VERSION", same(peers, |peer| peer.version.clone()).is_some()),
+            Column::wide_if("STATE VERSION", all_know),
+            Column::wide_if("CLOCK", all_right),
+        ];
+        let mut table = Table::new(columns, "");
+        for peer in peers {
+            table.row([
+                Cell::new(&peer.id),
+                role(peer),
+                match peer.silent_ms {
+                    Some(ms) if peer.addresses.is_empty() => Cell::with_raw("never", ms),
+                    Some(ms) => Cell::with_raw(format!("{} s ago", ms / 1_000), ms),
+                    None if matches!(peer.role.as_str(), "removed" | "halted") => Cell::new(""),
+                    None => Cell::new("now"),
+                },
+                Cell::new(&peer.address),
+                addresses(look, peer),
+                Cell::new(peer.applied_index.map_or(String::new(), |index| index.to_string())),
+                Cell::new(peer.behind.map_or(String::new(), |entries| entries.to_string())),
+                disk(peer.log_disk.as_ref()),
+                Cell::new(&peer.version),
+                Cell::new(match peer.state_version {
+                    known if known > state_version => format!("{state_version} (knows {known})"),
+                    _ => state_version.to_string(),
+                }),
+                match peer.clock_off_ms {
+                    Some(off_ms) => {
+                        Cell::with_raw(format!("{:+.1} s", off_ms as f64 / 1_000.0), off_ms)
+                    }
+                    None => Cell::new(""),
+                },
+            ]);
+        }
+        table
+    }
+}
+
+fn role(peer: &v1::PeerView) -> Cell {
+    let more = match (peer.successor.as_deref(), peer.role.as_str()) {
+        (None, _) if !peer.waits_for.is_empty() => format!("waits for {}", peer.waits_for),
+        (None, _) => String::new(),
+        (Some(""), _) => "to be replaced".to_owned(),
+        (Some(by), "leaving" | "removed") => format!("replaced by {by}"),
+        (Some(by), _) => format!("until {by} votes"),
+    };
+    Cell::state_and(&peer.role, &more)
+}
+
+/// The first will do for people, unless they want all.
+fn addresses(look: &Look, peer: &v1::PeerView) -> Cell {
+    let all = peer.addresses.join(",");
+    match peer.addresses.first() {
+        Some(first) if !look.wide => Cell::with_raw(first, all),
+        _ => Cell::new(all),
+    }
+}
+
+fn disk(room: Option<&v1::DiskRoom>) -> Cell {
+    match room {
+        None => Cell::new(""),
+        Some(room) if room.state == "ok" => Cell::bytes(room.free_bytes),
+        Some(room) => {
+            Cell::with_raw(format!("{} ({})", bytes(room.free_bytes), room.state), room.free_bytes)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn room(state: &str, free_bytes: u64) -> v1::DiskRoom {
+        v1::DiskRoom { state: state.into(), free_bytes, ..Default::default() }
+    }
+
+    fn peer(number: u64, role: &str) -> v1::PeerView {
+        v1::PeerView {
+            id: format!("{:016x}", number * 0x0123_4567_89ab),
+            role: role.into(),
+            address: format!("trainer-{number}.example.org:7444"),
+            addresses: vec![format!("trainer-{number}.example.org:7443"), "10.0.0.7:7443".into()],
+            version: "0.1.0".into(),
+            state_version: 3,
+            clock_off_ms: Some(7),
+            applied_index: Some(1_048_576 - number),
+            behind: Some(number - 1),
+            log_disk: Some(room("ok", 512_000_000_000)),
+            ..Default::default()
+        }
+    }
+
+    fn status(peers: Vec<v1::PeerView>) -> v1::StatusResponse {
+        let blobs_disk = Some(room("ok", 12_000_000_000_000));
+        v1::StatusResponse { term: 7, state_version: 3, peers, blobs_disk, ..Default::default() }
+    }
+
+    fn shown(status: &v1::StatusResponse, width: u16) -> String {
+        let look = Look { now_ms: 0, wide: false, width: Some(width), color: false };
+        let Told { summary, troubles } = told(status);
+        let table = Peers(status.clone()).table(&look).render(&look);
+        format!("{table}{summary}\n{}", troubles.join("\n"))
+    }
+
+    #[test]
+    fn a_group_that_is_well_fits_into_100_columns() {
+        let status = status(vec![peer(1, "leader"), peer(2, "voter"), peer(3, "learner")]);
+        insta::assert_snapshot!(shown(&status, 100));
+    }
+
+    #[test]
+    fn what_differs_and_what_is_under_way_is_shown() {
+        let mut status = status(vec![peer(1, "leader"), peer(2, "voter"), peer(3, "removed")]);
+        let lost = &mut status.peers[1];
+        (lost.silent_ms, lost.successor) = (Some(12_000), Some(String::new()));
+        (lost.applied_index, lost.behind, lost.log_disk) = (None, None, None);
+        lost.trouble = "it has not been heard for 12 s: another one is to take its place".into();
+        let id = lost.id.clone();
+        let gone = v1::PeerView { id: status.peers[2].id.clone(), ..Default::default() };
+        let successor = Some(status.peers[0].id.clone());
+        status.peers[2] = v1::PeerView { role: "removed".into(), successor, ..gone };
+        status.peers[0].log_disk = Some(room("reserve", 0));
+        status.blobs_disk = Some(room("full", 0));
+        status.awaited =
+            vec![v1::AwaitedPeer { host: "trainer-4".into(), until_ms: 3_600_000, replaces: id }];
+        insta::assert_snapshot!(shown(&status, 140));
+    }
+
+    #[test]
+    fn f10_lists_that_were_broken_are_told_of_for_a_day() {
+        let mut status = status(vec![peer(1, "leader"), peer(2, "voter")]);
+        let id = status.peers[1].id.clone();
+        status.peers[1].log_disk.as_mut().expect("it is heard").rebuilt_ms = 3_600_000;
+        status.now_ms = 7_200_000;
+        let troubles = told(&status).troubles;
+        assert!(troubles.len() == 1 && troubles[0].starts_with(&id), "{troubles:?}");
+        assert!(troubles[0].contains("broken at 1970-01-01T01:00"), "{troubles:?}");
+        status.now_ms += TOLD_MS;
+        assert_eq!(told(&status).troubles, Vec::<String>::new());
+    }
+
+    #[test]
+    fn f18_a_second_one_is_said_to_wait_for_a_third() {
+        let mut status = status(vec![peer(1, "leader"), peer(2, "learner")]);
+        status.peers[1].waits_for = "a third".into();
+        let shown = shown(&status, 140);
+        assert!(shown.contains("learner (waits for a third)"), "{shown}");
+    }
+
+    #[test]
+    fn f13_what_a_group_without_a_majority_needs_is_said_first() {
+        let mut status = status(vec![peer(1, "voter"), peer(2, "voter"), peer(3, "voter")]);
+        status.trouble = "no majority: start the others again".into();
+        for lost in &mut status.peers[1..] {
+            lost.silent_ms = Some(12_000);
+            lost.trouble = "it has not been heard for 12 s".into();
+        }
+        let told = told(&status).troubles;
+        assert!(told.len() == 3 && told[0].starts_with("no majority"), "{told:?}");
+        assert!(told[2].starts_with(&status.peers[2].id), "{told:?}");
+        let look = Look { now_ms: 0, wide: false, width: Some(140), color: false };
+        let table = Peers(status.clone()).table(&look).render(&look);
+        assert!(table.contains("HEARD") && table.contains("12 s ago"), "{table}");
+        assert_eq!(Peers(status).json().expect("JSON")["trouble"], told[0]);
+    }
+
+    #[test]
+    fn one_that_is_alone_is_listed_with_what_others_need_to_join() {
+        let mut status = status(vec![peer(1, "leader")]);
+        assert!(!told(&status).summary.contains("move-blobs"));
+        status.peers[0].address.clear();
+        assert!(told(&status).summary.contains("move-blobs DIR"));
+        assert_eq!(Peers(status).names().len(), 1);
+    }
+
+    #[test]
+    fn f42_a_certificate_that_ends_is_told_with_what_helps() {
+        let mut status = status(Vec::new());
+        status.ending = vec![v1::EndingCertificate {
+            kind: "authority".into(),
+            name: "CN=Lab CA".into(),
+            until_ms: 86_400_000,
+            remedy: "have it renewed".into(),
+        }];
+        let expected = "the certificate of the authority CN=Lab CA ends at 1970-01-02T00:00:00.000Z: have it renewed";
+        assert_eq!(told(&status).troubles, [expected]);
+        status.now_ms = 2 * 86_400_000;
+        let ended = told(&status).troubles;
+        assert!(ended[0].contains("Lab CA ended at 1970-01-02"), "{ended:?}");
+        assert_eq!(Peers(status).json().expect("JSON")["ending"][0]["kind"], "authority");
+    }
+}

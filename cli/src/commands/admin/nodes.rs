@@ -1,0 +1,480 @@
+//! `runyard nodes`: hosts with an agent.
+
+mod labels;
+mod maintenance;
+mod upgrade;
+
+use std::time::Duration;
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_output::{Cell, Column, Look, Output, Table, Tone, bytes, cpus, plain};
+use runyard_proto::v1;
+use runyard_types::Taint;
+use serde_json::Value;
+
+use crate::commands::list::List;
+use crate::commands::value_parsers::parse_duration;
+
+/// Between two looks at a node that is drained.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Flags of `nodes`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// List nodes
+    Ls,
+    /// All of a node: devices, workers, isolation
+    Get {
+        /// The node
+        name: String,
+    },
+    /// Place nothing more on a node; what runs goes on
+    Cordon {
+        /// The node
+        name: String,
+        /// Why, for the others
+        #[arg(long, default_value = "", hide_default_value = true)]
+        reason: String,
+    },
+    /// Empty a node: place nothing more there, and move what runs
+    ///
+    /// Stages that save checkpoints are asked to save one and go on elsewhere. Replicas move one after the other, as long as
+    /// others serve. All else may end by itself, until the deadline.
+    Drain {
+        /// The node
+        name: String,
+        /// How long those may go on that would lose their work, such as 2h; for ever unless given
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        deadline: Option<Duration>,
+        /// Wait until the node is empty, and tell for what; Ctrl-C leaves it draining
+        #[arg(long)]
+        wait: bool,
+        /// Why, for the others
+        #[arg(long, default_value = "", hide_default_value = true)]
+        reason: String,
+    },
+    /// Open a cordoned or drained node again
+    Uncordon {
+        /// The node
+        name: String,
+    },
+    /// Keep a node for stages that tolerate its taint, such as `dedicated=vision`
+    ///
+    /// Nothing else is placed there from now on; what runs there stays. A stage says `tolerations: [dedicated=vision]`.
+    /// `dedicated-` takes it off again.
+    Taint {
+        /// The node
+        name: String,
+        /// KEY or KEY=VALUE to put on, KEY- to take off
+        #[arg(required = true, value_name = "TAINT")]
+        taints: Vec<String>,
+    },
+    /// Say what a node is known by, such as `disk=nvme`, so that stages can ask for it
+    ///
+    /// A stage asks by `resources: { labels: { disk: nvme } }`. An operator's label goes before that of the node's agent, and stays
+    /// when that starts again. `disk-` takes it back.
+    Label(labels::Args),
+    /// Say when a node will be away
+    ///
+    /// Nothing is placed there that is likely to last until then. The node is drained when the time comes, and opened
+    /// when it is over.
+    Maintenance(maintenance::Args),
+    /// Bring another version to the agents of nodes, some at a time; workers run on
+    ///
+    /// The program is sent to the group once, and each agent fetches it from there. The next nodes are asked when the last
+    /// ones were ready and well for a while. At the first that is not, no further one is asked; its old version is put back.
+    Upgrade(Box<upgrade::Args>),
+    /// Take a lost node out of the group; its certificate opens nothing any more
+    Rm {
+        /// The node
+        name: String,
+        /// Also one that is not lost or still has workers: these are given up
+        #[arg(long)]
+        force: bool,
+    },
+    /// Stop a worker that a node has and nobody knows
+    StopOrphan {
+        /// The node
+        node: String,
+        /// As `nodes get` lists it
+        worker: String,
+        /// Why, for the others
+        #[arg(long, default_value = "", hide_default_value = true)]
+        reason: String,
+    },
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = match &args.verb {
+        Verb::Ls | Verb::Get { .. } => env.reader().await?,
+        Verb::Maintenance(args) if args.only_reads() => env.reader().await?,
+        Verb::Upgrade(args) if args.only_reads() => env.reader().await?,
+        _ => env.client().await?,
+    };
+    match args.verb {
+        Verb::Ls => env.printer.show(&Nodes(list(&client).await?))?,
+        Verb::Get { name } => {
+            let node = get(&client, &name).await?;
+            env.printer.show(&crate::commands::inspect::describe::NodeView(node))?;
+        }
+        Verb::Cordon { name, reason } => {
+            let node = set(&client, request(&name, "cordoned", &reason, None)).await?;
+            if env.printer.structured() {
+                env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+            }
+            env.printer.note(&format!("{} is cordoned: nothing more is placed there", node.name));
+            env.printer.next(&format!("runyard nodes uncordon {}", node.name));
+        }
+        Verb::Drain { name, deadline, wait, reason } => {
+            let whole =
+                |deadline: Duration| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
+            let request = request(&name, "draining", &reason, deadline.map(whole));
+            return drain(&client, env, request, wait).await;
+        }
+        Verb::Upgrade(args) => return upgrade::run(*args, &client, env).await,
+        Verb::Uncordon { name } => {
+            let node = set(&client, request(&name, "open", "", None)).await?;
+            if env.printer.structured() {
+                env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+            }
+            env.printer.note(&format!("{} is open", node.name));
+            env.printer.next("runyard nodes ls");
+        }
+        Verb::Label(args) => labels::run(args, &client, env).await?,
+        Verb::Maintenance(args) => return maintenance::run(args, &client, env).await,
+        Verb::Taint { name, taints } => {
+            let request = tainting(name, &taints)?;
+            let taints = |node: &v1::Node| node.taints.clone();
+            check_there(&client, &request.name, "taint", taints, &request.remove).await?;
+            let node = client
+                .write(|client| {
+                    let (mut fleet, request) = (client.fleet(), request.clone());
+                    async move { fleet.taint_node(request).await }
+                })
+                .await
+                .map_err(unknown)?;
+            if env.printer.structured() {
+                env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+            }
+            env.printer.note(&match node.taints.as_slice() {
+                [] => format!("{} has no taint", node.name),
+                taints => format!("{} takes only what tolerates {}", node.name, taints.join(", ")),
+            });
+            env.printer.next(&format!("runyard nodes get {}", node.name));
+        }
+        Verb::Rm { name, force } => {
+            let lost = if force { ", with all that it runs" } else { "" };
+            env.confirm(&format!("take {name} out of the group{lost}?"))?;
+            client
+                .write(|client| {
+                    let (mut fleet, name) = (client.fleet(), name.clone());
+                    async move { fleet.remove_node(v1::RemoveNodeRequest { name, force }).await }
+                })
+                .await
+                .map_err(unknown)?;
+            env.printer.answer(&serde_json::json!({ "node": name, "removed": true }))?;
+            env.printer.note(&format!("{name} is removed: it needs a new join token to come back"));
+            env.printer.next("runyard nodes ls");
+        }
+        Verb::StopOrphan { node, worker, reason } => {
+            env.confirm(&format!("stop {worker} on {node}? what it did is lost"))?;
+            let request = v1::StopOrphanRequest { node, worker, reason };
+            let node = client
+                .write(|client| {
+                    let (mut fleet, request) = (client.fleet(), request.clone());
+                    async move { fleet.stop_orphan(request).await }
+                })
+                .await?;
+            if env.printer.structured() {
+                env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+            }
+            env.printer.note(&format!("{} is asked to stop", request.worker));
+            env.printer.next(&format!("runyard nodes get {}", node.name));
+        }
+    }
+    Ok(Exit::OK)
+}
+
+async fn list(client: &Client) -> Result<List<v1::Node>> {
+    let read = client.read(|client| {
+        let mut fleet = client.fleet();
+        async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
+    });
+    let answer = read.await?;
+    Ok(List { index: answer.index, items: answer.items })
+}
+
+/// One node.
+pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Node> {
+    let read = client.read(|client| {
+        let (mut fleet, name) = (client.fleet(), name.to_owned());
+        async move { fleet.get_node(v1::GetNodeRequest { name }).await }
+    });
+    read.await
+}
+
+fn request(
+    name: &str,
+    eligibility: &str,
+    reason: &str,
+    patience_ms: Option<u64>,
+) -> v1::SetEligibilityRequest {
+    let (name, eligibility, reason) = (name.to_owned(), eligibility.to_owned(), reason.to_owned());
+    v1::SetEligibilityRequest { name, eligibility, reason, patience_ms }
+}
+
+async fn set(client: &Client, request: v1::SetEligibilityRequest) -> Result<v1::Node> {
+    client
+        .write(|client| {
+            let (mut fleet, request) = (client.fleet(), request.clone());
+            async move { fleet.set_eligibility(request).await }
+        })
+        .await
+        .map_err(unknown)
+}
+
+/// Whoever names a node that is not there is told who lists them.
+fn unknown(error: Error) -> Error {
+    match error.kind {
+        Kind::NotFound => error.help("`runyard nodes ls` lists them"),
+        _ => error,
+    }
+}
+
+/// Whether a node has what is to be taken off it: who misspells a key leaves it on. `what`: a taint or a label; `of`: all of
+/// these.
+async fn check_there(
+    client: &Client,
+    name: &str,
+    what: &str,
+    of: impl Fn(&v1::Node) -> Vec<String>,
+    keys: &[String],
+) -> Result<()> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let all = of(&get(client, name).await?);
+    lacks(name, what, &all, keys).map_or(Ok(()), Err)
+}
+
+fn lacks(name: &str, what: &str, all: &[String], keys: &[String]) -> Option<Error> {
+    let has = |key: &String| all.iter().any(|one| one.split('=').next() == Some(key.as_str()));
+    let missing = keys.iter().find(|key| !has(key))?;
+    let error = Error::not_found(format!("{name} has no {what} `{}`", plain(missing)));
+    Some(match all {
+        [] => error.help("it has none"),
+        all => error.help(format!("it has {}", all.join(", "))),
+    })
+}
+
+/// `KEY=VALUE` and `KEY` are put on, `KEY-` is taken off, as with kubectl. The one effect that there is may be named, too.
+fn tainting(name: String, taints: &[String]) -> Result<v1::TaintNodeRequest> {
+    let mut request = v1::TaintNodeRequest { name, ..Default::default() };
+    let plain = |text: &str| text.strip_suffix(":NoSchedule").unwrap_or(text).to_owned();
+    for text in taints {
+        if let Some(key) = text.strip_suffix('-') {
+            request.remove.push(plain(key));
+            continue;
+        }
+        let taint: Taint = plain(text).parse().map_err(|error| {
+            Error::usage(format!("{text} can't be put on a node")).because(error).help(
+                "a taint keeps new work away and has no other effect; `runyard nodes drain` moves what runs",
+            )
+        })?;
+        request.add.push(taint.as_str().to_owned());
+    }
+    Ok(request)
+}
+
+async fn drain(
+    client: &Client,
+    env: &Env,
+    request: v1::SetEligibilityRequest,
+    wait: bool,
+) -> Result<Exit> {
+    let mut node = set(client, request).await?;
+    let name = node.name.clone();
+    env.printer.note(&format!("{name} is draining: nothing more is placed there"));
+    let mut told = Vec::new();
+    // One for all rounds: it may come between two of them.
+    let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
+    let exit = loop {
+        let now = awaited(&node);
+        now.iter().filter(|line| !told.contains(*line)).for_each(|line| env.printer.note(line));
+        told = now;
+        // Another may have opened it again.
+        if !wait || is_empty(&node) || node.eligibility != "draining" {
+            break Exit::OK;
+        }
+        let look = async {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            get(client, &name).await
+        };
+        tokio::select! {
+            // Both cancel-safe: a look changes nothing, and the signal is waited for once.
+            found = look => node = found?,
+            _ = &mut interrupted => {
+                env.printer.note(&format!("{name} goes on draining"));
+                break Exit::of(Kind::Interrupted);
+            }
+        }
+    };
+    if env.printer.structured() {
+        env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+    }
+    if is_empty(&node) {
+        env.printer.note(&format!("{name} is empty"));
+        env.printer.next(&format!("runyard nodes uncordon {name}"));
+    } else {
+        env.printer.next(&format!("runyard nodes get {name}"));
+    }
+    Ok(exit)
+}
+
+/// What a node that is drained waits for. Workers that nobody knows run until somebody stops them.
+fn awaited(node: &v1::Node) -> Vec<String> {
+    let known = node.awaited.iter();
+    let known = known.map(|one| format!("waits for {}: {}", plain(&one.key), plain(&one.why)));
+    let orphans = node.orphans.iter().map(|key| {
+        let (name, key) = (plain(&node.name), plain(key));
+        format!(
+            "waits for {key}: nobody knows it; `runyard nodes stop-orphan {name} {key}` stops it"
+        )
+    });
+    known.chain(orphans).collect()
+}
+
+fn is_empty(node: &v1::Node) -> bool {
+    node.workers.is_empty() && node.orphans.is_empty()
+}
+
+struct Nodes(List<v1::Node>);
+
+impl Output for Nodes {
+    fn json(&self) -> Result<Value> {
+        self.0.to_json("Node")
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.items.iter().map(|node| node.name.clone()).collect()
+    }
+
+    fn table(&self, look: &Look) -> Table {
+        let is_narrow = look.width.is_some_and(|width| width < 100);
+        // While agents are upgraded, it is of interest who is what.
+        let mut versions = self.0.items.iter().map(|node| &node.version);
+        let first = versions.next();
+        let is_one = versions.all(|version| Some(version) == first);
+        let columns = [
+            Column::new("NAME"),
+            Column::new("LIVENESS"),
+            Column::new("ELIGIBILITY"),
+            Column::new("HEALTH"),
+            Column::new("GPUS"),
+            Column::new("CPUS"),
+            Column::wide_if("MEMORY", is_narrow),
+            Column::new("WORKERS"),
+            Column::wide("SEEN"),
+            Column::wide_if("VERSION", is_one),
+            Column::wide("ADDRESS"),
+            Column::wide("GATEWAY"),
+            Column::wide("LABELS"),
+        ];
+        let mut table =
+            Table::new(columns, "No nodes yet; `runyard agent --join TOKEN@HOST:PORT` adds one.");
+        for node in &self.0.items {
+            let orphans = match node.orphans.len() {
+                0 => String::new(),
+                count => format!(" (+{count} orphans)"),
+            };
+            table.row([
+                Cell::new(&node.name),
+                Cell::state(&node.liveness),
+                Cell::state_and(&node.eligibility, &closed_for(node))
+                    .or_below(Cell::state(&node.eligibility)),
+                match node.health.as_str() {
+                    "" | "ok" => match warned(node) {
+                        Some(why) => Cell::new(format!("! {why}"))
+                            .toned(Tone::Waiting)
+                            .or_below(Cell::new("! warn")),
+                        None => Cell::state("ok"),
+                    },
+                    ill => {
+                        Cell::new(format!("✗ {ill}")).toned(Tone::Bad).or_below(Cell::new("✗ ill"))
+                    }
+                },
+                Cell::new(gpus(&node.devices)).or_below(Cell::new(held(&node.devices))),
+                Cell::with_raw(
+                    format!("{}/{}", cpus(node.cpu_milli_used), cpus(node.cpu_milli)),
+                    format!("{}/{}", node.cpu_milli_used, node.cpu_milli),
+                ),
+                Cell::with_raw(
+                    format!("{} / {}", bytes(node.memory_bytes_used), bytes(node.memory_bytes)),
+                    format!("{}/{}", node.memory_bytes_used, node.memory_bytes),
+                ),
+                Cell::new(format!("{}{orphans}", node.workers.len())),
+                Cell::age(look, node.last_seen_ms),
+                Cell::new(&node.version),
+                Cell::new(&node.address),
+                Cell::new(&node.gateway),
+                Cell::new(known_by(node).join(",")),
+            ]);
+        }
+        table
+    }
+}
+
+/// All labels of a node, as `KEY=VALUE`.
+pub(crate) fn known_by(node: &v1::Node) -> Vec<String> {
+    node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect()
+}
+
+/// An operator's words, and for whom it is kept.
+fn closed_for(node: &v1::Node) -> String {
+    let tainted = (!node.taints.is_empty()).then(|| format!("tainted {}", node.taints.join(", ")));
+    let reason = Some(node.reason.clone()).filter(|reason| !reason.is_empty());
+    reason.into_iter().chain(tainted).collect::<Vec<_>>().join("; ")
+}
+
+/// What asks for an operator, though work is placed there; of devices `nodes get` says what for.
+fn warned(node: &v1::Node) -> Option<String> {
+    let warned = node.devices.iter().filter(|device| !device.sign.is_empty());
+    let numbers: Vec<String> = warned.map(|device| device.index.to_string()).collect();
+    let devices = (!numbers.is_empty()).then(|| format!("see GPU {}", numbers.join(", ")));
+    let own = Some(node.warning.clone()).filter(|warning| !warning.is_empty());
+    devices.into_iter().chain(own).reduce(|all, one| format!("{all}; {one}"))
+}
+
+/// `1/2`: held and all; nothing where there are none.
+fn held(devices: &[v1::Device]) -> String {
+    let held = devices.iter().filter(|device| !device.held_by.is_empty()).count();
+    if devices.is_empty() { String::new() } else { format!("{held}/{}", devices.len()) }
+}
+
+/// `1/2 H100 80GB HBM3`: held and all, per model; simulated ones say so.
+fn gpus(devices: &[v1::Device]) -> String {
+    let mut models: std::collections::BTreeMap<String, (usize, usize)> = Default::default();
+    for device in devices {
+        let simulated = device.simulated && !device.model.contains("simulated");
+        let name = device.model.trim_start_matches("NVIDIA ");
+        let model = format!("{name}{}", if simulated { " (simulated)" } else { "" });
+        let (held, all) = models.entry(model).or_default();
+        *held += usize::from(!device.held_by.is_empty());
+        *all += 1;
+    }
+    let parts: Vec<String> =
+        models.iter().map(|(model, (held, all))| format!("{held}/{all} {model}")).collect();
+    parts.join(", ")
+}
+
+#[cfg(test)]
+#[path = "nodes_tests.rs"]
+mod tests;

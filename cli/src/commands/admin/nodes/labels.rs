@@ -1,0 +1,70 @@
+//! `runyard nodes label`: what operators say that nodes are known by.
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Error, Result};
+use runyard_proto::v1;
+use runyard_types::Label;
+
+use super::{check_there, known_by};
+
+/// Flags of `nodes label`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// The node
+    name: String,
+    /// KEY=VALUE to give, KEY- to take back
+    #[arg(required = true, value_name = "LABEL")]
+    labels: Vec<String>,
+}
+
+/// Changes the labels of a node.
+pub(super) async fn run(args: Args, client: &Client, env: &Env) -> Result<()> {
+    let request = labelling(args)?;
+    check_there(client, &request.name, "label", known_by, &request.remove).await?;
+    let node = client
+        .write(|client| {
+            let (mut fleet, request) = (client.fleet(), request.clone());
+            async move { fleet.label_node(request).await }
+        })
+        .await
+        .map_err(super::unknown)?;
+    if env.printer.structured() {
+        env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+    }
+    env.printer.note(&match known_by(&node).as_slice() {
+        [] => format!("{} has no label", node.name),
+        labels => format!("{} is known by {}", node.name, labels.join(", ")),
+    });
+    env.printer.next("runyard nodes ls -o wide");
+    Ok(())
+}
+
+fn labelling(args: Args) -> Result<v1::LabelNodeRequest> {
+    let mut request = v1::LabelNodeRequest { name: args.name, ..Default::default() };
+    for text in args.labels {
+        if let Some(key) = text.strip_suffix('-').filter(|key| !key.contains('=')) {
+            request.remove.push(key.to_owned());
+            continue;
+        }
+        text.parse::<Label>().map_err(|error| {
+            Error::usage(format!("{text} can't be given to a node")).because(error)
+        })?;
+        request.add.push(text);
+    }
+    Ok(request)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_are_given_and_taken_back_as_with_kubectl() {
+        let of = |text: &str| labelling(Args { name: "n1".into(), labels: vec![text.into()] });
+        assert_eq!(of("disk=nvme").expect("it is one").add, ["disk=nvme"]);
+        assert_eq!(of("site=a-").expect("it is one").add, ["site=a-"]);
+        assert_eq!(of("disk-").expect("it is one").remove, ["disk"]);
+        let refused = of("disk").expect_err("it has no value").render();
+        assert!(refused.contains("KEY=VALUE"), "{refused}");
+    }
+}

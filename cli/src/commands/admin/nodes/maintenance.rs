@@ -1,0 +1,210 @@
+//! `runyard nodes maintenance`: when nodes will be away.
+
+use std::time::Duration;
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Error, Exit, Result};
+use runyard_output::{Cell, Column, Look, Output, Table, json_of, minute};
+use runyard_proto::v1;
+use runyard_types::DurationMs;
+use serde_json::{Value, json};
+
+use crate::commands::list::List;
+use crate::commands::value_parsers::parse_duration;
+
+/// Flags of `nodes maintenance`.
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    #[command(flatten)]
+    plan: Plan,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// List what is planned
+    Ls,
+    /// Forget what was planned; nodes that it has closed are open again
+    Cancel {
+        /// Its number, as `ls` lists it
+        number: u64,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Plan {
+    /// The node
+    #[arg(required_unless_present = "label")]
+    node: Option<String>,
+    /// All nodes that have this label, in place of one
+    #[arg(long, value_name = "KEY=VALUE", conflicts_with = "node")]
+    label: Option<String>,
+    /// When it begins: from now (2h), or an instant in UTC (2026-01-31T22:00:00Z)
+    #[arg(long, value_name = "TIME", required = true)]
+    at: Option<String>,
+    /// How long it takes
+    #[arg(long = "for", value_name = "DURATION", required = true, value_parser = parse_duration)]
+    lasts: Option<Duration>,
+    /// The same again after so long, such as 7d for every week; until it is cancelled
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    every: Option<Duration>,
+    /// Drain the nodes for so long before; those may end meanwhile that save no checkpoints
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    drain_before: Option<Duration>,
+    /// Why, for the others
+    #[arg(long, default_value = "", hide_default_value = true)]
+    reason: String,
+}
+
+impl Args {
+    pub(super) fn only_reads(&self) -> bool {
+        matches!(self.verb, Some(Verb::Ls))
+    }
+}
+
+/// Does what the verb says.
+pub(super) async fn run(args: Args, client: &Client, env: &Env) -> Result<Exit> {
+    match args.verb {
+        Some(Verb::Ls) => env.printer.show(&Planned(list(client).await?))?,
+        Some(Verb::Cancel { number }) => {
+            let cancelled = client.write(|client| {
+                let mut fleet = client.fleet();
+                let request = v1::CancelMaintenanceRequest { number };
+                async move { fleet.cancel_maintenance(request).await }
+            });
+            cancelled.await.map_err(|error| {
+                error.help("`runyard nodes maintenance ls` lists what is planned")
+            })?;
+            env.printer.answer(&json!({ "number": number, "cancelled": true }))?;
+            env.printer.note(&format!("maintenance {number} is cancelled"));
+        }
+        None => plan(client, env, args.plan).await?,
+    }
+    Ok(Exit::OK)
+}
+
+async fn list(client: &Client) -> Result<List<v1::Maintenance>> {
+    let read = client.read(|client| {
+        let mut fleet = client.fleet();
+        async move { fleet.list_maintenance(v1::ListMaintenanceRequest {}).await }
+    });
+    let answer = read.await?;
+    Ok(List { index: answer.index, items: answer.items })
+}
+
+async fn plan(client: &Client, env: &Env, plan: Plan) -> Result<()> {
+    let ms = |duration: Option<Duration>| {
+        duration.map_or(0, |duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+    };
+    let request = v1::PlanMaintenanceRequest {
+        node: plan.node.unwrap_or_default(),
+        label: plan.label.unwrap_or_default(),
+        from_ms: at(&plan.at.unwrap_or_default(), env.printer.look().now_ms)?,
+        lasts_ms: ms(plan.lasts),
+        lead_ms: ms(plan.drain_before),
+        reason: plan.reason,
+        every_ms: ms(plan.every),
+    };
+    let planned = client.write(|client| {
+        let (mut fleet, request) = (client.fleet(), request.clone());
+        async move { fleet.plan_maintenance(request).await }
+    });
+    let planned = planned.await.map_err(super::unknown)?;
+    if env.printer.structured() {
+        env.printer.answer(&json_of("Maintenance", &planned)?)?;
+    }
+    let again = match planned.every_ms {
+        0 => String::new(),
+        ms => format!(" and again every {}", DurationMs(ms)),
+    };
+    env.printer.note(&format!(
+        "maintenance {} is planned from {} to {}{again}: nothing is placed on {} that is likely to take longer than until then",
+        planned.number,
+        minute(planned.from_ms),
+        minute(planned.until_ms),
+        whom(&planned)
+    ));
+    env.printer.next(&format!("runyard nodes maintenance cancel {}", planned.number));
+    Ok(())
+}
+
+/// `2h` from now, or an instant.
+fn at(text: &str, now_ms: u64) -> Result<u64> {
+    if let Ok(ahead) = DurationMs::parse(text) {
+        return Ok(now_ms.saturating_add(ahead.get()));
+    }
+    let at = humantime::parse_rfc3339_weak(text).map_err(|error| {
+        Error::usage(format!("`{text}` is no time for --at"))
+            .because(error)
+            .help("write a duration from now (2h) or an instant in UTC (2026-01-31T22:00:00Z)")
+    })?;
+    let at = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Ok(u64::try_from(at.as_millis()).unwrap_or(u64::MAX))
+}
+
+fn whom(planned: &v1::Maintenance) -> String {
+    match planned.node.as_str() {
+        "" => format!("nodes with {}", planned.label),
+        node => node.to_owned(),
+    }
+}
+
+struct Planned(List<v1::Maintenance>);
+
+impl Output for Planned {
+    fn json(&self) -> Result<Value> {
+        self.0.to_json("Maintenance")
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.items.iter().map(|planned| planned.number.to_string()).collect()
+    }
+
+    fn table(&self, look: &Look) -> Table {
+        let columns = [
+            Column::new("NUMBER"),
+            Column::new("NODES"),
+            Column::whole("STATE"),
+            Column::whole("FROM"),
+            Column::whole("UNTIL"),
+            Column::wide_if("EVERY", self.0.items.iter().all(|planned| planned.every_ms == 0)),
+            Column::wide_if(
+                "DRAINED BEFORE",
+                self.0.items.iter().all(|planned| planned.lead_ms == 0),
+            ),
+            Column::new("REASON"),
+            Column::wide("BY"),
+        ];
+        let mut table = Table::new(columns, "No maintenance is planned.");
+        for planned in &self.0.items {
+            let duration = |ms| if ms == 0 { String::new() } else { DurationMs(ms).to_string() };
+            table.row([
+                Cell::new(planned.number),
+                Cell::new(whom(planned)),
+                Cell::state(&planned.state),
+                Cell::time(look, planned.from_ms),
+                Cell::time(look, planned.until_ms),
+                Cell::with_raw(duration(planned.every_ms), planned.every_ms),
+                Cell::with_raw(duration(planned.lead_ms), planned.lead_ms),
+                Cell::new(&planned.reason),
+                Cell::new(&planned.principal),
+            ]);
+        }
+        table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_beginning_is_ahead_or_an_instant() {
+        assert_eq!(at("2h", 1_000).expect("parses"), 7_201_000);
+        assert_eq!(at("1970-01-01T00:00:02Z", 9).expect("parses"), 2_000);
+        let refused = at("tonight", 9).expect_err("is refused").render();
+        assert!(refused.contains("2026-01-31T22:00:00Z"), "{refused}");
+    }
+}

@@ -1,0 +1,364 @@
+//! `runyard nodes upgrade`: another version of the program under the agents of many nodes.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_output::{Cell, Column, Look, Output, Progress, Table, json_of, plain};
+use runyard_proto::v1;
+use serde_json::Value;
+
+use crate::commands::host::agent::version_of;
+use crate::commands::value_parsers::parse_duration;
+
+/// Between two looks at an upgrade that is waited for.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Flags of `nodes upgrade`.
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    #[command(flatten)]
+    begin: Begin,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// How far the newest upgrade is
+    Status,
+    /// Ask no further nodes; those that were asked go on
+    Pause {
+        /// Why, for the others
+        #[arg(long, default_value = "", hide_default_value = true)]
+        reason: String,
+    },
+    /// Go on after a pause or a halt; nodes that have failed are asked again
+    Resume,
+    /// Leave all nodes as they are that were not asked yet
+    Cancel {
+        /// Why, for the others
+        #[arg(long, default_value = "", hide_default_value = true)]
+        reason: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Begin {
+    /// The new `runyard`; once for each kind of machine [default: this program itself]
+    #[arg(long, value_name = "FILE")]
+    to: Vec<PathBuf>,
+    /// What version the files are, where none of them runs on this machine
+    #[arg(long = "as", value_name = "VERSION")]
+    version: Option<String>,
+    /// Only this node; may be repeated
+    #[arg(long = "node", value_name = "NAME")]
+    nodes: Vec<String>,
+    /// Only nodes with all of these labels
+    #[arg(long, value_name = "KEY=VALUE,...", value_delimiter = ',')]
+    selector: Vec<String>,
+    /// So many nodes at one time, or a part of them, one at least
+    #[arg(long, value_name = "N|N%", default_value = "10%", value_parser = share)]
+    max_unavailable: Share,
+    /// How long a node is to be ready and well as the new version before the next ones are asked
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    settle: Duration,
+    /// How long the new version may take on a node to be where the old one was; then that one returns
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
+    within: Duration,
+    /// Don't wait for its end
+    #[arg(short, long)]
+    detach: bool,
+}
+
+impl Args {
+    pub(super) fn only_reads(&self) -> bool {
+        matches!(self.verb, Some(Verb::Status))
+    }
+}
+
+/// How many of the nodes go at one time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Share {
+    Nodes(u32),
+    Percent(u32),
+}
+
+fn share(text: &str) -> Result<Share, String> {
+    let (digits, make): (_, fn(u32) -> Share) = match text.strip_suffix('%') {
+        Some(digits) => (digits, Share::Percent),
+        None => (text, Share::Nodes),
+    };
+    match digits.parse() {
+        Ok(number @ 1..) if text != digits && number > 100 => Err("that is more than all".into()),
+        Ok(number @ 1..) => Ok(make(number)),
+        _ => Err("say how many nodes, as 2, or what part of them, as 10%".into()),
+    }
+}
+
+pub(super) async fn run(args: Args, client: &Client, env: &Env) -> Result<Exit> {
+    let upgrade = match args.verb {
+        None => return begin(client, env, args.begin).await,
+        Some(Verb::Status) => get(client).await?,
+        Some(Verb::Pause { reason }) => steer(client, "pause", reason).await?,
+        Some(Verb::Resume) => steer(client, "resume", String::new()).await?,
+        Some(Verb::Cancel { reason }) => steer(client, "cancel", reason).await?,
+    };
+    env.printer.show(&Upgrade(upgrade))?;
+    Ok(Exit::OK)
+}
+
+async fn get(client: &Client) -> Result<v1::NodesUpgrade> {
+    let read = client.read(|client| {
+        let mut fleet = client.fleet();
+        async move { fleet.get_upgrade(v1::GetUpgradeRequest {}).await }
+    });
+    read.await
+}
+
+async fn steer(client: &Client, to: &str, reason: String) -> Result<v1::NodesUpgrade> {
+    let request = v1::SteerUpgradeRequest { to: to.to_owned(), reason };
+    let steered = client.write(|client| {
+        let (mut fleet, request) = (client.fleet(), request.clone());
+        async move { fleet.steer_upgrade(request).await }
+    });
+    steered.await
+}
+
+async fn begin(client: &Client, env: &Env, begin: Begin) -> Result<Exit> {
+    let labels = begin.selector.iter().map(|text| match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err(Error::usage(format!("--selector {text} names no label")).help("write KEY=VALUE")),
+    });
+    let labels = labels.collect::<Result<BTreeMap<_, _>>>()?;
+    let files = match begin.to.as_slice() {
+        [] => vec![
+            std::env::current_exe()
+                .context(Kind::Failed, || "cannot find this program's own file".into())?,
+        ],
+        files => files.to_vec(),
+    };
+    let version = version(&files, begin.version).await?;
+    let progress = Progress::new(&env.printer);
+    let mut programs = Vec::new();
+    for file in &files {
+        let platform = platform(file)?;
+        let sent = client.send_program(file, &env.paths, &progress).await?;
+        programs.push(v1::AgentProgram { platform, root: sent.root, bytes: sent.bytes });
+    }
+    let (max_unavailable, max_unavailable_percent) = match begin.max_unavailable {
+        Share::Nodes(count) => (count, 0),
+        Share::Percent(part) => (0, part),
+    };
+    let request = v1::UpgradeNodesRequest {
+        version,
+        programs,
+        nodes: begin.nodes,
+        labels,
+        max_unavailable,
+        max_unavailable_percent,
+        settle_ms: Some(ms(begin.settle)),
+        within_ms: Some(ms(begin.within)),
+    };
+    let begun = client.write(|client| {
+        let (mut fleet, request) = (client.fleet(), request.clone());
+        async move { fleet.upgrade_nodes(request).await }
+    });
+    let upgrade = begun.await?;
+    if begin.detach {
+        env.printer.show(&Upgrade(upgrade))?;
+        env.printer.next("runyard nodes upgrade status");
+        return Ok(Exit::OK);
+    }
+    follow(client, env, upgrade).await
+}
+
+fn ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// What the first file says that runs here; they are all of one version, to which agents hold them.
+async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
+    let mut refused = None;
+    for file in files {
+        // Without a folder in its name it would be looked for among the programs of this host.
+        match version_of(&Path::new(".").join(file), file).await {
+            Ok(version) => match said.filter(|said| *said != version) {
+                None => return Ok(version),
+                Some(said) => {
+                    let text = format!("`{}` is version {version}, not {said}", file.display());
+                    return Err(Error::usage(text).help("leave out --as"));
+                }
+            },
+            Err(error) => refused = Some(error),
+        }
+    }
+    match (said, refused) {
+        (Some(said), _) => Ok(said),
+        (None, Some(error)) => Err(error
+            .help("if it is for another kind of machine, say which version it is: --as VERSION")),
+        (None, None) => Err(Error::usage("no program was named")),
+    }
+}
+
+/// The system and the machine that a program is for, as agents name theirs. A script is for any.
+fn platform(file: &Path) -> Result<String> {
+    let mut head = [0; 20];
+    let read = fs_err::File::open(file).and_then(|mut file| file.read_exact(&mut head));
+    read.context(Kind::Failed, || format!("cannot read `{}`", file.display()))?;
+    let machine = match head {
+        [b'#', b'!', ..] => return Ok("linux".to_owned()),
+        // The machine of an ELF file, whose bytes are in the order of the machine.
+        [0x7f, b'E', b'L', b'F', _, 1, .., low, high] => u16::from_le_bytes([low, high]),
+        _ => 0,
+    };
+    match machine {
+        62 => Ok("linux-x86_64".to_owned()),
+        183 => Ok("linux-aarch64".to_owned()),
+        _ => Err(Error::usage(format!("`{}` is no program for Linux", file.display()))
+            .help("name the file `runyard` itself, not its archive")),
+    }
+}
+
+/// Tells what becomes of each node, to the end.
+async fn follow(client: &Client, env: &Env, mut upgrade: v1::NodesUpgrade) -> Result<Exit> {
+    let mut told = BTreeMap::new();
+    let mut state = String::new();
+    // One for all rounds: it may come between two of them.
+    let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
+    loop {
+        for node in &upgrade.items {
+            let now = in_words(node);
+            if node.state != "waiting" && told.get(&node.name) != Some(&now) {
+                env.printer.note(&format!("{}: {now}", plain(&node.name)));
+                told.insert(node.name.clone(), now);
+            }
+        }
+        if upgrade.state != state && upgrade.state == "paused" {
+            env.printer.note(&format!("paused: {}", plain(&upgrade.reason)));
+            env.printer.next("runyard nodes upgrade resume");
+        }
+        state.clone_from(&upgrade.state);
+        if !matches!(state.as_str(), "running" | "paused") {
+            break;
+        }
+        let look = async {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            get(client).await
+        };
+        tokio::select! {
+            // Both cancel-safe: a look changes nothing, and the signal is waited for once.
+            found = look => upgrade = found?,
+            _ = &mut interrupted => {
+                env.printer.note("the upgrade goes on");
+                env.printer.next("runyard nodes upgrade status");
+                return Ok(Exit::of(Kind::Interrupted));
+            }
+        }
+    }
+    let exit = match state.as_str() {
+        "done" => Exit::OK,
+        "cancelled" => Exit::of(Kind::Cancelled),
+        _ => Exit::of(Kind::Failed),
+    };
+    let halted = (state == "halted").then(|| plain(&upgrade.reason));
+    env.printer.show(&Upgrade(upgrade))?;
+    if let Some(reason) = halted {
+        env.printer.warn(&format!("halted, no further node is asked: {reason}"));
+        env.printer.next("runyard nodes upgrade resume, or cancel");
+    }
+    Ok(exit)
+}
+
+fn in_words(node: &v1::NodeUpgrade) -> String {
+    match node.reason.as_str() {
+        "" => node.state.clone(),
+        reason => format!("{}: {}", node.state, plain(reason)),
+    }
+}
+
+struct Upgrade(v1::NodesUpgrade);
+
+impl Output for Upgrade {
+    fn json(&self) -> Result<Value> {
+        json_of("NodesUpgrade", &self.0)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.items.iter().map(|node| node.name.clone()).collect()
+    }
+
+    fn table(&self, _look: &Look) -> Table {
+        let columns = [
+            Column::new("NODE"),
+            Column::new("UPGRADE"),
+            Column::new("VERSION"),
+            Column::new("WHY"),
+        ];
+        let mut table = Table::new(columns, "");
+        for node in &self.0.items {
+            table.row([
+                Cell::new(&node.name),
+                Cell::state(&node.state),
+                Cell::new(&node.version),
+                Cell::new(&node.reason),
+            ]);
+        }
+        table
+    }
+
+    fn text(&self, look: &Look) -> Option<String> {
+        let v1::NodesUpgrade { version, state, reason, principal, max_unavailable, .. } = &self.0;
+        let why = if reason.is_empty() { String::new() } else { format!(": {}", plain(reason)) };
+        Some(format!(
+            "upgrade to {} by {}, {max_unavailable} at a time: {state}{why}\n\n{}",
+            plain(version),
+            plain(principal),
+            self.table(look).render(look)
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_is_a_number_or_a_part() {
+        assert_eq!(share("2"), Ok(Share::Nodes(2)));
+        assert_eq!(share("200"), Ok(Share::Nodes(200)));
+        assert_eq!(share("25%"), Ok(Share::Percent(25)));
+        for bad in ["", "0", "0%", "101%", "-1", "ten", "%"] {
+            share(bad).expect_err(bad);
+        }
+    }
+
+    #[test]
+    fn the_machine_of_a_program_is_read_from_its_head() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let file = dir.path().join("program");
+        let of = |head: &[u8]| {
+            let mut bytes = head.to_vec();
+            bytes.resize(64, 0);
+            fs_err::write(&file, bytes).expect("written");
+            platform(&file).ok()
+        };
+        let elf = |machine: u8| {
+            let mut head = b"\x7fELF\x02\x01\x01".to_vec();
+            head.resize(18, 0);
+            head.push(machine);
+            head
+        };
+        assert_eq!(of(&elf(62)).as_deref(), Some("linux-x86_64"));
+        assert_eq!(of(&elf(183)).as_deref(), Some("linux-aarch64"));
+        assert_eq!(of(b"#!/bin/sh\n").as_deref(), Some("linux"));
+        assert_eq!(of(b"\x1f\x8b an archive"), None);
+        let own = std::env::current_exe().expect("a program");
+        let wanted = format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH);
+        assert_eq!(platform(&own).expect("a program"), wanted);
+    }
+}

@@ -1,0 +1,169 @@
+use super::*;
+
+fn look() -> Look {
+    Look { now_ms: 100_000, wide: false, width: None, color: false }
+}
+
+fn device(index: u32, held_by: &str) -> v1::Device {
+    v1::Device {
+        index,
+        uuid: format!("GPU-{index}"),
+        model: "simulated-gpu".into(),
+        memory_bytes: 24_000_000_000,
+        simulated: true,
+        held_by: held_by.into(),
+        last: Some(v1::DeviceSample {
+            at_ms: 99_000,
+            utilization_ratio: Some(0.93),
+            memory_used_bytes: Some(12_000_000_000),
+            temperature_celsius: None,
+            power_watts: Some(250.4),
+            ..Default::default()
+        }),
+        ..Default::default()
+    }
+}
+
+fn node() -> v1::Node {
+    v1::Node {
+        name: "gpu-01".into(),
+        liveness: "unreachable".into(),
+        eligibility: "cordoned".into(),
+        reason: "new fan".into(),
+        cpu_milli: 16_000,
+        cpu_milli_used: 2_500,
+        memory_bytes: 64_000_000_000,
+        memory_bytes_used: 8_000_000_000,
+        devices: vec![device(0, "digits-1/train.1:0"), device(1, "")],
+        isolation: "process: PID namespace, cgroup v2".into(),
+        workers: vec!["digits-1/train.1:0".into(), "digits-1/train.2:0".into()],
+        orphans: vec!["old-1/train.1:0".into()],
+        wedged: vec![v1::WedgedWorker {
+            key: "digits-1/train.1:0".into(),
+            why: "python (pid 7, D) outlived SIGKILL".into(),
+            since_ms: 60_000,
+        }],
+        last_seen_ms: 85_000,
+        ..Default::default()
+    }
+}
+
+#[test]
+fn liveness_eligibility_and_health_are_three_columns() {
+    let nodes = Nodes(List { index: 3, items: vec![node()] });
+    insta::assert_snapshot!(nodes.table(&look()).render(&look()));
+}
+
+/// On a terminal of 80 columns nothing of why a node takes no work is cut, nor what GPUs it has.
+#[test]
+fn what_a_narrow_terminal_has_no_room_for_stands_below_its_node() {
+    let mut ill = node();
+    ill.health = "its disk is full: 1 GB free, 2 GB needed in /var/lib/runyard; 90 GB by files that are not Runyard's".into();
+    for device in &mut ill.devices {
+        device.model = "NVIDIA RTX PRO 6000 Blackwell Server Edition".into();
+        device.simulated = false;
+    }
+    let well = v1::Node {
+        name: "gpu-02".into(),
+        liveness: "ready".into(),
+        eligibility: "open".into(),
+        health: "ok".into(),
+        reason: String::new(),
+        ..ill.clone()
+    };
+    let nodes = Nodes(List { index: 3, items: vec![ill, well] });
+    let look = Look { width: Some(80), ..look() };
+    let shown = nodes.table(&look).render(&look);
+    assert!(
+        shown.lines().all(|line| line.chars().count() <= 80) && !shown.contains('…'),
+        "{shown}"
+    );
+    insta::assert_snapshot!(shown);
+}
+
+#[test]
+fn a_node_whose_devices_ask_for_an_operator_says_which() {
+    let mut node = node();
+    node.devices[1].sign = "XID 63: a bad row of its memory will be replaced".into();
+    let nodes = Nodes(List { index: 3, items: vec![node] });
+    let listed = nodes.table(&look()).render(&look());
+    assert!(listed.contains("! see GPU 1 "), "{listed}");
+}
+
+#[test]
+fn a_node_whose_clock_is_wrong_is_warned_of_and_not_ill() {
+    let node = v1::Node { warning: "its clock is 12s behind".into(), ..node() };
+    let shown =
+        crate::commands::inspect::describe::NodeView(node.clone()).text(&look()).expect("text");
+    let listed = Nodes(List { index: 3, items: vec![node] }).table(&look()).render(&look());
+    assert!(listed.contains("! its clock is 12s behind"), "{listed}");
+    assert!(shown.contains("what is wrong\n  its clock is 12s behind"), "{shown}");
+}
+
+#[test]
+fn taints_are_written_as_elsewhere_and_have_one_effect() {
+    let of = |text: &str| tainting("n1".into(), &[text.to_owned()]);
+    let put = |text| of(text).expect("it is one").add;
+    assert_eq!(put("dedicated=vision"), ["dedicated=vision"]);
+    assert_eq!(put("dedicated=vision:NoSchedule"), ["dedicated=vision"]);
+    assert_eq!(of("dedicated-").expect("it is one").remove, ["dedicated"]);
+    let refused = of("dedicated=vision:NoExecute").expect_err("there is none").render();
+    assert!(refused.contains("nodes drain"), "{refused}");
+}
+
+#[test]
+fn a_taint_that_is_not_there_is_not_taken_off() {
+    let taints = ["dedicated=vision".to_owned(), "new".to_owned()];
+    let keys = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>();
+    assert!(lacks("gpu-01", "taint", &taints, &keys(&["new", "dedicated"])).is_none());
+    let refused = lacks("gpu-01", "taint", &taints, &keys(&["new", "nope"]));
+    let refused = refused.expect("it has no such taint").render();
+    assert!(
+        refused.contains("no taint `nope`") && refused.contains("dedicated=vision"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn a_node_that_is_kept_for_some_says_so_beside_its_eligibility() {
+    let node = v1::Node { taints: vec!["dedicated=vision".into()], ..node() };
+    assert_eq!(closed_for(&node), "new fan; tainted dedicated=vision");
+}
+
+#[test]
+fn a_node_is_described_with_its_devices_and_orphans() {
+    let view = crate::commands::inspect::describe::NodeView(node());
+    insta::assert_snapshot!(view.text(&look()).expect("text"));
+}
+
+#[test]
+fn how_devices_are_linked_is_told_in_wide_tables() {
+    let mut node = node();
+    node.devices[0].topology = [(1, "PIX".to_owned())].into();
+    node.devices[1].topology = [(0, "PIX".to_owned())].into();
+    node.devices[0].nvlink_peers = vec!["00000000:11:00.0".into()];
+    node.devices[1].pci = "00000000:11:00.0".into();
+    let look = Look { wide: true, ..look() };
+    let shown = |node: &v1::Node| {
+        crate::commands::inspect::describe::NodeView(node.clone()).table(&look).render(&look)
+    };
+    let told = shown(&node);
+    assert!(told.contains("1:NV") && told.contains("0:PIX"), "{told}");
+    for device in &mut node.devices {
+        device.nvlink_peers = vec!["00000000:C5:00.0".into()];
+    }
+    let told = shown(&node);
+    assert!(told.contains("1:NV") && told.contains("0:NV"), "they share an NVSwitch: {told}");
+}
+
+#[test]
+fn a_node_with_workers_that_nobody_knows_is_not_empty_and_says_what_stops_them() {
+    let mut node = node();
+    node.workers.clear();
+    assert!(!is_empty(&node));
+    let waits = awaited(&node);
+    assert_eq!(waits.len(), 1);
+    assert!(waits[0].contains("nodes stop-orphan gpu-01 old-1/train.1:0"), "{waits:?}");
+    node.orphans.clear();
+    assert!(is_empty(&node) && awaited(&node).is_empty());
+}

@@ -1,0 +1,192 @@
+//! `runyard quota`: what projects may hold at one time.
+
+use std::str::FromStr;
+
+use runyard_client::Env;
+use runyard_errors::{Error, Exit, Result};
+use runyard_output::{Cell, Column, Look, Table, Tone, bytes};
+use runyard_proto::v1;
+use runyard_types::ByteSize;
+
+use crate::commands::list::{List, Listed};
+
+/// Flags of `quota`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// List what projects hold, and what they may
+    Ls,
+    /// Bound what a project may hold; what it has already goes on
+    Set {
+        /// The project
+        project: String,
+        /// Runs that are not at their end; `none` takes the bound away
+        #[arg(long, value_name = "N", required_unless_present_any = ["tasks", "gpus", "stored"])]
+        runs: Option<Bound>,
+        /// Tasks that are not at their end, waiting ones included; `none` takes the bound away
+        #[arg(long, value_name = "N")]
+        tasks: Option<Bound>,
+        /// GPUs that it has at one time; what would take more waits. `none` takes the bound away
+        #[arg(long, value_name = "N")]
+        gpus: Option<Bound>,
+        /// What it may have in the blob store before it is given nothing new to store, such as 2TB; `none` takes the bound
+        /// away. What it runs may always store its logs and results
+        #[arg(long, value_name = "SIZE")]
+        stored: Option<Bound<ByteSize>>,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Bound<T = u32>(Option<T>);
+
+impl FromStr for Bound {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "none" {
+            return Ok(Self(None));
+        }
+        text.parse().map(|most| Self(Some(most))).map_err(|_| "say a number, or `none`".to_owned())
+    }
+}
+
+impl FromStr for Bound<ByteSize> {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "none" {
+            return Ok(Self(None));
+        }
+        ByteSize::parse(text)
+            .map(|most| Self(Some(most)))
+            .map_err(|error| format!("{error}, or `none`"))
+    }
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let list = match args.verb {
+        Verb::Ls => {
+            let client = env.reader().await?;
+            let read = client.read(|client| {
+                let mut fleet = client.fleet();
+                async move { fleet.list_quotas(v1::ListQuotasRequest {}).await }
+            });
+            let answer = read.await?;
+            List { index: answer.index, items: answer.items }
+        }
+        Verb::Set { project, runs, tasks, gpus, stored } => {
+            if project.is_empty() {
+                return Err(Error::usage("say of which project the quota is"));
+            }
+            let is_unbound = |bound: Option<Bound>| bound == Some(Bound(None));
+            let request = v1::SetQuotaRequest {
+                name: project,
+                runs: runs.and_then(|bound| bound.0),
+                tasks: tasks.and_then(|bound| bound.0),
+                unlimited_runs: is_unbound(runs),
+                unlimited_tasks: is_unbound(tasks),
+                stored_bytes: stored.and_then(|bound| bound.0).map(ByteSize::get),
+                unlimited_stored: stored == Some(Bound(None)),
+                gpus: gpus.and_then(|bound| bound.0),
+                unlimited_gpus: is_unbound(gpus),
+            };
+            let client = env.client().await?;
+            let quota = client
+                .write(|client| {
+                    let (mut fleet, request) = (client.fleet(), request.clone());
+                    async move { fleet.set_quota(request).await }
+                })
+                .await?;
+            List { index: 0, items: vec![quota] }
+        }
+    };
+    env.printer.show(&list)?;
+    list.items.iter().filter_map(slip).for_each(|slip| env.printer.warn(&slip));
+    Ok(Exit::OK)
+}
+
+/// What is said of a quota whose project's name may be a slip. Scripts set quotas before anybody comes, so it is no error.
+fn slip(quota: &v1::Quota) -> Option<String> {
+    let v1::Quota { name, runs, tasks, gpus, stored_bytes, is_new, .. } = quota;
+    let is_bound = runs.or(*tasks).or(*gpus).is_some() || stored_bytes.is_some();
+    (*is_new && is_bound).then(|| {
+        format!(
+            "the quota is set, but project {name} has never had a run, a user or anything stored; if its name is a slip, `none` for each number takes the quota back"
+        )
+    })
+}
+
+impl Listed for v1::Quota {
+    const MESSAGE: &'static str = "Quota";
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn table(items: &[Self], _look: &Look) -> Table {
+        let columns = [
+            Column::new("PROJECT"),
+            Column::new("RUNS"),
+            Column::new("MOST RUNS"),
+            Column::new("TASKS"),
+            Column::new("MOST TASKS"),
+            Column::new("GPUS"),
+            Column::new("MOST GPUS"),
+            Column::new("STORED"),
+            Column::new("MOST STORED"),
+        ];
+        let mut table = Table::new(columns, "No project holds anything, or has a quota.");
+        let most = |bound: Option<u32>| bound.map_or_else(|| "-".to_owned(), |n| n.to_string());
+        for quota in items {
+            let used = quota.stored_bytes_used;
+            let stored = match quota.stored_bytes {
+                Some(most) if used >= most => {
+                    Cell::with_raw(format!("{} (full)", bytes(used)), used).toned(Tone::Bad)
+                }
+                _ => Cell::bytes(used),
+            };
+            table.row([
+                Cell::new(&quota.name),
+                Cell::new(quota.runs_used),
+                Cell::new(most(quota.runs)),
+                Cell::new(quota.tasks_used),
+                Cell::new(most(quota.tasks)),
+                Cell::new(quota.gpus_used),
+                Cell::new(most(quota.gpus)),
+                stored,
+                Cell::new(quota.stored_bytes.map_or_else(|| "-".to_owned(), bytes)),
+            ]);
+        }
+        table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_nobody_knows_is_told() {
+        let quota = |runs, is_new| {
+            slip(&v1::Quota { name: "visoin".into(), runs, is_new, ..Default::default() })
+        };
+        let told = quota(Some(3), true).expect("it may be a slip");
+        assert!(told.contains("project visoin has never had a run"), "{told}");
+        assert_eq!((quota(Some(3), false), quota(None, true)), (None, None), "it was taken back");
+    }
+
+    #[test]
+    fn a_bound_is_a_number_or_none() {
+        assert_eq!("0".parse(), Ok(Bound(Some(0))));
+        assert_eq!("none".parse::<Bound>(), Ok(Bound(None)));
+        assert_eq!("2TB".parse(), Ok(Bound(Some(ByteSize(2_000_000_000_000)))));
+        assert_eq!("none".parse(), Ok(Bound::<ByteSize>(None)));
+        for text in ["", "-1", "all", "4294967296"] {
+            assert!(text.parse::<Bound>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! `runyard secrets`: what stages of a project are given, and nobody can read back; and the key that seals it.
+
+use std::io::IsTerminal as _;
+
+use runyard_client::Env;
+use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_output::{Cell, Column, Look, Table};
+use runyard_pipeline::SecretName;
+use runyard_proto::v1;
+use serde_json::json;
+
+use crate::commands::list::{List, Listed};
+use crate::commands::stdin;
+
+/// Flags of `secrets`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Set a secret of the project; its value comes from stdin or a prompt, and is never shown again
+    Set {
+        /// Also the variable in which stages find it, such as HF_TOKEN
+        name: String,
+    },
+    /// List the names of the project's secrets
+    Ls,
+    /// Remove a secret; stages that name it can't start any more
+    Rm {
+        /// As `secrets ls` lists it
+        name: String,
+    },
+    /// Seal secrets, authorities and backups of the whole group with another key from now on
+    RotateKey,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    match args.verb {
+        Verb::Set { name } => {
+            // Before the value is asked for.
+            SecretName::new(&name).context(Kind::Usage, || "the name is refused".into())?;
+            let value = value(env, &name)?;
+            let client = env.client().await?;
+            let set = client
+                .write(|client| {
+                    let (mut fleet, project) = (client.fleet(), env.project.clone());
+                    let value = value.clone().into_bytes().into();
+                    let request = v1::SetSecretRequest { project, name: name.clone(), value };
+                    async move { fleet.set_secret(request).await }
+                })
+                .await?;
+            env.printer.show(&List { index: 0, items: vec![set] })?;
+            env.printer.next(&format!(
+                "`secrets: [{name}]` at the top of runyard.yaml, and at each stage that needs it"
+            ));
+        }
+        Verb::Ls => {
+            let client = env.reader().await?;
+            let read = client.read(|client| {
+                let (mut fleet, project) = (client.fleet(), client.project);
+                async move { fleet.list_secrets(v1::ListSecretsRequest { project }).await }
+            });
+            let answer = read.await?;
+            env.printer.show(&List { index: answer.index, items: answer.items })?;
+        }
+        Verb::Rm { name } => {
+            env.confirm(&format!("remove the secret {name} of project {}?", env.project))?;
+            let client = env.client().await?;
+            client
+                .write(|client| {
+                    let (mut fleet, project) = (client.fleet(), env.project.clone());
+                    let request = v1::RemoveSecretRequest { project, name: name.clone() };
+                    async move { fleet.remove_secret(request).await }
+                })
+                .await
+                .map_err(|error| match error.kind {
+                    Kind::NotFound => error.help("`runyard secrets ls` lists them"),
+                    _ => error,
+                })?;
+            env.printer.note(&format!("the secret {name} is removed"));
+            env.printer.answer(&json!({ "name": name, "removed": true }))?;
+        }
+        Verb::RotateKey => {
+            let client = env.client().await?;
+            let rotated = client.write(|client| {
+                let mut fleet = client.fleet();
+                async move { fleet.rotate_sealing_key(v1::RotateSealingKeyRequest {}).await }
+            });
+            let key = rotated.await?.key;
+            // Who keeps only the old one can't open what is saved from now on.
+            env.printer.warn(&format!(
+                "the group has sealing key {key} now: copy `sealing.key` anew from a coordinator's directory to where you keep it, for backups from now on don't open with the old copy"
+            ));
+            env.printer.answer(&json!({ "key": key }))?;
+        }
+    }
+    Ok(Exit::OK)
+}
+
+/// The value, without the line's end that an editor or `echo` puts behind it.
+fn value(env: &Env, name: &str) -> Result<String> {
+    let mut value = if std::io::stdin().is_terminal() {
+        stdin::hidden(env, &format!("the value of {name}"))?
+    } else {
+        stdin::text()?
+    };
+    let end = value.strip_suffix('\n').map(|text| text.strip_suffix('\r').unwrap_or(text).len());
+    value.truncate(end.unwrap_or(value.len()));
+    if value.is_empty() {
+        return Err(Error::usage("the secret is empty")
+            .help(format!("`runyard secrets set {name} < FILE`, or paste it when asked")));
+    }
+    Ok(value)
+}
+
+impl Listed for v1::SecretInfo {
+    const MESSAGE: &'static str = "SecretInfo";
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn table(items: &[Self], look: &Look) -> Table {
+        let columns =
+            [Column::new("NAME"), Column::whole("SET"), Column::new("BY"), Column::new("REVISION")];
+        let mut table = Table::new(columns, "No secrets.");
+        for secret in items {
+            table.row([
+                Cell::new(&secret.name),
+                Cell::time(look, secret.set_ms),
+                Cell::new(&secret.set_by),
+                Cell::new(secret.revision),
+            ]);
+        }
+        table
+    }
+}

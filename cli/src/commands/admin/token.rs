@@ -1,0 +1,368 @@
+//! `runyard token`: tokens of users, agents and coordinators.
+
+use std::time::Duration;
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Error, Exit, Result};
+use runyard_output::{Cell, Column, Look, Output, Table, json_of, plain, time};
+use runyard_proto::v1;
+use runyard_transport::token::{JoinToken, UserToken};
+use runyard_types::{Price, Taint};
+use serde_json::{Value, json};
+
+use super::user::{Role, named_project};
+use crate::commands::list::List;
+use crate::commands::value_parsers::parse_duration;
+
+/// Flags of `token`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Make a token; it is printed once and stored hashed
+    Create {
+        /// For a user, or for one agent or coordinator to join with
+        #[arg(value_enum, default_value = "user")]
+        kind: Kind,
+        /// The user whose it is; for others a note
+        #[arg(default_value = "")]
+        name: String,
+        /// The same as `user NAME`
+        #[arg(long, value_name = "NAME", conflicts_with = "name")]
+        user: Option<String>,
+        /// The most that it opens, whatever its user may; with --project in that project alone
+        #[arg(long, value_enum)]
+        role: Option<Role>,
+        /// How long it is good for; a user's token for ever, if not given
+        #[arg(long, alias = "ttl", value_name = "DURATION", value_parser = parse_duration)]
+        expires: Option<Duration>,
+        #[command(flatten)]
+        binding: Binding,
+    },
+    /// List tokens (never their secrets)
+    Ls,
+    /// Make a token worthless, at once
+    Revoke {
+        /// The token's id, as `token ls` lists it, or enough of its beginning
+        id: String,
+    },
+}
+
+/// What is true of the node that joins with the token, whatever its agent says.
+#[derive(Debug, clap::Args)]
+struct Binding {
+    /// For an agent: a label that the node has, whatever it says; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    labels: Vec<(String, String)>,
+    /// For an agent: a network that the node is in, and in no others than those named so
+    #[arg(long = "network", value_name = "NAME")]
+    networks: Vec<String>,
+    /// For an agent: how many of the node's GPUs are used at most
+    #[arg(long, value_name = "N")]
+    gpus: Option<u32>,
+    /// For an agent: keeps away what does not tolerate this, whatever it says; may be repeated
+    #[arg(long = "taint", value_name = "KEY[=VALUE]")]
+    taints: Vec<Taint>,
+}
+
+fn label(text: &str) -> Result<(String, String), String> {
+    let found = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    let (key, value) = found.ok_or_else(|| "a label is KEY=VALUE".to_owned())?;
+    Price::check_label(key, value).map_err(|error| error.to_string())?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+impl Binding {
+    /// As the coordinators take it; `None` if it says nothing.
+    fn asked(self) -> Option<v1::NodeBinding> {
+        let Self { labels, networks, gpus: devices, taints } = self;
+        let (labels, taints) =
+            (labels.into_iter().collect(), taints.into_iter().map(String::from).collect());
+        let asked = v1::NodeBinding { labels, networks, devices, taints };
+        (asked != v1::NodeBinding::default()).then_some(asked)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Kind {
+    User,
+    Agent,
+    /// A further coordinator
+    Peer,
+}
+
+impl Kind {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::User => "user",
+            Self::Agent => "agent",
+            Self::Peer => "peer",
+        }
+    }
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = match args.verb {
+        Verb::Ls => env.reader().await?,
+        Verb::Create { .. } | Verb::Revoke { .. } => env.client().await?,
+    };
+    match args.verb {
+        Verb::Create { kind, name, user, role, expires, binding } => {
+            if user.is_some() && kind != Kind::User {
+                return Err(Error::usage("--user is for the token of a user"));
+            }
+            if matches!(role, Some(Role::None)) {
+                return Err(Error::usage("a token without a role would open nothing"));
+            }
+            let request = v1::CreateTokenRequest {
+                kind: kind.as_str().to_owned(),
+                name: user.unwrap_or(name),
+                ttl_ms: expires.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+                project: if kind == Kind::User { named_project(env) } else { String::new() },
+                role: role.map_or("", Role::as_str).to_owned(),
+                binding: binding.asked(),
+            };
+            create(&client, env, kind, request).await?;
+        }
+        Verb::Ls => {
+            let answer = list(&client, named_project(env)).await?;
+            env.printer.show(&Tokens(List { index: answer.index, items: answer.items }))?;
+        }
+        Verb::Revoke { id } => {
+            let listed = list(&client, named_project(env)).await?.items;
+            let id = whole(id_of(&id), &listed)?;
+            env.confirm(&format!("make token {id} worthless, for whoever uses it?"))?;
+            let revoked = client.write(|client| {
+                let (mut fleet, id, project) = (client.fleet(), id.clone(), named_project(env));
+                async move { fleet.revoke_token(v1::RevokeTokenRequest { id, project }).await }
+            });
+            revoked.await.map_err(|error| match error.kind {
+                runyard_errors::Kind::NotFound => error.help("`runyard token ls` lists them"),
+                _ => error,
+            })?;
+            env.printer.note(&format!("token {id} is revoked"));
+            env.printer.answer(&json!({ "id": id, "revoked": true }))?;
+        }
+    }
+    Ok(Exit::OK)
+}
+
+async fn list(client: &Client, project: String) -> Result<v1::ListTokensResponse> {
+    let read = client.read(|client| {
+        let (mut fleet, project) = (client.fleet(), project.clone());
+        async move { fleet.list_tokens(v1::ListTokensRequest { project }).await }
+    });
+    read.await
+}
+
+/// Characters of an id that are enough to look for.
+const PREFIX_MIN: usize = 4;
+
+/// The id that begins so. What is the beginning of none, the coordinator refuses.
+fn whole(text: String, tokens: &[v1::TokenInfo]) -> Result<String> {
+    let ids = tokens.iter().map(|token| token.id.as_str());
+    let found: Vec<&str> = ids.filter(|id| id.starts_with(&text)).collect();
+    match found.as_slice() {
+        [] => Ok(text),
+        all if all.contains(&text.as_str()) || text.len() < PREFIX_MIN => Ok(text),
+        [one] => Ok((*one).to_owned()),
+        several => Err(Error::usage(format!("{} tokens' ids begin with `{text}`", several.len()))
+            .help(format!("write more of it: {}", several[..several.len().min(5)].join(", ")))),
+    }
+}
+
+async fn create(
+    client: &Client,
+    env: &Env,
+    kind: Kind,
+    request: v1::CreateTokenRequest,
+) -> Result<()> {
+    let created = client.write(|client| {
+        let (mut fleet, request) = (client.fleet(), request.clone());
+        async move { fleet.create_token(request).await }
+    });
+    let created = created.await.map_err(|error| match error.kind {
+        runyard_errors::Kind::NotFound if kind == Kind::User => error.help(format!(
+            "`runyard user set {} --role submitter --project NAME` makes the user known",
+            plain(&request.name)
+        )),
+        _ => error,
+    })?;
+    if is_narrowed(&request) {
+        check_narrowed(client, &request, &created.id).await?;
+    }
+    if env.printer.structured() {
+        return env.printer.answer(&json_of("CreateTokenResponse", &created)?);
+    }
+    env.printer.data(format!("{}\n", created.token).as_bytes())?;
+    let until = match created.expires_ms {
+        0 => String::new(),
+        at => format!(", good until {}", time(at)),
+    };
+    env.printer.note(&format!("token {}{until}; it is not shown again", created.id));
+    match kind {
+        Kind::Agent => env.printer.next("runyard agent --join TOKEN@HOST:PORT"),
+        Kind::Peer => env.printer.next("runyard server join TOKEN@HOST:PORT"),
+        Kind::User => env.printer.next("runyard login HOST:PORT --pin SHA256 (paste it when asked; `runyard cert ls` has the pin)"),
+    }
+    Ok(())
+}
+
+fn is_narrowed(request: &v1::CreateTokenRequest) -> bool {
+    !request.role.is_empty() || !request.project.is_empty() || request.binding.is_some()
+}
+
+/// A coordinator of an older version does not see what a token is to be kept to, and makes one that
+/// opens everything. Such a one is worthless before anybody has it.
+async fn check_narrowed(client: &Client, request: &v1::CreateTokenRequest, id: &str) -> Result<()> {
+    let listed = list(client, request.project.clone()).await;
+    let wrong = match listed {
+        Ok(listed)
+            if listed.items.iter().any(|made| made.id == id && is_as_asked(request, made)) =>
+        {
+            return Ok(());
+        }
+        Ok(_) => Error::failed(
+            "the coordinator is too old to keep a token to less, and made one that opens everything",
+        )
+        .help("upgrade all coordinators first"),
+        Err(error) => error,
+    };
+    let revoked = client.write(|client| {
+        let (mut fleet, id, project) = (client.fleet(), id.to_owned(), request.project.clone());
+        async move { fleet.revoke_token(v1::RevokeTokenRequest { id, project }).await }
+    });
+    Err(match revoked.await {
+        Ok(_) => wrong,
+        Err(_) => wrong.help(format!(
+            "token {id} could not be checked, nor revoked: do that with `runyard token revoke {id}`"
+        )),
+    })
+}
+
+fn is_as_asked(request: &v1::CreateTokenRequest, made: &v1::TokenInfo) -> bool {
+    made.role == request.role && made.project == request.project && made.binding == request.binding
+}
+
+/// The id of what may be a whole token: the secret stays here.
+fn id_of(text: &str) -> String {
+    let user = text.parse().map(|token: UserToken| token.id);
+    let id = user.or_else(|_| text.parse().map(|token: JoinToken| token.id));
+    id.map_or_else(|_| text.to_owned(), |id| id.to_string())
+}
+
+struct Tokens(List<v1::TokenInfo>);
+
+impl Output for Tokens {
+    fn json(&self) -> Result<Value> {
+        self.0.to_json("TokenInfo")
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.items.iter().map(|token| token.id.clone()).collect()
+    }
+
+    fn table(&self, look: &Look) -> Table {
+        let columns = [
+            Column::whole("ID"),
+            Column::new("KIND"),
+            Column::new("NAME"),
+            Column::new("STATE"),
+            Column::wide_if("AGE", look.width.is_some_and(|width| width < 100)),
+            Column::whole("EXPIRES"),
+            Column::new("OPENS"),
+        ];
+        let mut table = Table::new(columns, "No tokens.");
+        for token in &self.0.items {
+            let expired = token.expires_ms > 0 && token.expires_ms <= look.now_ms;
+            let state = match (token.revoked, token.used, expired) {
+                (true, ..) => "revoked",
+                (_, true, _) => "used",
+                (_, _, true) => "expired",
+                _ => "open",
+            };
+            table.row([
+                Cell::new(&token.id),
+                Cell::new(&token.kind),
+                Cell::new(&token.name),
+                Cell::state(state),
+                Cell::age(look, token.created_ms),
+                Cell::time(look, token.expires_ms),
+                Cell::new(opens(token)),
+            ]);
+        }
+        table
+    }
+}
+
+/// What it was made for: the most that it opens.
+fn opens(token: &v1::TokenInfo) -> String {
+    let place = match token.project.as_str() {
+        "" => String::new(),
+        project => format!("in {project}"),
+    };
+    if let Some(v1::NodeBinding { labels, networks, devices, taints }) = &token.binding {
+        let labels = labels.iter().map(|(key, value)| format!("{key}={value}"));
+        let networks = networks.iter().map(|name| format!("in {name}"));
+        let devices = devices.map(|most| format!("{most} GPUs at most"));
+        let taints = taints.iter().map(|taint| format!("tainted {taint}"));
+        let all: Vec<String> = labels.chain(networks).chain(devices).chain(taints).collect();
+        return format!("a way in, once: {}", all.join(", "));
+    }
+    match (token.kind.as_str(), token.role.as_str(), place) {
+        ("user", "", place) if place.is_empty() => "what its user may".to_owned(),
+        ("user", "", place) => format!("what its user may {place}"),
+        ("user", role, place) => format!("{role} {place}").trim_end().to_owned(),
+        _ => "a way in, once".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_revoked_by_its_id_whatever_is_pasted() {
+        let token = UserToken::generate();
+        assert_eq!(id_of(&token.expose()), token.id.as_str());
+        assert_eq!(id_of(token.id.as_str()), token.id.as_str());
+        assert_eq!(id_of("digits"), "digits");
+    }
+
+    #[test]
+    fn the_beginning_of_an_id_is_enough_where_it_is_that_of_one() {
+        let token = |id: &str| v1::TokenInfo { id: id.into(), ..Default::default() };
+        let tokens = [token("abcd1"), token("abcd2"), token("abcd22"), token("xyzw1")];
+        let of = |text: &str| whole(text.to_owned(), &tokens);
+        assert_eq!(of("xyzw").expect("one"), "xyzw1");
+        assert_eq!(of("abcd2").expect("its whole id"), "abcd2");
+        assert_eq!(of("x").expect("too short to be meant"), "x");
+        assert_eq!(of("nope").expect("none"), "nope");
+        let several = of("abcd").expect_err("three").render();
+        assert!(several.contains("3 tokens") && several.contains("abcd1, abcd2"), "{several}");
+    }
+
+    #[test]
+    fn a_token_that_opens_more_than_was_asked_is_told() {
+        let request = v1::CreateTokenRequest {
+            role: "viewer".into(),
+            project: "vision".into(),
+            ..v1::CreateTokenRequest::default()
+        };
+        let made = |role: &str, project: &str| v1::TokenInfo {
+            role: role.into(),
+            project: project.into(),
+            ..v1::TokenInfo::default()
+        };
+        assert!(is_narrowed(&request) && !is_narrowed(&v1::CreateTokenRequest::default()));
+        assert!(is_as_asked(&request, &made("viewer", "vision")));
+        // As a coordinator of a version before lists it.
+        assert!(!is_as_asked(&request, &made("", "")));
+        assert!(!is_as_asked(&request, &made("viewer", "")));
+    }
+}

@@ -1,0 +1,480 @@
+//! `runyard agent`: this host's devices, offered to a group; `runyard agent upgrade`: as another version.
+
+mod reexec;
+mod remote_upgrade;
+mod status_file;
+mod supervise;
+mod systemd_unit;
+mod upgrade;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use runyard_client::{Env, split_addresses};
+use runyard_daemon::{Account, AgentError, Config, OwnLog, Phase, StageUsers, checkup};
+use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_transport::task;
+use runyard_transport::token::JoinToken;
+use runyard_types::{ByteSize, CpuMilli, NodeName, Price, ProjectName, Taint};
+use tokio::sync::watch;
+
+use self::reexec::Again;
+pub(super) use self::reexec::{current_binary, exec_binary};
+use self::status_file::Running;
+pub(crate) use self::upgrade::version_of;
+use super::server::state_dir;
+use super::signals;
+use crate::allocator::give_back_at_rest;
+use crate::commands::value_parsers::{parse_duration, parse_size};
+use crate::hardening::keep_memory_private;
+use crate::logging::start_daemon_logging;
+use crate::sd_notify::Manager;
+
+/// Where the agent works that the packages and the install script set up for a whole host.
+const INSTALLED: &str = "/var/lib/runyard/agent";
+/// A check takes a second or two.
+const GPU_CHECKS_MIN: Duration = Duration::from_secs(10);
+
+/// Flags of `agent`.
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    #[command(flatten)]
+    offer: Offer,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Put another version in place on this host; its workers run on, and the old one returns if that does not come up
+    Upgrade(upgrade::Args),
+}
+
+#[derive(Debug, clap::Args)]
+struct Dir {
+    /// The agent's own directory [default: $XDG_STATE_HOME/runyard/agent]
+    #[arg(long, value_name = "DIR", env = "RUNYARD_AGENT_DIR", hide_env_values = true)]
+    dir: Option<PathBuf>,
+}
+
+impl Dir {
+    fn resolve(self) -> Result<PathBuf> {
+        match self.dir {
+            Some(dir) => Ok(dir),
+            None => state_dir("agent"),
+        }
+    }
+}
+
+#[derive(Debug, clap::Args)]
+struct Offer {
+    #[command(flatten)]
+    dir: Dir,
+    /// Join a group; needed once (`runyard token create agent`)
+    #[arg(long, value_name = "TOKEN@HOST:PORT", env = "RUNYARD_JOIN", hide_env_values = true)]
+    join: Option<String>,
+    /// The node's name [default: the host's]
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// Offer so many simulated GPUs in place of the host's own
+    #[arg(long, value_name = "N")]
+    simulate_gpus: Option<u32>,
+    /// CPUs to offer [default: all]
+    #[arg(long, value_name = "N", value_parser = cpus)]
+    cpus: Option<CpuMilli>,
+    /// Memory to offer, e.g. 64GB [default: all]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    memory: Option<ByteSize>,
+    /// What the node is known by, so that stages can ask for it by `resources: labels:`; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE")]
+    labels: Vec<String>,
+    /// Keep away what does not tolerate this, by `tolerations:`; may be repeated
+    #[arg(long = "taint", value_name = "KEY[=VALUE]")]
+    taints: Vec<Taint>,
+    /// A network that it shares with other nodes: a gang forms within one, and stages name it by
+    /// `network:`; one that is called as an interface of this host, such as ib0, is used by that; may be
+    /// repeated [default: one that all nodes without a name share]
+    #[arg(long = "network", value_name = "NAME")]
+    networks: Vec<String>,
+    /// Where other nodes reach this one [default: found from its way to the coordinators]
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
+    /// When this host goes, in seconds since 1970, as at the end of a Slurm job: only stages come here whose
+    /// `timeout:` ends before
+    #[arg(long, value_name = "TIME")]
+    until: Option<u64>,
+    /// Answer requests to deployed models here
+    #[arg(long, value_name = "IP:PORT")]
+    gateway: Option<SocketAddr>,
+    /// Answer `/metrics` for Prometheus here, to anybody who gets there
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: Option<SocketAddr>,
+    /// How often GPUs that nobody uses compute for a moment, to see whether they are well: a duration, or `never`
+    #[arg(long, value_name = "EVERY", value_parser = gpu_checks, default_value = "1h")]
+    gpu_checks: OrNever,
+    /// Folders below which `mount:` inputs may lie; may be repeated
+    #[arg(long = "mount", value_name = "DIR")]
+    mounts: Vec<PathBuf>,
+    /// How much the cache of code and inputs may take, and again as much for Python environments
+    #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "20GiB")]
+    cache: ByteSize,
+    /// Keep no code, input, Python environment or image of stages that nobody has used for so long: a duration, or `never`
+    #[arg(long, value_name = "AGE", value_parser = or_never, default_value = "90d")]
+    cache_age: OrNever,
+    /// Where Python environments are kept; agents of one host may share it [default: in the agent's directory]
+    #[arg(long, value_name = "DIR", env = "RUNYARD_ENVIRONMENTS", hide_env_values = true)]
+    environments: Option<PathBuf>,
+    /// A cgroup beside the agent's own, by its name, for those of its workers (v2): a service manager can
+    /// then start the agent again while they run [default: within its own]
+    #[arg(long, value_name = "NAME", env = "RUNYARD_WORKERS_CGROUP", hide_env_values = true)]
+    workers_cgroup: Option<String>,
+    /// Run stages as this user of the host, which only root can, and those of a project as a user of its own; may be
+    /// repeated [default: the agent's own]
+    #[arg(
+        long = "stage-user",
+        value_name = "[PROJECT=]NAME",
+        value_delimiter = ',',
+        env = "RUNYARD_STAGE_USER",
+        hide_env_values = true
+    )]
+    stage_users: Vec<String>,
+    /// Take no upgrades from the group (`runyard nodes upgrade`): whoever looks after this host does them
+    #[arg(long)]
+    no_upgrades: bool,
+    /// Start the agent again whenever it ends, and stop its workers at the end of this process: for the first one of
+    /// a pod or a Slurm job
+    #[arg(long)]
+    supervise: bool,
+    /// With --supervise: what the workers have to end in order, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    grace: u64,
+}
+
+fn cpus(text: &str) -> Result<CpuMilli, String> {
+    CpuMilli::parse(text).map_err(|error| error.to_string())
+}
+
+/// After how long something is done; `None`: never.
+#[derive(Debug, Clone, Copy)]
+struct OrNever(Option<Duration>);
+
+fn or_never(text: &str) -> Result<OrNever, String> {
+    match text {
+        "never" => Ok(OrNever(None)),
+        text => parse_duration(text).map(|after| OrNever(Some(after))),
+    }
+}
+
+fn gpu_checks(text: &str) -> Result<OrNever, String> {
+    match or_never(text)? {
+        OrNever(Some(every)) if every < GPU_CHECKS_MIN => {
+            Err(format!("{GPU_CHECKS_MIN:?} at least, or `never`"))
+        }
+        every => Ok(every),
+    }
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let offer = match args.verb {
+        Some(Verb::Upgrade(args)) => return upgrade::run(args, env).await,
+        None => args.offer,
+    };
+    let (global, _) = env.settings();
+    if offer.supervise {
+        start_daemon_logging(global.verbose, global.color, None);
+        keep_memory_private();
+        return supervise::run(offer.dir.resolve()?, Duration::from_secs(offer.grace)).await;
+    }
+    reexec::reap_inherited_children();
+    let log = OwnLog::default();
+    start_daemon_logging(global.verbose, global.color, Some(log.clone()));
+    keep_memory_private();
+    // Its workers are not its children: they go on whatever becomes of it.
+    let stop = signals::stop_on_signals(true)?;
+    let reexec_request = Again::on_signal(stop.clone())?;
+    let leave = supervise::leave_on_signal()?;
+    let takes_upgrades = !offer.no_upgrades;
+    let mut config = Config { log, leave, ..config(offer)? };
+    config.upgrades = takes_upgrades.then(|| remote_upgrade::take(config.state_dir.clone()));
+    let manager = Manager::from_environment();
+    manager.show_life();
+    let running = Running::now(reexec_request.program());
+    drop(task::spawn(
+        "phase",
+        tell(manager, running, config.phase.subscribe(), config.state_dir.clone()),
+    ));
+    give_back_at_rest();
+    runyard_daemon::run(config, stop).await.map_err(explain)?;
+    reexec_request.exec_if_requested()?;
+    Ok(Exit::OK)
+}
+
+/// Tells whoever looks after this process how far the agent is.
+async fn tell(
+    manager: Manager,
+    mut running: Option<Running>,
+    mut phase: watch::Receiver<Phase>,
+    dir: PathBuf,
+) {
+    while phase.changed().await.is_ok() {
+        let now = *phase.borrow_and_update();
+        manager.ready(match now {
+            Phase::Starting => continue,
+            Phase::Alone => "no coordinator answers; workers run on",
+            Phase::Connected => "connected",
+        });
+        if let Some(running) = &mut running {
+            running.write(&dir, now);
+        }
+    }
+}
+
+/// Where the agent of this host works, if it has one and nobody has put it elsewhere by a flag. Of several, the one that runs
+/// counts, and else this user's own.
+pub(crate) fn own_dir() -> Option<PathBuf> {
+    let named = std::env::var_os("RUNYARD_AGENT_DIR").filter(|dir| !dir.is_empty());
+    let usual = || [Some(INSTALLED.into()), state_dir("agent").ok()];
+    let all = named.map_or_else(usual, |dir| [Some(dir.into()), None]);
+    let is_at_work = |dir: &PathBuf| {
+        Running::read(dir).ok().flatten().is_some_and(|agent| agent.process.is_alive())
+    };
+    all.into_iter().flatten().filter(|dir| checkup::is_agent(dir)).max_by_key(is_at_work)
+}
+
+fn config(args: Offer) -> Result<Config> {
+    let dir = args.dir.resolve()?;
+    let name = match args.node {
+        Some(name) => name,
+        None => host_name()?,
+    };
+    let node = NodeName::new(&name).map_err(|error| {
+        Error::usage(format!("--node: {error}")).help("give a name with --node NAME")
+    })?;
+    let (join, addresses) = match &args.join {
+        Some(text) => {
+            let (token, addresses) = split_join(text, "agent")?;
+            (Some(token), addresses)
+        }
+        None => (None, Vec::new()),
+    };
+    for mount in &args.mounts {
+        if !mount.is_absolute() {
+            return Err(Error::usage(format!("--mount {}: the path is relative", mount.display()))
+                .help("name a folder of this host from its root"));
+        }
+    }
+    let mut config = Config::new(dir, addresses, node);
+    config.join = join;
+    config.simulated_devices = args.simulate_gpus;
+    config.cpu = args.cpus;
+    config.memory = args.memory;
+    config.labels = labels(&args.labels)?;
+    config.taints = args.taints;
+    config.networks = args.networks;
+    config.address = args.advertise;
+    config.until_ms = args.until.map_or(0, |seconds| seconds.saturating_mul(1_000));
+    config.gateway = args.gateway;
+    config.metrics = args.metrics;
+    config.gpu_checks = args.gpu_checks.0;
+    config.mounts = args.mounts;
+    config.cache_bytes = args.cache.get();
+    config.cache_age = args.cache_age.0;
+    config.environments = args.environments;
+    config.workers_cgroup = args.workers_cgroup.map(cgroup_name).transpose()?;
+    config.version = runyard_server::VERSION.to_owned();
+    config.stage_users = stage_users(&args.stage_users)?;
+    Ok(config)
+}
+
+/// `TOKEN@HOST:PORT[,HOST:PORT]` for an `agent` or a `peer`; an error does not show the token.
+pub(super) fn split_join(text: &str, who: &str) -> Result<(JoinToken, Vec<String>)> {
+    let help = format!("write TOKEN@HOST:PORT with a token of `runyard token create {who}`");
+    let (token, addresses) = text
+        .trim()
+        .split_once('@')
+        .ok_or_else(|| Error::usage("the text to join with has no address").help(&help))?;
+    let token: JoinToken = token
+        .parse()
+        .context(Kind::Usage, || "the text to join with has no join token".into())
+        .map_err(|e| e.help(&help))?;
+    Ok((token, split_addresses(addresses)?))
+}
+
+/// As whom stages run, from `NAME` and `PROJECT=NAME`; empty ones say nothing.
+fn stage_users(given: &[String]) -> Result<StageUsers> {
+    let mut users = BTreeMap::new();
+    for text in given.iter().filter(|text| !text.is_empty()) {
+        let refused = |why: &str| Error::usage(format!("--stage-user {text}: {why}"));
+        let (project, name) = match text.split_once('=') {
+            Some((project, name)) => {
+                let project = ProjectName::new(project);
+                (Some(project.map_err(|error| refused(&error.to_string()))?), name)
+            }
+            None => (None, text.as_str()),
+        };
+        if users.insert(project, stage_user(name)?).is_some() {
+            return Err(refused("the same stages have a user already").help("name one of both"));
+        }
+    }
+    let others = users.remove(&None::<ProjectName>);
+    let projects: BTreeMap<_, _> =
+        users.into_iter().filter_map(|(project, user)| Some((project?, user))).collect();
+    match (others, projects.is_empty()) {
+        // Root is to be meant, not left over.
+        (None, false) => Err(Error::usage("--stage-user names no user for all other projects")
+            .help("name theirs as well, without a project: `--stage-user NAME`")),
+        (others, _) => Ok(StageUsers { others: others.flatten(), projects }),
+    }
+}
+
+/// The user that stages run as; `None`: it is this process's own.
+fn stage_user(name: &str) -> Result<Option<Account>> {
+    let refused = |why: &str| Error::usage(format!("--stage-user {name}: {why}"));
+    let found = Account::find(name)
+        .context(Kind::Failed, || "this host's users can't be asked for".into())?
+        .ok_or_else(|| {
+            refused("this host has no such user")
+                .help(format!(
+                    "make it: `useradd --system --shell /bin/bash {name} && usermod --expiredate 1 {name}`, by which ssh leads into \
+                     his stages and nobody gets on this host as him"
+                ))
+        })?;
+    let own = nix::unistd::Uid::effective();
+    match (found.user.uid == own.as_raw(), own.is_root()) {
+        (true, _) => Ok(None),
+        (false, true) => Ok(Some(found)),
+        (false, false) => Err(refused("only root runs stages as somebody else").help(
+            "leave it out, or RUNYARD_STAGE_USER empty: this agent's stages run as its own user",
+        )),
+    }
+}
+
+fn cgroup_name(name: String) -> Result<String> {
+    match name.is_empty() || name.contains('/') || name.starts_with('.') {
+        false => Ok(name),
+        true => {
+            Err(Error::usage(format!("--workers-cgroup {name}: this is no name of a neighbour"))
+                .help("name it without its path, as `runyard-workers.service`"))
+        }
+    }
+}
+
+fn labels(given: &[String]) -> Result<BTreeMap<String, String>> {
+    let pairs = given.iter().map(|text| match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => match Price::check_label(key, value) {
+            Ok(()) => Ok((key.to_owned(), value.to_owned())),
+            Err(error) => Err(Error::usage(format!("--label {text} says no price")).because(error)),
+        },
+        _ => {
+            Err(Error::usage(format!("--label {text} has no value"))
+                .help("write --label KEY=VALUE"))
+        }
+    });
+    pairs.collect()
+}
+
+/// The host's name up to its first dot, in lower case.
+fn host_name() -> Result<String> {
+    let name = nix::unistd::gethostname()
+        .context(Kind::Failed, || "this host's name is unknown".into())
+        .map_err(|error| error.help("give one with --node NAME"))?;
+    let name = name.to_string_lossy().to_lowercase();
+    Ok(name.split('.').next().unwrap_or_default().to_owned())
+}
+
+fn explain(error: AgentError) -> Error {
+    let (kind, help) = match &error {
+        AgentError::Locked(_) => (Kind::Conflict, "--dir DIR names another directory"),
+        AgentError::Io { .. } => {
+            (Kind::Failed, "the directory must be writable by this user; --dir names another")
+        }
+        AgentError::NotJoined => {
+            (Kind::Auth, "an admin makes one with `runyard token create agent`")
+        }
+        AgentError::Refused(_) => (
+            Kind::Auth,
+            "a join token is good once and for a short time; make a new one with `runyard token create agent`",
+        ),
+        AgentError::NameTaken(_) => (
+            Kind::Auth,
+            "--node NAME gives this host another name; if that node is this host, and its directory was lost, `runyard nodes rm NODE` removes it first; the join token is still good",
+        ),
+        AgentError::Gateway(_) => (Kind::Conflict, "--gateway IP:PORT names another address"),
+        AgentError::Metrics { .. } => (Kind::Conflict, "--metrics IP:PORT names another address"),
+        AgentError::Dial(_) => {
+            (Kind::Unreachable, "is the coordinator running, and the address right?")
+        }
+        _ => (Kind::Failed, "`runyard doctor` checks this host"),
+    };
+    Error::new(kind, error.to_string()).because(error).help(help)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_join_text_is_a_token_and_addresses_and_never_shown() {
+        let secret = "5a".repeat(20);
+        let token = format!("ry1.{}.0123456789abcdef.{secret}", "00".repeat(32));
+        for bad in [token.clone(), format!("{}@h:1", &token[1..]), format!("{token}@nowhere")] {
+            let error = split_join(&bad, "agent").expect_err("is refused").render();
+            assert!(!error.contains(&secret), "{error}");
+        }
+        if let Ok(parsed) = token.parse::<JoinToken>() {
+            let (read, addresses) =
+                split_join(&format!("{token}@a:7443,b:7443"), "agent").expect("reads");
+            assert_eq!(read.hash(), parsed.hash());
+            assert_eq!(addresses, ["a:7443", "b:7443"]);
+        } else {
+            panic!("the token of this test is none: {token}");
+        }
+    }
+
+    #[test]
+    fn who_finds_his_nodes_name_taken_needs_no_other_token() {
+        let said =
+            explain(AgentError::NameTaken("there is a node `gpu-7` already".into())).render();
+        assert!(said.contains("runyard nodes rm") && !said.contains("token create"), "{said}");
+    }
+
+    #[test]
+    fn a_project_has_one_user_and_the_others_one_that_is_named() {
+        let own = nix::unistd::Uid::effective().to_string();
+        let read = |given: &str| {
+            let given = given.replace("OWN", &own);
+            let given: Vec<String> = given.split(' ').map(str::to_owned).collect();
+            stage_users(&given).map_err(|error| error.render())
+        };
+        assert_eq!(read(""), Ok(StageUsers::default()));
+        assert_eq!(read("OWN"), Ok(StageUsers::default()), "it is who this process is");
+        let both = read("vision=OWN OWN").expect("reads");
+        assert!(both.others.is_none() && both.projects.contains_key("vision"), "{both:?}");
+        for (bad, word) in [
+            ("vision=OWN", "all other projects"),
+            ("OWN OWN", "have a user already"),
+            ("OWN vision=OWN vision=OWN", "have a user already"),
+            ("OWN Vision=OWN", "not a project name"),
+            ("OWN vision=no-such-user", "no such user"),
+        ] {
+            let refused = read(bad).expect_err(word);
+            assert!(refused.contains(word), "{refused}");
+        }
+    }
+
+    #[test]
+    fn labels_have_a_key_and_a_value() {
+        let read = labels(&["a=b".into(), "c=".into()]).expect("reads");
+        assert_eq!(
+            read.into_iter().collect::<Vec<_>>(),
+            [("a".into(), "b".into()), ("c".into(), String::new())]
+        );
+        for bad in ["=x", "x", "gpu-hour=cheap"] {
+            assert!(labels(&[bad.into()]).is_err(), "{bad}");
+        }
+    }
+}

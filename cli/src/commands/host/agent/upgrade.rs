@@ -1,0 +1,255 @@
+//! `runyard agent upgrade`: another version of the program under the agent of this host.
+
+use std::fs::File;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use nix::fcntl::{Flock, FlockArg};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use runyard_client::Env;
+use runyard_daemon::Upgraded;
+use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use serde_json::json;
+
+use super::Dir;
+use super::status_file::Running;
+use super::systemd_unit::Unit;
+
+/// Flags of `agent upgrade`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(flatten)]
+    dir: Dir,
+    /// The new `runyard`, as a file of this host [default: this program itself]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// How many seconds the new one may take to be where the old one was
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    within: u64,
+    /// Only if the new one says that it is this version
+    #[arg(long, value_name = "VERSION")]
+    expect: Option<String>,
+    /// The order of the group that this carries out, whose outcome is noted for it
+    #[arg(long, value_name = "NUMBER", hide = true)]
+    order: Option<u64>,
+}
+
+/// How often a look is taken at the agent.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A program that can run here says its version within this.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let (dir, order) = (args.dir.resolve()?, args.order);
+    let note = |done, failed| match order {
+        Some(order) => Upgraded { order, done, failed }
+            .note(&dir)
+            .context(Kind::Failed, || "the group can't be told what came of its order".into()),
+        None => Ok(()),
+    };
+    note(false, String::new())?;
+    let upgraded = upgrade(&dir, args.file, args.expect, Duration::from_secs(args.within)).await;
+    let failed = upgraded.as_ref().err().map(Error::to_single_line).unwrap_or_default();
+    note(upgraded.is_ok(), failed)?;
+    let Changed { from, to, program } = upgraded?;
+    if env.printer.structured() {
+        env.printer.answer(&json!({ "from": from, "to": to, "program": program }))?;
+    } else {
+        env.printer.data(format!("{from} → {to}  {}\n", program.display()).as_bytes())?;
+    }
+    Ok(Exit::OK)
+}
+
+struct Changed {
+    from: String,
+    to: String,
+    program: PathBuf,
+}
+
+async fn upgrade(
+    dir: &Path,
+    file: Option<PathBuf>,
+    expected: Option<String>,
+    within: Duration,
+) -> Result<Changed> {
+    let old = Running::read(dir)?.filter(|agent| agent.process.is_alive()).ok_or_else(|| {
+        Error::new(Kind::NotFound, format!("no agent runs in `{}`", dir.display()))
+            .help("--dir DIR names another directory; an agent that is stopped is upgraded by starting the new one")
+    })?;
+    let _alone = alone(dir)?;
+    let file = match file {
+        Some(file) => file,
+        None => std::env::current_exe()
+            .context(Kind::Failed, || "cannot find this program's own file".into())?,
+    };
+    let program = Program::new(&old.program);
+    let version = program.bring(&file).await?;
+    if let Some(expected) = expected.filter(|expected| *expected != version) {
+        program.forget_new();
+        let says = format!("`{}` is version {version}, not {expected}", file.display());
+        return Err(Error::failed(says).help("send the program again, or say which version it is"));
+    }
+    program.put()?;
+    // Asked while the old one lives: a service manager does not always start again what has ended.
+    let unit = Unit::of(old.process.pid);
+    let came = match ask(&old) {
+        Ok(()) => wait(dir, &old, &version, within).await,
+        Err(why) => Err(why),
+    };
+    if let Err(why) = came {
+        return Err(go_back(dir, &old, &program, unit.as_ref(), &why, within).await);
+    }
+    program.forget_old();
+    Ok(Changed { from: old.version, to: version, program: old.program })
+}
+
+/// Keeps a second upgrade of the same agent away: each would take the other's program for the old one.
+fn alone(dir: &Path) -> Result<Flock<File>> {
+    let file = File::options().create(true).append(true).open(dir.join("upgrade.lock"));
+    let file =
+        file.context(Kind::Failed, || format!("cannot upgrade the agent in `{}`", dir.display()))?;
+    Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| {
+        Error::new(Kind::Conflict, "this agent is being upgraded already")
+            .because(std::io::Error::from(errno))
+            .help("wait a minute; then it is the new version, or the old one again")
+    })
+}
+
+/// What a copy of `original` says of itself, which also shows that it can run here.
+pub(crate) async fn version_of(copy: &Path, original: &Path) -> Result<String> {
+    let failed = || format!("`{}` does not run on this host", original.display());
+    let help = "is it a `runyard` for this kind of machine, and this system not too old for it?";
+    let mut command = tokio::process::Command::new(copy);
+    command.args(["version", "--client", "-o", "json"]).kill_on_drop(true);
+    let said = tokio::time::timeout(VERSION_TIMEOUT, command.output())
+        .await
+        .map_err(|_| Error::failed(failed()).help(help))?
+        .context(Kind::Failed, failed)
+        .map_err(|error| error.help(help))?;
+    let answer: serde_json::Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
+    let version = answer["client"]["version"].as_str();
+    version.map(ToOwned::to_owned).ok_or_else(|| Error::failed(failed()).help(help))
+}
+
+/// Has an agent begin anew as what lies in its program's place.
+fn ask(agent: &Running) -> Result<(), String> {
+    let pid = agent.process.pid;
+    if !agent.process.is_alive() {
+        return Err(format!("process {pid} has ended"));
+    }
+    kill(Pid::from_raw(pid), Signal::SIGUSR2)
+        .map_err(|errno| format!("process {pid} can't be told: {}", errno.desc()))
+}
+
+/// Waits until another start than `old` has come as far, as this version.
+async fn wait(dir: &Path, old: &Running, version: &str, within: Duration) -> Result<(), String> {
+    let give_up = Instant::now() + within;
+    loop {
+        let now = Running::read(dir).ok().flatten();
+        let new = now.filter(|now| now.started_ms != old.started_ms);
+        match &new {
+            Some(new) if new.version == version && (new.connected || !old.connected) => {
+                return Ok(());
+            }
+            _ if Instant::now() < give_up => tokio::time::sleep(POLL_INTERVAL).await,
+            Some(_) => return Err(format!("it has no coordinator after {} s", within.as_secs())),
+            None => return Err(format!("it does not work after {} s", within.as_secs())),
+        }
+    }
+}
+
+/// Puts the old program back, and has it start.
+async fn go_back(
+    dir: &Path,
+    old: &Running,
+    program: &Program,
+    unit: Option<&Unit>,
+    why: &str,
+    within: Duration,
+) -> Error {
+    let failed = Error::failed(format!("the new version was not kept: {why}"));
+    if let Err(error) = program.put_back() {
+        return failed.because(error).help(format!(
+            "`{}` is the old program; put it in the place of `{}`",
+            program.old.display(),
+            program.path.display()
+        ));
+    }
+    let now = Running::read(dir).ok().flatten().unwrap_or_else(|| old.clone());
+    // Where the new one has ended, its service manager may take that for the last word.
+    if ask(&now).is_err()
+        && let Some(unit) = unit
+    {
+        unit.start().await;
+    }
+    match wait(dir, &now, &old.version, within).await {
+        Ok(()) => failed.help("the old version works again; the log of the agent says more"),
+        Err(_) => failed.help(format!(
+            "`{}` is the old version again, but the agent is down: start it; workers run on",
+            program.path.display()
+        )),
+    }
+}
+
+/// The file of an agent's program, with the one that was there before and the one that is to come.
+#[derive(Debug)]
+struct Program {
+    path: PathBuf,
+    old: PathBuf,
+    new: PathBuf,
+}
+
+impl Program {
+    fn new(path: &Path) -> Self {
+        // What a link names is replaced, not the link.
+        let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
+        Self { old: path.with_extension("old"), new: path.with_extension("new"), path }
+    }
+
+    /// Puts a copy of `file` beside it, where programs can be run, and asks that for its version.
+    async fn bring(&self, file: &Path) -> Result<String> {
+        let copy = || {
+            fs_err::copy(file, &self.new)?;
+            fs_err::set_permissions(&self.new, std::fs::Permissions::from_mode(0o755))?;
+            fs_err::File::open(&self.new)?.sync_all()
+        };
+        let version = match copy() {
+            Ok(()) => version_of(&self.new, file).await,
+            Err(error) => Err(not_put(error)),
+        };
+        version.inspect_err(|_| self.forget_new())
+    }
+
+    /// Puts what was brought in its place, at once and whole.
+    fn put(&self) -> Result<()> {
+        let put = || {
+            let _ = fs_err::remove_file(&self.old);
+            fs_err::hard_link(&self.path, &self.old)?;
+            fs_err::rename(&self.new, &self.path)
+        };
+        put().map_err(|error| {
+            self.forget_new();
+            not_put(error)
+        })
+    }
+
+    fn put_back(&self) -> std::io::Result<()> {
+        fs_err::rename(&self.old, &self.path)
+    }
+
+    fn forget_old(&self) {
+        let _ = fs_err::remove_file(&self.old);
+    }
+
+    fn forget_new(&self) {
+        let _ = fs_err::remove_file(&self.new);
+    }
+}
+
+fn not_put(error: std::io::Error) -> Error {
+    Error::failed("the new program can't be put in place; the agent goes on as it was")
+        .because(error)
+        .help("run this as the user who owns the program, as root usually")
+}

@@ -1,0 +1,313 @@
+//! `runyard server`: a coordinator; `runyard server init`: a new group; `runyard server join`: one more of a group.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use runyard_client::Env;
+use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_server::{
+    Ended, EnterError, GivenAuthority, InitError, ServerConfig, ServerError, Started,
+};
+use runyard_types::ByteSize;
+
+use super::agent::{current_binary, exec_binary, split_join};
+use super::signals;
+use crate::allocator::give_back_at_rest;
+use crate::commands::value_parsers::parse_size;
+use crate::hardening::keep_memory_private;
+use crate::logging::start_daemon_logging;
+use crate::sd_notify::Manager;
+
+/// Flags of `server`.
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    #[command(flatten)]
+    serve: Serve,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Make a new group: its keys, its empty log, its first token
+    Init {
+        #[command(flatten)]
+        dir: Dir,
+        #[command(flatten)]
+        given: Given,
+    },
+    /// Make the directory of a further coordinator of a group; then start it
+    Join {
+        #[command(flatten)]
+        dir: Dir,
+        /// What `runyard cluster add` prints: a token, and where the group is
+        #[arg(value_name = "TOKEN@HOST:PORT", env = "RUNYARD_JOIN", hide_env_values = true)]
+        join: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Dir {
+    /// The coordinator's own directory [default: $XDG_STATE_HOME/runyard/server]
+    #[arg(long, value_name = "DIR", env = "RUNYARD_SERVER_DIR", hide_env_values = true)]
+    dir: Option<PathBuf>,
+}
+
+/// A certificate authority of the operator's own.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Given {
+    /// Your own certificate authority instead of a new one, as PEM; with those above it, if clients are to be shown them
+    #[arg(long, value_name = "FILE", requires = "ca_key")]
+    ca_cert: Option<PathBuf>,
+    /// Its private key, as PEM (PKCS #8), which only you can read; each coordinator keeps a copy
+    #[arg(long, value_name = "FILE", requires = "ca_cert")]
+    ca_key: Option<PathBuf>,
+}
+
+impl Given {
+    pub(crate) fn is_given(&self) -> bool {
+        self.ca_cert.is_some()
+    }
+
+    pub(crate) fn authority(self) -> Option<GivenAuthority> {
+        self.ca_cert
+            .zip(self.ca_key)
+            .map(|(certificates, key)| GivenAuthority { certificates, key })
+    }
+}
+
+#[derive(Debug, clap::Args)]
+struct Serve {
+    #[command(flatten)]
+    dir: Dir,
+    /// Where users and agents are answered; port 0 takes a free one
+    #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7443")]
+    listen: SocketAddr,
+    /// A name or address under which others reach it, for its certificate; may be repeated
+    #[arg(long = "host", value_name = "HOST")]
+    hosts: Vec<String>,
+    /// How much memory it may have; near that it takes on nothing new [default: what its control group or the host has]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size, env = "RUNYARD_SERVER_MEMORY", hide_env_values = true)]
+    memory: Option<ByteSize>,
+    /// The folder of blobs that all coordinators share, as on NFS. Needed once: it is remembered, and what this one has to
+    /// itself is copied there first [default: the one of last time; for a first coordinator, a folder of its own]
+    #[arg(long, value_name = "DIR")]
+    blobs: Option<PathBuf>,
+    /// Where other coordinators are answered, once there may be any; port 0 takes a free one
+    #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7444")]
+    peer_listen: SocketAddr,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let (global, _) = env.settings();
+    start_daemon_logging(global.verbose, global.color, None);
+    match args.verb {
+        Some(Verb::Init { dir, given }) => init(&dir.resolve()?, given.authority().as_ref(), env),
+        Some(Verb::Join { dir, join }) => enter(&dir.resolve()?, &join, env).await,
+        None => serve(args.serve, env).await,
+    }
+}
+
+impl Dir {
+    pub(crate) fn resolve(self) -> Result<PathBuf> {
+        match self.dir {
+            Some(dir) => Ok(dir),
+            None => state_dir("server"),
+        }
+    }
+}
+
+/// `$XDG_STATE_HOME/runyard/WHAT`.
+pub(super) fn state_dir(what: &str) -> Result<PathBuf> {
+    let absolute =
+        |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    absolute("XDG_STATE_HOME")
+        .or_else(|| absolute("HOME").map(|home| home.join(".local/state")))
+        .map(|state| state.join("runyard").join(what))
+        .ok_or_else(|| {
+            Error::usage("neither XDG_STATE_HOME nor HOME is set")
+                .help("name a directory with --dir DIR")
+        })
+}
+
+fn init(dir: &Path, given: Option<&GivenAuthority>, env: &Env) -> Result<Exit> {
+    let made = runyard_server::init_under(dir, given).map_err(|error| explain(error.into()))?;
+    let dir = dir.display();
+    if env.printer.structured() {
+        let value = serde_json::json!({
+            "group": made.group,
+            "pin": made.pin,
+            "admin_token_file": made.admin_file,
+            "sealing_key_file": made.sealing_file,
+            "dir": dir.to_string(),
+            "ca_pem": made.ca_pem,
+        });
+        env.printer.answer(&value)?;
+        return Ok(Exit::OK);
+    }
+    env.printer.data(
+        format!(
+            "group        {}\ndirectory    {dir}\npin          {}\nadmin token  {} (mode 0600; keep it)\nsealing key  {} (mode 0600; keep a copy elsewhere: it opens backups)\n",
+            made.group,
+            made.pin,
+            made.admin_file.display(),
+            made.sealing_file.display()
+        )
+        .as_bytes(),
+    )?;
+    env.printer.next(&format!("runyard server --dir {dir}"));
+    env.printer.next(&format!(
+        "runyard login HOST:7443 --pin {} < {}",
+        made.pin,
+        made.admin_file.display()
+    ));
+    Ok(Exit::OK)
+}
+
+async fn enter(dir: &Path, join: &str, env: &Env) -> Result<Exit> {
+    let (token, addresses) = split_join(join, "peer")?;
+    let entered = runyard_server::enter(dir, &token, &addresses).await.map_err(refused)?;
+    let (dir, peer) = (dir.display(), format!("{:016x}", entered.peer));
+    if env.printer.structured() {
+        let value =
+            serde_json::json!({ "group": entered.group, "peer": peer, "dir": dir.to_string() });
+        env.printer.answer(&value)?;
+        return Ok(Exit::OK);
+    }
+    let text = format!("group      {}\npeer       {peer}\ndirectory  {dir}\n", entered.group);
+    env.printer.data(text.as_bytes())?;
+    env.printer.next(&format!("runyard server --dir {dir} --host HOST"));
+    Ok(Exit::OK)
+}
+
+async fn serve(args: Serve, env: &Env) -> Result<Exit> {
+    keep_memory_private();
+    let dir = args.dir.resolve()?;
+    // Its log is whole at any moment, and agents are not its children.
+    let stop = signals::stop_on_signals(true)?;
+    let program = std::env::current_exe()
+        .context(Kind::Failed, || "cannot find this program's own file".into())?;
+    let next = current_binary()?;
+    let mut hosts = args.hosts;
+    if hosts.is_empty() {
+        hosts = own_hosts(args.listen);
+    }
+    give_back_at_rest();
+    let config = ServerConfig {
+        dir: dir.clone(),
+        listen: args.listen,
+        hosts,
+        program,
+        memory_bytes: args.memory.map(ByteSize::get),
+        blobs: args.blobs,
+        peer_listen: args.peer_listen,
+    };
+    let manager = Manager::from_environment();
+    // One that begins anew is expected to live already.
+    manager.show_life();
+    let started = runyard_server::start(config, stop).await.map_err(explain)?;
+    announce(&dir, &started)?;
+    manager.ready(&format!("serving on {}", started.address));
+    env.printer.note(&format!("serving on {}; status page {}", started.address, started.page()));
+    let ended = started.wait().await.map_err(explain);
+    // Whoever looks for it finds no server that has gone.
+    let _ = fs_err::remove_file(address_file(&dir));
+    match ended? {
+        Ended::BeginsAnew => Err(exec_binary(&next)),
+        Ended::Stopped => Ok(Exit::OK),
+    }
+}
+
+/// Where a running coordinator says how to reach it; supervisors and tests wait for it.
+pub(super) fn address_file(dir: &Path) -> PathBuf {
+    dir.join("address.json")
+}
+
+fn announce(dir: &Path, started: &Started) -> Result<()> {
+    let path = address_file(dir);
+    let aside = path.with_extension("new");
+    let text = serde_json::json!({
+        "pid": std::process::id(),
+        "address": started.address.to_string(),
+        "page": started.page(),
+        "peer_address": started.peer_address.map(|address| address.to_string()),
+    });
+    let said =
+        fs_err::write(&aside, format!("{text}\n")).and_then(|()| fs_err::rename(&aside, &path));
+    match said {
+        // It serves all the same: what ends work and gives room back has to reach it.
+        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+            tracing::warn!(%error, "there is no room to say where this server listens");
+            Ok(())
+        }
+        said => said.context(Kind::Failed, || "cannot say where this server listens".into()),
+    }
+}
+
+/// Names of this host that others may use: where it listens, else the address of its way out, and its name.
+fn own_hosts(listen: SocketAddr) -> Vec<String> {
+    if !listen.ip().is_unspecified() {
+        return vec![listen.ip().to_string()];
+    }
+    let mut hosts = Vec::new();
+    // Connecting a datagram socket sends nothing; it only makes the kernel choose a source address.
+    let way_out = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
+        socket.connect("192.0.2.1:9")?;
+        socket.local_addr()
+    });
+    hosts.extend(way_out.ok().map(|address| address.ip().to_string()));
+    let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
+    hosts.extend(name.filter(|name| !name.is_empty()));
+    hosts.push("127.0.0.1".into());
+    hosts
+}
+
+/// What to do about a coordinator that is not let in.
+fn refused(error: EnterError) -> Error {
+    let (kind, help) = match error {
+        EnterError::Init(error) => return explain(error.into()),
+        EnterError::Dial(error) => return error.into(),
+        EnterError::Refused(_) => (
+            Kind::Auth,
+            "a token is good once and for a short time; make a new one with `runyard cluster add`",
+        ),
+        EnterError::Alone => (Kind::Conflict, "nothing was changed, and the token is good still"),
+    };
+    Error::new(kind, error.to_string()).help(help)
+}
+
+/// What to do where a coordinator's data is lost: an empty log would have forgotten what it acknowledged.
+const SUCCESSOR: &str = "a coordinator of a group that had its data here can't come back without it: `runyard cluster replace ID`, asked of the others, prints the `runyard server join` that puts a new one in its place (`runyard cluster status` lists the ids); one that was alone comes back by `runyard backup restore`";
+
+/// What to do about a coordinator that does not start.
+fn explain(error: ServerError) -> Error {
+    let (kind, help) = match &error {
+        ServerError::Init(InitError::Missing { dir }) => (
+            Kind::NotFound,
+            format!("`runyard server init --dir {}` makes a new group; {SUCCESSOR}", dir.display()),
+        ),
+        ServerError::Init(InitError::Exists { .. }) => {
+            (Kind::Conflict, "a group is made once; the one that is there is untouched".into())
+        }
+        ServerError::Init(InitError::Authority { .. }) => (Kind::Usage, "nothing was made".into()),
+        ServerError::Init(InitError::Io { .. } | InitError::Log { .. }) => (
+            Kind::Failed,
+            "the directory must be writable by this user; --dir names another".into(),
+        ),
+        ServerError::Listen(_) => (
+            Kind::Conflict,
+            "--listen IP:PORT names another address; port 0 takes a free one".into(),
+        ),
+        lost if lost.has_lost_log() => (Kind::Failed, SUCCESSOR.into()),
+        ServerError::Consensus { .. } => (
+            Kind::Conflict,
+            "one server at a time works on a directory; --dir names another".into(),
+        ),
+        _ => (Kind::Failed, String::new()),
+    };
+    let message = error.to_string();
+    let shown = Error::new(kind, message).because(error);
+    if help.is_empty() { shown } else { shown.help(help) }
+}

@@ -1,0 +1,231 @@
+//! A node.
+
+use runyard_errors::Result;
+use runyard_output::{
+    Cell, Column, Look, Output, Table, Tone, age, bytes, cpus, glyph, json_of, minute, percent,
+    plain, wrapped,
+};
+use runyard_proto::v1;
+use runyard_types::DurationMs;
+use serde_json::Value;
+
+use super::fields;
+use crate::commands::admin::nodes::known_by;
+
+/// One node.
+#[derive(Debug)]
+pub(crate) struct NodeView(pub(crate) v1::Node);
+
+/// When programs last ran on a device to see whether it is well, and what they showed.
+fn checked(check: &v1::DeviceCheck, look: &Look) -> String {
+    let ago = age(look.now_ms, check.at_ms);
+    match (check.passed, check.copied_bytes_per_second) {
+        (Some(true), Some(copied)) => format!("{ago} ago, copies {}/s", bytes(copied)),
+        _ => format!("{ago} ago: {}", check.found),
+    }
+}
+
+/// The model of a device; a simulated one says so.
+fn model(device: &v1::Device) -> String {
+    let is_plain = device.simulated && !device.model.contains("simulated");
+    format!("{}{}", device.model, if is_plain { " (simulated)" } else { "" })
+}
+
+/// What all devices are, if they are alike.
+fn alike(devices: &[v1::Device]) -> Option<String> {
+    let first = devices.first()?;
+    let is_same = |other: &v1::Device| {
+        (&other.model, other.memory_bytes) == (&first.model, first.memory_bytes)
+    };
+    let memory = memory(first).map(|memory| format!(", {memory}")).unwrap_or_default();
+    let is_alike = devices.iter().all(is_same);
+    is_alike.then(|| format!("{} × {}{memory}", devices.len(), model(first)))
+}
+
+/// The way from a device to each other one, as `nvidia-smi topo` has it; `NV`: by NVLink, be it through a switch.
+fn ways(device: &v1::Device, all: &[v1::Device]) -> String {
+    let is_switch = |peer: &String| all.iter().all(|one| one.pci != *peer);
+    let links = |other: &v1::Device| {
+        device.nvlink_peers.iter().any(|peer| {
+            *peer == other.pci || (is_switch(peer) && other.nvlink_peers.contains(peer))
+        })
+    };
+    let way = |(index, way): (&u32, &String)| {
+        let is_linked = all.iter().find(|other| other.index == *index).is_some_and(links);
+        format!("{index}:{}", if is_linked { "NV" } else { way.as_str() })
+    };
+    device.topology.iter().map(way).collect::<Vec<_>>().join(" ")
+}
+
+/// How much memory a device has, if its driver tells.
+fn memory(device: &v1::Device) -> Option<String> {
+    (device.memory_bytes > 0).then(|| bytes(device.memory_bytes))
+}
+
+impl Output for NodeView {
+    fn json(&self) -> Result<Value> {
+        json_of("Node", &self.0)
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.0.name.clone()]
+    }
+
+    fn table(&self, look: &Look) -> Table {
+        let columns = [
+            Column::new("GPU"),
+            // Of devices that are all alike the head says it once.
+            Column::wide_if("MODEL", alike(&self.0.devices).is_some()),
+            Column::new("MEMORY"),
+            Column::new("BUSY"),
+            Column::new("TEMP"),
+            Column::new("POWER"),
+            Column::new("HEALTH"),
+            Column::new("HELD BY"),
+            Column::wide("CHECKED"),
+            Column::wide("TO OTHERS"),
+            Column::wide("UUID"),
+        ];
+        let mut table = Table::new(columns, "");
+        for device in &self.0.devices {
+            let last = device.last.clone().unwrap_or_default();
+            let memory: Vec<String> =
+                last.memory_used_bytes.map(bytes).into_iter().chain(memory(device)).collect();
+            table.row([
+                Cell::new(device.index),
+                Cell::new(model(device)),
+                Cell::new(memory.join(" / ")),
+                Cell::new(last.utilization_ratio.map(percent).unwrap_or_default()),
+                Cell::new(
+                    last.temperature_celsius.map(|t| format!("{t:.0} °C")).unwrap_or_default(),
+                ),
+                Cell::new(last.power_watts.map(|p| format!("{p:.0} W")).unwrap_or_default()),
+                // Why, and what helps, stands below.
+                match (device.health.as_str(), device.warning.as_str()) {
+                    ("" | "ok", "") => Cell::state("ok"),
+                    ("" | "ok", warning) => Cell::with_raw("! warn", warning).toned(Tone::Waiting),
+                    (ill, _) => Cell::with_raw("✗ ill", ill).toned(Tone::Bad),
+                },
+                match (device.held_by.as_str(), device.busy.as_str()) {
+                    ("", "") => Cell::new(""),
+                    ("", busy) => Cell::new(format!("busy ({busy})")),
+                    (worker, _) => Cell::new(worker),
+                },
+                Cell::new(device.check.as_ref().map(|one| checked(one, look)).unwrap_or_default()),
+                Cell::new(ways(device, &self.0.devices)),
+                Cell::new(&device.uuid),
+            ]);
+        }
+        table
+    }
+
+    fn text(&self, look: &Look) -> Option<String> {
+        let node = &self.0;
+        let eligibility = match node.reason.is_empty() {
+            true => node.eligibility.clone(),
+            false => format!("{} ({})", node.eligibility, node.reason),
+        };
+        let head = fields(&[
+            ("node", node.name.clone()),
+            ("liveness", format!("{} {}", glyph(&node.liveness), node.liveness)),
+            ("eligibility", eligibility),
+            (
+                "empty in",
+                match node.empty_in_ms.filter(|_| node.eligibility != "drained") {
+                    None => String::new(),
+                    Some(0) => "now: what is still there is asked to leave".to_owned(),
+                    Some(ms) => DurationMs(ms).to_string(),
+                },
+            ),
+            ("health", node.health.clone()),
+            ("seen", format!("{} ago", age(look.now_ms, node.last_seen_ms))),
+            ("CPUs", format!("{} of {} in use", cpus(node.cpu_milli_used), cpus(node.cpu_milli))),
+            (
+                "memory",
+                format!("{} of {} in use", bytes(node.memory_bytes_used), bytes(node.memory_bytes)),
+            ),
+            (
+                "leaves",
+                match node.until_ms.saturating_sub(look.now_ms) {
+                    _ if node.until_ms == 0 => String::new(),
+                    left => format!("in {} min", left / 60_000),
+                },
+            ),
+            (
+                "maintenance",
+                // Of what is under way the node's eligibility says until when.
+                match node.maintenance_ms {
+                    at if at > look.now_ms => {
+                        format!("in {}, {}", DurationMs(at - look.now_ms), minute(at))
+                    }
+                    _ => String::new(),
+                },
+            ),
+            ("taints", node.taints.join(" ")),
+            ("GPUs", alike(&node.devices).unwrap_or_default()),
+            ("isolation", node.isolation.clone()),
+            (
+                "networks",
+                match node.networks.is_empty() {
+                    true if node.behind_nat => {
+                        "that behind its NAT (`runyard agent --network NAME` names one that others share)"
+                            .to_owned()
+                    }
+                    true => "default (what nodes share that name none)".to_owned(),
+                    false => node.networks.join(", "),
+                },
+            ),
+            (
+                "to others",
+                match node.link_bytes_per_second {
+                    0 => String::new(),
+                    speed => format!("{}/s, at the last try", bytes(speed)),
+                },
+            ),
+            ("labels", known_by(node).join(" ")),
+            ("address", node.address.clone()),
+            ("gateway", node.gateway.clone()),
+            ("version", node.version.clone()),
+            ("boot", node.boot_id.clone()),
+        ]);
+        let list = |title: &str, items: &[String]| match items.is_empty() {
+            true => String::new(),
+            false => {
+                let room = look.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 4);
+                let line = |item: &String| wrapped(&plain(item), room).join("\n    ");
+                let lines: String =
+                    items.iter().map(|item| format!("  {}\n", line(item))).collect();
+                format!("\n{title}\n{lines}")
+            }
+        };
+        // One that can't be ended says so, and while the node is drained, each why it is still there.
+        let why = |key: &String| {
+            let wedged = node.wedged.iter().find(|one| one.key == *key);
+            let wedged = wedged
+                .map(|one| format!("can't be ended since {}: {}", minute(one.since_ms), one.why));
+            let awaited = || node.awaited.iter().find(|one| one.key == *key);
+            wedged.or_else(|| awaited().map(|one| one.why.clone()))
+        };
+        let workers: Vec<String> = node
+            .workers
+            .iter()
+            .map(|key| why(key).map_or_else(|| key.clone(), |why| format!("{key}: {why}")))
+            .collect();
+        let wrong = node.devices.iter().filter_map(|device| {
+            let ill = Some(&device.health).filter(|health| !matches!(health.as_str(), "" | "ok"));
+            let why = ill.or(Some(&device.warning).filter(|warning| !warning.is_empty()))?;
+            Some(format!("GPU {}: {why}", device.index))
+        });
+        let apart = node.apart.iter().map(|why| format!("no gang spans it: {why}"));
+        let own = [&node.link_slow, &node.warning].into_iter().filter(|why| !why.is_empty());
+        let wrong: Vec<String> = wrong.chain(apart).chain(own.cloned()).collect();
+        let devices = self.table(look).render(look);
+        let gap = if devices.is_empty() { "" } else { "\n" };
+        Some(format!(
+            "{head}{gap}{devices}{}{}{}",
+            list("what is wrong", &wrong),
+            list("workers", &workers),
+            list("orphans (kept until you stop them)", &node.orphans)
+        ))
+    }
+}

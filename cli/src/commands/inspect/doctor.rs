@@ -1,0 +1,87 @@
+//! `runyard doctor`: this installation and its way to the cluster, each check with its remedy.
+
+mod checks;
+mod node;
+
+use runyard_client::{Env, once};
+use runyard_errors::{Exit, Kind, Result};
+use runyard_output::{Cell, Column, Look, Output, Table, glyph, plain, wrapped};
+use runyard_proto::v1::{self, HostCheck};
+use serde_json::Value;
+
+use crate::commands::list::List;
+
+/// Flags of `doctor`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Check a node instead: its agent looks at its host
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+}
+
+/// Does what the verb says; exit code 1 if something failed.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let checks = match &args.node {
+        None => checks::all(env).await,
+        Some(name) => {
+            let client = env.client().await?;
+            let node = crate::commands::admin::nodes::get(&client, name).await?;
+            let status = once(client.fleet().status(v1::StatusRequest {})).await?;
+            let mut checks = node::checks(&node, &status.version, env.printer.look().now_ms);
+            checks.extend(node::host(&client, &node).await?);
+            checks
+        }
+    };
+    let failed = checks.iter().any(|check| check.state == "fail");
+    env.printer.show(&Checks(List { index: 0, items: checks }))?;
+    Ok(if failed { Exit::of(Kind::Failed) } else { Exit::OK })
+}
+
+struct Checks(List<HostCheck>);
+
+impl Output for Checks {
+    fn json(&self) -> Result<Value> {
+        self.0.to_json("HostCheck")
+    }
+
+    fn names(&self) -> Vec<String> {
+        let bad = self.0.items.iter().filter(|check| check.state != "ok");
+        bad.map(|check| check.name.clone()).collect()
+    }
+
+    fn table(&self, _look: &Look) -> Table {
+        let columns = [
+            Column::new("CHECK"),
+            Column::new("STATE"),
+            Column::new("FOUND"),
+            Column::new("REMEDY"),
+        ];
+        let mut table = Table::new(columns, "");
+        for check in &self.0.items {
+            table.row([
+                Cell::new(&check.name),
+                Cell::state(&check.state),
+                Cell::new(&check.found),
+                Cell::new(&check.remedy),
+            ]);
+        }
+        table
+    }
+
+    fn text(&self, look: &Look) -> Option<String> {
+        let width = self.0.items.iter().map(|check| check.name.len()).max().unwrap_or(0);
+        // What is said stands in a column of its own, however long it is.
+        let room = look.width.map_or(usize::MAX, |all| usize::from(all).saturating_sub(width + 6));
+        let gap = format!("\n{:1$}", "", width + 4);
+        let mut out = String::new();
+        for check in &self.0.items {
+            let found = wrapped(&plain(&check.found), room).join(&gap);
+            out.push_str(&format!("{} {:width$}  {found}\n", glyph(&check.state), check.name));
+            if !check.remedy.is_empty() {
+                let remedy = wrapped(&plain(&check.remedy), room).join(&format!("{gap}  "));
+                out.push_str(&format!("  {:width$}  → {remedy}\n", ""));
+            }
+        }
+        Some(out)
+    }
+}

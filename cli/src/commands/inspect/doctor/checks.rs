@@ -1,0 +1,255 @@
+//! The checks themselves.
+
+use std::time::{Duration, Instant};
+
+use runyard_client::{Client, Env, once};
+use runyard_daemon::checkup;
+use runyard_errors::Kind;
+use runyard_output::{age, bytes, duration};
+use runyard_proto::v1::{self, HostCheck};
+
+use crate::commands::admin::cluster::{ends, troubles};
+
+/// The clock offset beyond which times mislead, in milliseconds.
+const CLOCK_MS_MAX: u64 = 2_000;
+/// The answer time beyond which work feels slow.
+const SLOW: Duration = Duration::from_millis(500);
+
+/// All checks, in order: those that need a cluster only where one answers.
+pub(super) async fn all(env: &Env) -> Vec<HostCheck> {
+    // Python matters here for `dev` and `demo`.
+    let mut checks = vec![git().await, checkup::python().await, checkup::open_files()];
+    if let Some(dir) = crate::commands::host::agent::own_dir() {
+        checks.extend(checkup::look(&dir).await);
+    }
+    let connection = match env.connection() {
+        Ok(connection) => connection,
+        Err(error) => {
+            let remedy = "start one with `runyard dev`, or `runyard login HOST:PORT --pin SHA256`";
+            checks.push(match error.kind {
+                Kind::Usage => HostCheck::warn("cluster", error.message(), remedy),
+                _ => HostCheck::fail(
+                    "cluster",
+                    error.message(),
+                    "`runyard context ls` shows contexts",
+                ),
+            });
+            return checks;
+        }
+    };
+    checks.push(HostCheck::ok(
+        "cluster",
+        format!("{} ({})", connection.addresses.join(", "), connection.origin),
+    ));
+    let begun = Instant::now();
+    let client = match Client::connect(&connection, &env.project).await {
+        Ok(client) => client,
+        Err(error) => {
+            let remedy = "is a coordinator running there? are the address and the firewall right?";
+            checks.push(HostCheck::fail("connection", error.message(), remedy));
+            return checks;
+        }
+    };
+    checks.push(HostCheck::ok("connection", format!("TLS, in {:.0?}", begun.elapsed())));
+    coordinator(env, &client, &mut checks).await;
+    checks
+}
+
+async fn coordinator(env: &Env, client: &Client, checks: &mut Vec<HostCheck>) {
+    let mut begun = Instant::now();
+    let mut asked = once(client.fleet().status(v1::StatusRequest {})).await;
+    if asked.as_ref().is_err_and(|error| error.kind == Kind::Unreachable) {
+        // Where nobody leads, one of them still knows how the others are. That it first waited for a leader makes it not slow.
+        let again = Instant::now();
+        let old = once(client.clone().stale().fleet().status(v1::StatusRequest {})).await;
+        if old.is_ok() {
+            (asked, begun) = (old, again);
+        }
+    }
+    let status = match asked {
+        Ok(status) => status,
+        Err(error) if error.kind == Kind::Auth => {
+            let remedy = "log in again: `runyard login HOST:PORT --pin SHA256`";
+            checks.push(HostCheck::fail("token", error.message(), remedy));
+            return;
+        }
+        Err(error) => {
+            checks.push(HostCheck::fail(
+                "coordinator",
+                error.message(),
+                "look at the coordinator's log",
+            ));
+            return;
+        }
+    };
+    let took = begun.elapsed();
+    let now_ms = env.printer.look().now_ms;
+    checks.push(HostCheck::ok("token", format!("you are {}", status.principal)));
+    let answer =
+        format!("{} for {}, answered in {took:.0?}", status.role, age(now_ms, status.started_ms));
+    checks.push(match took > SLOW {
+        true => HostCheck::warn("coordinator", answer, "the way there, or its disk, is slow"),
+        false => HostCheck::ok("coordinator", answer),
+    });
+    checks.push(group(&status));
+    let here = runyard_server::VERSION;
+    checks.push(match status.version == here {
+        true => HostCheck::ok("version", here),
+        false => HostCheck::warn(
+            "version",
+            format!("this program is {here}, the coordinator {}", status.version),
+            "one version apart works; install the same for all",
+        ),
+    });
+    // Half the answer time lies on the way back.
+    let offset = now_ms.abs_diff(status.now_ms + u64::try_from(took.as_millis() / 2).unwrap_or(0));
+    checks.push(match offset > CLOCK_MS_MAX {
+        true => HostCheck::warn(
+            "clock",
+            format!("{} off the coordinator's", duration(0, 1, offset + 1)),
+            "let NTP or chrony set both clocks",
+        ),
+        false => HostCheck::ok("clock", format!("{offset} ms off the coordinator's")),
+    });
+    checks.push(match status.disk.as_str() {
+        "" | "ok" => HostCheck::ok("log disk", "the coordinator's log has room"),
+        state => HostCheck::fail(
+            "log disk",
+            format!("the coordinator's disk is at `{state}`: new work is refused"),
+            "make room in its data directory",
+        ),
+    });
+    match status.blobs_disk {
+        None => {}
+        Some(room) if room.state == "ok" => {
+            let free = format!("{} free for code and results", bytes(room.free_bytes));
+            checks.push(HostCheck::ok("blobs disk", free));
+        }
+        Some(room) if room.state == "away" => checks.push(HostCheck::fail(
+            "blobs disk",
+            "the coordinator can't reach its folder of blobs: code, logs and results wait",
+            "mount it there again; it goes on by itself",
+        )),
+        Some(room) => checks.push(HostCheck::fail(
+            "blobs disk",
+            format!("{} free: new code and results wait", bytes(room.free_bytes)),
+            "make room there, or move the blobs to a larger disk: docs/guide/recover.md says how",
+        )),
+    }
+    checks.push(certificates(&status.ending, status.now_ms));
+    checks.extend(status.backups.map(|backups| self::backups(&backups, now_ms)));
+    nodes(client, checks).await;
+}
+
+/// Whether all coordinators of the group are there and well.
+fn group(status: &v1::StatusResponse) -> HostCheck {
+    let staying = status.peers.iter().filter(|peer| peer.role != "removed").count();
+    match troubles(status).as_slice() {
+        [] if staying < 2 => HostCheck::ok("group", "one coordinator"),
+        [] => HostCheck::ok("group", format!("{staying} coordinators, all heard")),
+        troubles => HostCheck::fail(
+            "group",
+            troubles.join("; "),
+            "`runyard cluster status` shows each coordinator; docs/guide/recover.md says what to do when some are lost",
+        ),
+    }
+}
+
+/// Certificates that end soon, and are not renewed by themselves.
+fn certificates(ending: &[v1::EndingCertificate], now_ms: u64) -> HostCheck {
+    let remedies: Vec<&str> = ending.iter().map(|one| one.remedy.as_str()).collect();
+    match ending {
+        [] => HostCheck::ok("certificates", "none ends soon"),
+        _ => HostCheck::warn(
+            "certificates",
+            ending.iter().map(|one| ends(one, now_ms)).collect::<Vec<_>>().join("; "),
+            remedies.join("; "),
+        ),
+    }
+}
+
+/// Whether the group saves its state, as far as its schedule goes.
+fn backups(backups: &v1::BackupSchedule, now_ms: u64) -> HostCheck {
+    let newest = match backups.saved_ms {
+        0 => "none yet".to_owned(),
+        at => format!("the newest is {} old", age(now_ms, at)),
+    };
+    match (backups.trouble.as_str(), backups.every_ms) {
+        ("", Some(_)) => HostCheck::ok("backups", newest),
+        ("", None) => HostCheck::warn(
+            "backups",
+            format!("none by schedule; {newest}"),
+            "`runyard backup schedule --every 6h`, unless something else saves the state",
+        ),
+        (trouble, _) => HostCheck::warn(
+            "backups",
+            format!("{newest}; {trouble}"),
+            "`runyard backup ls` shows what there is",
+        ),
+    }
+}
+
+async fn nodes(client: &Client, checks: &mut Vec<HostCheck>) {
+    let nodes = match once(client.fleet().list_nodes(v1::ListNodesRequest {})).await {
+        Ok(answer) => answer.items,
+        Err(error) => {
+            let remedy = match error.kind {
+                Kind::Unreachable => "`runyard cluster status` shows what the coordinators lack",
+                _ => "`runyard whoami` shows your roles",
+            };
+            checks.push(HostCheck::warn("nodes", error.message(), remedy));
+            return;
+        }
+    };
+    let away: Vec<&str> =
+        nodes.iter().filter(|n| n.liveness != "ready").map(|n| n.name.as_str()).collect();
+    let sick: Vec<String> = nodes
+        .iter()
+        .flat_map(|node| node.devices.iter().map(move |device| (node, device)))
+        .filter(|(_, device)| !matches!(device.health.as_str(), "" | "ok"))
+        .map(|(node, device)| format!("{}/{} {}", node.name, device.index, device.health))
+        .collect();
+    let remedy = "`runyard nodes get NAME` tells more";
+    checks.push(match (nodes.len(), away.len()) {
+        (0, _) => HostCheck::warn(
+            "nodes",
+            "none",
+            "`runyard token create agent`, then `runyard agent --join …` on a host",
+        ),
+        (all, 0) => HostCheck::ok("nodes", format!("all {all} ready")),
+        (all, count) => {
+            HostCheck::warn("nodes", format!("{count} of {all} away: {}", away.join(", ")), remedy)
+        }
+    });
+    if !sick.is_empty() {
+        checks.push(HostCheck::fail("devices", sick.join("; "), remedy));
+    }
+}
+
+async fn git() -> HostCheck {
+    match checkup::first_line("git", &["--version"]).await {
+        Some(version) => HostCheck::ok("git", version),
+        None => HostCheck::warn("git", "not found", "runs will not know their commit; install git"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_coordinator_that_is_not_heard_is_no_well_group() {
+        let peer = |role: &str, trouble: &str| v1::PeerView {
+            id: role.into(),
+            role: role.into(),
+            trouble: trouble.into(),
+            ..Default::default()
+        };
+        let group = |peers| group(&v1::StatusResponse { peers, ..Default::default() });
+        let well = group(vec![peer("leader", ""), peer("voter", ""), peer("removed", "")]);
+        assert_eq!((well.state.as_str(), well.found.as_str()), ("ok", "2 coordinators, all heard"));
+        let ill = group(vec![peer("leader", ""), peer("voter", "it has not been heard for 9 s")]);
+        assert_eq!((ill.state.as_str(), ill.remedy.is_empty()), ("fail", false));
+        assert!(ill.found.contains("voter: it has not been heard"), "{}", ill.found);
+    }
+}

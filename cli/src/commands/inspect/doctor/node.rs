@@ -1,0 +1,191 @@
+//! The checks of one node: what the coordinator knows of it, and what its agent finds on its host.
+
+use runyard_client::{Client, once};
+use runyard_errors::{Kind, Result};
+use runyard_output::{age, bytes};
+use runyard_proto::v1::{self, HostCheck};
+
+/// What the agent finds on its host now; of one that can't be asked, what it has told before.
+pub(super) async fn host(client: &Client, node: &v1::Node) -> Result<Vec<HostCheck>> {
+    let request = v1::CheckNodeRequest { name: node.name.clone() };
+    match once(client.fleet().check_node(request)).await {
+        Ok(answer) => Ok(answer.items),
+        Err(error) if error.kind == Kind::Conflict => {
+            let mut checks = vec![isolation(node)];
+            checks.extend(devices(node));
+            let remedy = format!("`runyard doctor` on {} itself looks at it", node.name);
+            checks.push(HostCheck::warn("host", error.message(), remedy));
+            Ok(checks)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// What the coordinator knows of a node.
+pub(super) fn checks(node: &v1::Node, coordinator: &str, now_ms: u64) -> Vec<HostCheck> {
+    let name = &node.name;
+    let mut checks = vec![liveness(node, now_ms), eligibility(node)];
+    checks.push(match node.version.as_str() {
+        same if same == coordinator => HostCheck::ok("version", same),
+        other => HostCheck::warn(
+            "version",
+            format!("its agent is {other}, the coordinator {coordinator}"),
+            "one version apart works; install the same for all",
+        ),
+    });
+    checks.push(match (node.orphans.len(), node.orphans.first()) {
+        (0, _) => HostCheck::ok("orphans", "every worker there is known"),
+        (count, first) => HostCheck::warn(
+            "orphans",
+            format!("{count} workers that nobody knows, as {}", first.cloned().unwrap_or_default()),
+            format!("`runyard nodes get {name}` lists them; `runyard nodes stop-orphan {name} WORKER` stops one"),
+        ),
+    });
+    checks.push(match node.address.is_empty() {
+        false if node.behind_nat && node.networks.is_empty() => HostCheck::warn(
+            "address",
+            format!(
+                "{}, behind NAT: gangs span it only with others behind the same one",
+                node.address
+            ),
+            "start its agent with --network NAME, the same for all that reach each other",
+        ),
+        false => HostCheck::ok("address", node.address.clone()),
+        true => HostCheck::warn(
+            "address",
+            "it has told none, so no gang can span it",
+            "start its agent with --advertise HOST",
+        ),
+    });
+    checks.extend(neighbours(node));
+    checks
+}
+
+/// Whether gangs can span it, as far as agents have tried.
+fn neighbours(node: &v1::Node) -> Option<HostCheck> {
+    const NAME: &str = "other nodes";
+    let speed = node.link_bytes_per_second;
+    match (node.apart.first(), node.link_slow.as_str()) {
+        (Some(why), _) => Some(HostCheck::warn(
+            NAME,
+            format!("no gang spans it: {why}"),
+            "open the firewalls between them for any port, or start each agent with a --network that only those name who reach each other",
+        )),
+        (None, "") => (speed > 0).then(|| HostCheck::ok(NAME, format!("{}/s", bytes(speed)))),
+        (None, slow) => Some(HostCheck::warn(
+            NAME,
+            slow,
+            "look at cables, ports and switches: `ethtool` says what speed a port has agreed on",
+        )),
+    }
+}
+
+fn liveness(node: &v1::Node, now_ms: u64) -> HostCheck {
+    let seen = match node.last_seen_ms {
+        0 => "never heard".to_owned(),
+        at => format!("heard {} ago", age(now_ms, at)),
+    };
+    match node.liveness.as_str() {
+        "ready" => HostCheck::ok("liveness", seen),
+        state => HostCheck::fail(
+            "liveness",
+            format!("{state}, {seen}"),
+            "is its agent running? `systemctl status runyard-agent` there, and its way to the coordinators",
+        ),
+    }
+}
+
+fn eligibility(node: &v1::Node) -> HostCheck {
+    let reason = if node.reason.is_empty() { String::new() } else { format!(" ({})", node.reason) };
+    match node.eligibility.as_str() {
+        "open" => HostCheck::ok("eligibility", "open"),
+        state => HostCheck::warn(
+            "eligibility",
+            format!("{state}{reason}: it takes no new work"),
+            format!("`runyard nodes uncordon {}` opens it", node.name),
+        ),
+    }
+}
+
+fn isolation(node: &v1::Node) -> HostCheck {
+    // The agent says itself where its promise is a weaker one.
+    match (node.isolation.is_empty(), !node.isolation.contains("WEAKER")) {
+        (true, _) => {
+            HostCheck::warn("isolation", "not told yet", "look again once the agent is ready")
+        }
+        (false, true) => HostCheck::ok("isolation", node.isolation.clone()),
+        (false, false) => HostCheck::warn(
+            "isolation",
+            node.isolation.clone(),
+            "run the agent as root, or allow user namespaces and delegate a cgroup to it",
+        ),
+    }
+}
+
+fn devices(node: &v1::Node) -> Vec<HostCheck> {
+    let simulated = node.devices.iter().filter(|device| device.simulated).count();
+    let mut checks = Vec::new();
+    for device in &node.devices {
+        if !matches!(device.health.as_str(), "" | "ok") {
+            checks.push(HostCheck::fail(
+                "device",
+                format!("{} {} ({}): {}", device.index, device.model, device.uuid, device.health),
+                "it is not offered until it is well; look at the driver's log on the host",
+            ));
+        }
+    }
+    if checks.is_empty() {
+        checks.push(match (node.devices.len(), simulated) {
+            (0, _) => HostCheck::warn(
+                "devices",
+                "it offers no GPU",
+                "does `nvidia-smi -L` there list them? is libnvidia-ml in reach of the agent?",
+            ),
+            (count, 0) => HostCheck::ok("devices", format!("{count} GPUs, all well")),
+            (count, simulated) => {
+                HostCheck::ok("devices", format!("{count} GPUs, {simulated} of them simulated"))
+            }
+        });
+    }
+    checks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wrong(node: &v1::Node) -> Vec<String> {
+        let all = checks(node, "1.0", 20_000).into_iter().chain([isolation(node)]);
+        let bad = all.chain(devices(node)).filter(|check| check.state != "ok");
+        bad.map(|check| check.name).collect()
+    }
+
+    #[test]
+    fn a_node_that_is_well_and_one_that_is_not() {
+        let mut node = v1::Node {
+            name: "gpu-01".into(),
+            liveness: "ready".into(),
+            eligibility: "open".into(),
+            version: "1.0".into(),
+            isolation: "process: PID namespace, cgroup v2".into(),
+            address: "10.0.0.1".into(),
+            last_seen_ms: 19_000,
+            devices: vec![v1::Device { model: "H100".into(), ..Default::default() }],
+            ..Default::default()
+        };
+        assert!(wrong(&node).is_empty(), "{:?}", wrong(&node));
+        node.liveness = "unreachable".into();
+        node.eligibility = "cordoned".into();
+        node.isolation = "process; WEAKER: no PID namespace and no cgroup here".into();
+        node.orphans = vec!["d-1/train.1:0".into()];
+        node.devices[0].health = "XID 79".into();
+        assert_eq!(wrong(&node), ["liveness", "eligibility", "orphans", "isolation", "device"]);
+        let found = |node: &v1::Node| neighbours(node).map(|check| (check.state, check.found));
+        assert_eq!(found(&node), None, "nobody has tried");
+        node.link_bytes_per_second = 118_000_000;
+        assert_eq!(found(&node).expect("tried").0, "ok");
+        node.apart = vec!["gpu-02 can't reach it".into()];
+        let told = ("warn".into(), "no gang spans it: gpu-02 can't reach it".into());
+        assert_eq!(found(&node), Some(told));
+    }
+}

@@ -1,0 +1,253 @@
+//! `runyard why`: what keeps a task from running, or how a model version came to be.
+
+mod lineage;
+
+use std::time::Duration;
+
+use runyard_client::{Client, Env, Target, is_run_name};
+use runyard_errors::{Exit, Kind, Result};
+use runyard_output::{Cell, Column, Look, Output, Table, glyph, json_of, plain, wrapped};
+use runyard_proto::v1;
+use serde_json::{Value, json};
+
+use crate::commands::runs::logs::Tail;
+use crate::commands::stdin;
+
+/// Flags of `why`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// RUN, RUN/STAGE, a replica of DEPLOYMENT@REVISION, MODEL@ALIAS or MODEL@VERSION
+    #[arg(value_name = "NAME")]
+    target: String,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = env.reader().await?;
+    let name = stdin::name(&args.target)?;
+    if let Some((model, selector)) = name.split_once('@')
+        && !model.is_empty()
+        && !selector.contains('/')
+    {
+        let lineage = lineage(&client, model, selector).await?;
+        env.printer.show(&lineage::Lineage(lineage))?;
+        return Ok(Exit::OK);
+    }
+    // A replica of a deployment belongs to no run.
+    let mut asked = match name.split_once('@') {
+        Some((deployment, _)) if !deployment.is_empty() => vec![Asked { key: name, alike: 0 }],
+        _ => waiting(&client, &client.target(&name).await?).await?,
+    };
+    let left = asked.split_off(asked.len().min(ASKED_MAX));
+    let mut answers = Vec::new();
+    for Asked { key, alike } in asked {
+        let answer = client.why(&key).await?;
+        let last_lines = last_lines(&client, &answer.log).await;
+        answers.push(Why { answer, last_lines, alike });
+    }
+    let next = answers.iter().map(|why| why.answer.next.clone()).find(|next| !next.is_empty());
+    env.printer.show(&Whys(answers))?;
+    if let Some(first) = left.first() {
+        let more: usize = left.iter().map(|one| one.alike + 1).sum();
+        env.printer.note(&format!("… and {more} more; `runyard why {}` tells of one", first.key));
+    }
+    if let Some(next) = next {
+        env.printer.next(&plain(&next));
+    }
+    Ok(Exit::OK)
+}
+
+/// Lines of a failed worker's log that are shown.
+const LINES: u64 = 8;
+/// How long they may take: the reason is worth more than its illustration.
+const LOG_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The last lines of a worker's log; none where they can't be had.
+async fn last_lines(client: &Client, worker: &str) -> Vec<String> {
+    if worker.is_empty() {
+        return Vec::new();
+    }
+    let mut logs = client.logs(v1::LogsRequest {
+        target: worker.to_owned(),
+        tail_lines: LINES,
+        ..Default::default()
+    });
+    let mut tail = Tail::new(LINES);
+    let reading = async {
+        while let Ok(Some(record)) = logs.next().await {
+            tail.push(record);
+        }
+    };
+    // Dropped or done, what was read until then is shown.
+    let _ = tokio::time::timeout(LOG_TAIL_TIMEOUT, reading).await;
+    let bytes: Vec<u8> = tail.take().iter().flat_map(|record| record.data.to_vec()).collect();
+    String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()
+}
+
+/// The most tasks that are asked about, of a run or stage with many that differ.
+const ASKED_MAX: usize = 8;
+
+/// A task that stands for those that wait as it does.
+#[derive(Debug, PartialEq, Eq)]
+struct Asked {
+    key: String,
+    /// How many others it stands for.
+    alike: usize,
+}
+
+/// The tasks that wait, of a run or a stage; what was named itself where none does.
+async fn waiting(client: &Client, target: &Target) -> Result<Vec<Asked>> {
+    let itself = || vec![Asked { key: target.key(), alike: 0 }];
+    if target.rest.contains('[') || !is_run_name(&target.run) {
+        return Ok(itself());
+    }
+    let asked = alike(&client.run(&target.run).await?, target);
+    Ok(if asked.is_empty() { itself() } else { asked })
+}
+
+/// Those that wait, one of each kind: tasks of a stage want the same, and what else there is to say of them is their reason and
+/// where they are.
+fn alike(run: &v1::Run, target: &Target) -> Vec<Asked> {
+    let mut kinds: Vec<(_, Asked)> = Vec::new();
+    for stage in &run.stages {
+        for task in stage.tasks.iter().filter(|task| target.covers(&task.key)) {
+            let workers = match task.state.as_str() {
+                "queued" => None,
+                "unknown" | "starting" => task.attempts.last().map(|attempt| &attempt.workers),
+                _ => continue,
+            };
+            let nodes: Vec<&str> = workers.into_iter().flatten().map(|w| w.node.as_str()).collect();
+            let kind = (&stage.name, &task.state, &task.reason, nodes);
+            match kinds.iter_mut().find(|(known, _)| *known == kind) {
+                Some((_, asked)) => asked.alike += 1,
+                None => kinds.push((kind, Asked { key: task.key.clone(), alike: 0 })),
+            }
+        }
+    }
+    kinds.into_iter().map(|(_, asked)| asked).collect()
+}
+
+async fn lineage(client: &Client, model: &str, selector: &str) -> Result<v1::LineageResponse> {
+    let lineage = client
+        .read(|client| {
+            let mut runs = client.runs();
+            let request = v1::LineageRequest {
+                project: client.project,
+                model: model.to_owned(),
+                selector: selector.to_owned(),
+            };
+            async move { runs.lineage(request).await }
+        })
+        .await;
+    lineage.map_err(|error| match error.kind {
+        Kind::NotFound => {
+            error.help(format!("`runyard models get {model}` lists versions and aliases"))
+        }
+        _ => error,
+    })
+}
+
+/// What is to be said of one task, or of several of a run.
+#[derive(Debug)]
+struct Whys(Vec<Why>);
+
+#[derive(Debug)]
+struct Why {
+    answer: v1::WhyResponse,
+    /// Of the log of the worker that decided it.
+    last_lines: Vec<String>,
+    /// How many other tasks of its stage are as it is.
+    alike: usize,
+}
+
+impl Output for Whys {
+    fn json(&self) -> Result<Value> {
+        let mut items = Vec::new();
+        for why in &self.0 {
+            let mut item = json_of("WhyResponse", &why.answer)?;
+            if let Some(map) = item.as_object_mut() {
+                map.insert("last_lines".into(), json!(why.last_lines));
+                map.insert("alike".into(), json!(why.alike));
+            }
+            items.push(item);
+        }
+        Ok(json!({ "index": 0, "items": items }))
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.iter().map(|why| why.answer.task.clone()).collect()
+    }
+
+    fn table(&self, _look: &Look) -> Table {
+        let mut table = Table::new(columns(), "");
+        self.0.iter().for_each(|why| why.rows(&mut table));
+        table
+    }
+
+    fn text(&self, look: &Look) -> Option<String> {
+        let parts: Vec<String> = self.0.iter().map(|why| why.text(look)).collect();
+        Some(parts.join("\n"))
+    }
+}
+
+fn columns() -> [Column; 5] {
+    [
+        Column::new("NODES"),
+        Column::new("REASON"),
+        Column::new("E.G."),
+        Column::new("HELD BY"),
+        Column::wide("TASK"),
+    ]
+}
+
+impl Why {
+    fn rows(&self, table: &mut Table) {
+        let why = &self.answer;
+        for reason in &why.reasons {
+            table.row([
+                Cell::with_raw(format!("{}/{}", reason.nodes, why.nodes_total), reason.nodes),
+                Cell::new(&reason.reason),
+                Cell::new(reason.examples.join(", ")),
+                Cell::new(reason.holders.join(", ")),
+                Cell::new(&why.task),
+            ]);
+        }
+    }
+
+    fn text(&self, look: &Look) -> String {
+        let why = &self.answer;
+        let more = match self.alike {
+            0 => String::new(),
+            alike => format!(" and {alike} more"),
+        };
+        let task = plain(&why.task);
+        let mut out = format!("{} {task}{more}: {}\n", glyph(&why.state), plain(&why.state));
+        let room = look.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 2);
+        for line in why.sentence.lines().flat_map(|line| wrapped(&plain(line), room)) {
+            out.push_str(&format!("  {line}\n"));
+        }
+        if !self.last_lines.is_empty() {
+            out.push_str(&format!("  the last lines of {}:\n", plain(&why.log)));
+            for line in &self.last_lines {
+                out.push_str(&format!("  │ {}\n", plain(line)));
+            }
+        }
+        let mut table = Table::new(columns(), "");
+        self.rows(&mut table);
+        let table = table.render(look);
+        if !table.is_empty() {
+            out.push_str(&format!("\n{table}"));
+        }
+        if why.position > 0 {
+            out.push_str(&format!("\nposition in the queue: {}\n", why.position));
+        }
+        if !why.cheapest_change.is_empty() {
+            out.push_str(&format!("the cheapest change: {}\n", plain(&why.cheapest_change)));
+        }
+        out
+    }
+}
+
+#[cfg(test)]
+#[path = "why_tests.rs"]
+mod tests;

@@ -1,0 +1,56 @@
+//! `runyard attach`: what a stage writes from now on, and how it ends.
+
+use runyard_client::Env;
+use runyard_errors::{Exit, Result};
+
+use super::remote_command::Place;
+use crate::commands::runs::logs;
+use crate::commands::runs::run::remote_code;
+use crate::commands::runs::watch::ended;
+
+/// Flags of `attach`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    place: Place,
+}
+
+/// What is to be known before the first line. Who comes a moment too late gets the last lines and the exit status all the same.
+async fn opening(env: &Env, name: &str) -> Result<String> {
+    let goes_on = format!(
+        "stages read nothing that is typed here; `runyard shell {name}` goes in; Ctrl-C leaves it alone"
+    );
+    // A replica of a deployment belongs to no run.
+    if name.split_once('@').is_some_and(|(deployment, _)| !deployment.is_empty()) {
+        return Ok(goes_on);
+    }
+    let client = env.client().await?;
+    let target = client.target(name).await?;
+    let run = client.run(&target.run).await?;
+    let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
+    let mut meant = tasks.filter(|task| target.covers(&task.key)).peekable();
+    if meant.peek().is_some() && meant.all(|task| ended(&task.state)) {
+        let key = target.key();
+        return Ok(format!(
+            "nothing of {key} runs any more; `runyard logs {key}` prints all that it wrote"
+        ));
+    }
+    Ok(goes_on)
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let Place { target, rank } = args.place;
+    env.printer.note(&opening(env, &target).await?);
+    let exit = logs::run(logs::Args::from_now(target.clone(), rank), env).await?;
+    if exit != Exit::OK {
+        return Ok(exit);
+    }
+    let client = env.client().await?;
+    let target = client.target(&target).await?;
+    let mut run = client.run(&target.run).await?;
+    for stage in &mut run.stages {
+        stage.tasks.retain(|task| target.covers(&task.key));
+    }
+    Ok(remote_code(&run).map_or(Exit::OK, Exit))
+}

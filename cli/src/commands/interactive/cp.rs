@@ -1,0 +1,167 @@
+//! `runyard cp`: files and folders between this machine and a stage that runs, by the `tar` that is there.
+
+mod archive;
+mod location;
+
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Context, Error, Exit, Kind, Result};
+use tokio::io::{empty, sink};
+
+use super::remote_command::{self, Ended, Place};
+use archive::Unpacked;
+use location::Side;
+
+/// Flags of `cp`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "A path in a worker is relative to where its stage began. A folder that is there takes what is \
+                  copied into it; else the copy has the name that is given."
+)]
+pub(crate) struct Args {
+    /// What to copy: NAME:PATH in a worker that runs, or a path here
+    #[arg(value_name = "FROM")]
+    from: String,
+    /// Where to: the other way round
+    #[arg(value_name = "TO")]
+    to: String,
+    /// The worker of a gang
+    #[arg(long, value_name = "RANK")]
+    rank: Option<u32>,
+}
+
+/// Takes a file or folder named `x` from its input, and puts it at the path, or into the folder there.
+const TAKE: &str = r#"set -e
+if [ -d "$1" ]; then folder=$1 name=$2; else folder=$(dirname -- "$1") name=$(basename -- "$1"); fi
+if [ -d "$folder/$name" ]; then echo "there is a folder $folder/$name already" >&2; exit 1; fi
+new=$(mktemp -d "$folder/.runyard-cp.XXXXXX")
+trap 'rm -rf -- "$new"' EXIT
+tar -C "$new" -xof -
+mv -f -- "$new/x" "$folder/$name"
+"#;
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let place = |target| Place { target, rank: args.rank };
+    match (Side::parse(&args.from), Side::parse(&args.to)) {
+        (Side::There { target, path }, Side::Here(to)) => {
+            let client = env.client().await?;
+            let (copy, warning) = fetch(&client, &place(target), &path, &to).await?;
+            if let Some(warning) = warning {
+                env.printer.warn(&format!("copied while it changed: {warning}"));
+            }
+            env.printer.note(&format!("{} -> {}", args.from, copy.display()));
+        }
+        (Side::Here(from), Side::There { target, path }) => {
+            let client = env.client().await?;
+            send(&client, &place(target), &from, &path).await?;
+            env.printer.note(&format!("{} -> {}", from.display(), args.to));
+        }
+        (Side::Here(_), Side::Here(_)) => {
+            return Err(Error::usage("neither path is in a worker")
+                .help("write one as NAME:PATH, e.g. digits-42/train:out/model.pt"));
+        }
+        (Side::There { .. }, Side::There { .. }) => {
+            return Err(Error::usage("both paths are in workers")
+                .help("copy to a folder here first, and from there"));
+        }
+    }
+    Ok(Exit::OK)
+}
+
+/// The two ends of a pipe: one for a thread that blocks, one for the worker.
+fn pipe() -> Result<(UnixStream, tokio::net::UnixStream)> {
+    let made = UnixStream::pair().and_then(|(here, there)| {
+        there.set_nonblocking(true)?;
+        Ok((here, tokio::net::UnixStream::from_std(there)?))
+    });
+    made.context(Kind::Failed, || "cannot make a pipe".to_owned())
+}
+
+/// Copies from a worker; where the copy is, and what is to be said of it.
+async fn fetch(
+    client: &Client,
+    place: &Place,
+    path: &str,
+    to: &Path,
+) -> Result<(PathBuf, Option<String>)> {
+    let (folder, name) = location::split(path);
+    let copy = match to.is_dir() && name != "." {
+        true => to.join(name),
+        false => to.to_owned(),
+    };
+    if copy.is_dir() {
+        return Err(Error::new(
+            Kind::Conflict,
+            format!("there is a folder {} already", copy.display()),
+        )
+        .help("move it away, or name another place"));
+    }
+    let (here, there) = pipe()?;
+    let (target, top) = (copy.clone(), name.to_owned());
+    let unpacking = tokio::task::spawn_blocking(move || Unpacked::read(here, &top, &target));
+    let argv = ["tar", "-C", folder, "-cf", "-", "--", name].map(str::to_owned).to_vec();
+    let ended = remote_command::through(client, place, argv, empty(), there).await;
+    let unpacked = unpacking.await.context(Kind::Internal, || "unpacking was cut off".into())?;
+    let (unpacked, warning) = whole(unpacked, ended)?;
+    unpacked.place(&copy).map(|()| (copy, warning))
+}
+
+/// What has come, if it is all that was asked for, with what `tar` had to say of it.
+fn whole(unpacked: Result<Unpacked>, ended: Result<Ended>) -> Result<(Unpacked, Option<String>)> {
+    match (unpacked, ended) {
+        // So it ends when a file was written to meanwhile, as logs are: the archive is whole all the same.
+        (Ok(unpacked), Ok(ended)) if ended.code == 1 && unpacked.is_there() => {
+            Ok((unpacked, Some(ended.said)))
+        }
+        // One that takes no more ends the other: its own error says why.
+        (Err(error), Err(told)) if told.kind == Kind::OutputClosed => Err(error),
+        (unpacked, ended) => ended?.well().and(unpacked).map(|unpacked| (unpacked, None)),
+    }
+}
+
+/// Copies to a worker.
+async fn send(client: &Client, place: &Place, from: &Path, path: &str) -> Result<()> {
+    let failed = || format!("cannot read {}", from.display());
+    let from = from.canonicalize().context(Kind::NotFound, failed)?;
+    let name = from.file_name().map(|name| name.to_string_lossy().into_owned());
+    let name = name.ok_or_else(|| Error::usage("the root folder has no name"))?;
+    let (here, there) = pipe()?;
+    let packing = tokio::task::spawn_blocking(move || archive::write(here, &from));
+    let path = if path.is_empty() { "." } else { path };
+    let argv = ["/bin/sh", "-c", TAKE, "cp", path, &name].map(str::to_owned).to_vec();
+    let told = remote_command::through(client, place, argv, there, sink()).await;
+    let packed = packing.await.context(Kind::Internal, || "packing was cut off".into())?;
+    // The worker's word first: what it takes no more of can't be packed to the end.
+    told.and_then(Ended::well).and(packed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_written_to_meanwhile_is_copied_and_what_is_missing_is_not() {
+        let here = tempfile::tempdir().expect("a folder");
+        let log = here.path().join("log");
+        fs_err::write(&log, "a line\n").expect("written");
+        let mut archive = Vec::new();
+        archive::write(&mut archive, &log).expect("packed");
+        let copy = here.path().join("copy");
+        let came = |archive: &[u8], code| {
+            let said = "tar: log: file changed as we read it".to_owned();
+            let ended = Ended { code, said, what: "tar in a-1/b.1".to_owned() };
+            whole(Unpacked::read(archive, "x", &copy), Ok(ended))
+        };
+        let (unpacked, warning) = came(&archive, 1).expect("it is whole");
+        unpacked.place(&copy).expect("placed");
+        assert_eq!(fs_err::read_to_string(&copy).expect("text"), "a line\n");
+        assert!(warning.expect("said").contains("changed"));
+        assert!(came(&archive, 0).expect("whole").1.is_none());
+        assert!(came(&archive, 2).is_err());
+        // As of a file that is not there, by a tar that ends with 1 for everything.
+        assert!(came(&[0; 1024], 1).is_err());
+    }
+}

@@ -1,0 +1,240 @@
+//! Archives of one file or folder: written as a worker takes them, and read with care, for a worker may send what it likes.
+
+use std::io::{Read, Write};
+use std::path::{Component, Path, PathBuf};
+
+use runyard_errors::{Context, Error, Kind, Result};
+use tar::{Archive, Builder, EntryType};
+
+/// The name of what is sent; the worker gives it another.
+const SENT: &str = "x";
+
+/// Writes a file or folder with all that is in it; links stay links.
+pub(super) fn write(to: impl Write, from: &Path) -> Result<()> {
+    let mut archive = Builder::new(to);
+    archive.follow_symlinks(false);
+    let written = match from.is_dir() {
+        true => archive.append_dir_all(SENT, from),
+        false => archive.append_path_with_name(from, SENT),
+    };
+    written
+        .and_then(|()| archive.into_inner()?.flush())
+        .context(Kind::Failed, || format!("cannot send all of {}", from.display()))
+}
+
+/// What has come, beside the place where it is to be; removed with this unless it is put there.
+#[derive(Debug)]
+pub(super) struct Unpacked {
+    folder: PathBuf,
+    /// What was asked for.
+    top: PathBuf,
+}
+
+impl Unpacked {
+    /// Reads an archive of `name`, for the place `copy`.
+    pub(super) fn read(from: impl Read, name: &str, copy: &Path) -> Result<Self> {
+        let beside = copy.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let folder = beside
+            .unwrap_or(Path::new("."))
+            .join(format!(".runyard-cp-{}", ulid::Ulid::generate()));
+        let failed = || format!("cannot write to {}", folder.display());
+        fs_err::create_dir(&folder).context(Kind::Failed, failed)?;
+        let top = if name == "." { folder.clone() } else { folder.join(name) };
+        let unpacked = Self { top, folder: folder.clone() };
+        let mut archive = Archive::new(from);
+        for entry in archive.entries().context(Kind::Failed, failed)? {
+            let mut entry = entry.context(Kind::Failed, failed)?;
+            let path = entry.path().context(Kind::Failed, failed)?.into_owned();
+            let kind = entry.header().entry_type();
+            if !is_below(&path, name) {
+                return Err(Error::failed(format!(
+                    "the worker sent {path:?}, which is not in what was asked for; nothing was copied"
+                )));
+            }
+            // Of devices, pipes and the like there is nothing to copy.
+            let is_copied = matches!(
+                kind,
+                EntryType::Regular
+                    | EntryType::Continuous
+                    | EntryType::GNUSparse
+                    | EntryType::Directory
+                    | EntryType::Symlink
+                    | EntryType::Link
+            );
+            if is_copied {
+                // Through no link that leads out of it, either.
+                entry
+                    .unpack_in(&folder)
+                    .context(Kind::Failed, || format!("cannot copy {path:?}"))?;
+            }
+        }
+        Ok(unpacked)
+    }
+
+    /// Something of that name has come.
+    pub(super) fn is_there(&self) -> bool {
+        self.top.symlink_metadata().is_ok()
+    }
+
+    /// Puts it where it is to be.
+    pub(super) fn place(self, copy: &Path) -> Result<()> {
+        fs_err::rename(&self.top, copy)
+            .context(Kind::Failed, || "cannot keep what was copied".into())
+    }
+}
+
+impl Drop for Unpacked {
+    fn drop(&mut self) {
+        // What stays has a name that says whose it is.
+        let _ = fs_err::remove_dir_all(&self.folder);
+    }
+}
+
+/// Whether a path is `name` or in it, and climbs nowhere.
+fn is_below(path: &Path, name: &str) -> bool {
+    let parts = path.components().filter(|part| *part != Component::CurDir);
+    let plain: Option<Vec<_>> = parts
+        .map(|part| match part {
+            Component::Normal(part) => Some(part),
+            _ => None,
+        })
+        .collect();
+    plain.is_some_and(|parts| name == "." || parts.first().is_some_and(|first| *first == name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An archive as nobody's `tar` writes it.
+    fn archive(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {
+        let mut archive = Builder::new(Vec::new());
+        for (path, kind, content) in entries {
+            let mut header = tar::Header::new_gnu();
+            header.set_entry_type(*kind);
+            // Whoever starts it would be the owner.
+            header.set_mode(0o6755);
+            // `set_path` refuses what climbs.
+            header.as_mut_bytes()[..path.len()].copy_from_slice(path.as_bytes());
+            let data = match kind {
+                EntryType::Symlink | EntryType::Link => {
+                    header.set_link_name(content).expect("a name");
+                    ""
+                }
+                _ => content,
+            };
+            header.set_size(data.len() as u64);
+            header.set_cksum();
+            archive.append(&header, data.as_bytes()).expect("written");
+        }
+        archive.into_inner().expect("whole")
+    }
+
+    #[test]
+    fn a_folder_comes_back_as_it_was() {
+        let here = tempfile::tempdir().expect("a folder");
+        let from = here.path().join("from");
+        fs_err::create_dir_all(from.join("a/b")).expect("made");
+        fs_err::write(from.join("a/b/c"), "text").expect("written");
+        std::os::unix::fs::symlink("a/b/c", from.join("link")).expect("linked");
+        let mut bytes = Vec::new();
+        write(&mut bytes, &from).expect("packed");
+        let to = here.path().join("to");
+        Unpacked::read(&bytes[..], SENT, &to).expect("unpacked").place(&to).expect("placed");
+        assert_eq!(fs_err::read_to_string(to.join("link")).expect("there"), "text");
+        assert!(to.join("link").is_symlink());
+        let left = fs_err::read_dir(here.path()).expect("listed").count();
+        assert_eq!(left, 2, "only the two");
+    }
+
+    #[test]
+    fn a11_devices_pipes_and_setuid_bits_are_not_copied() {
+        use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+        let here = tempfile::tempdir().expect("a folder");
+        let copy = here.path().join("copy");
+        let bytes = archive(&[
+            ("out", EntryType::Directory, ""),
+            ("out/tool", EntryType::Regular, "#!/bin/sh"),
+            ("out/same", EntryType::Link, "out/tool"),
+            ("out/pipe", EntryType::Fifo, ""),
+            ("out/device", EntryType::Char, ""),
+            ("out/disk", EntryType::Block, ""),
+        ]);
+        let unpacked = Unpacked::read(&bytes[..], "out", &copy).expect("unpacked");
+        unpacked.place(&copy).expect("placed");
+        let mut names: Vec<_> = fs_err::read_dir(&copy)
+            .expect("listed")
+            .map(|entry| entry.expect("read").file_name().to_string_lossy().into_owned())
+            .collect();
+        names.sort();
+        assert_eq!(names, ["same", "tool"]);
+        for path in [copy.join("tool"), copy.clone()] {
+            assert_eq!(fs_err::metadata(&path).expect("there").mode() & 0o7000, 0, "{path:?}");
+        }
+
+        // What is outside can neither be linked to nor be changed by a link.
+        let outside = here.path().join("outside");
+        fs_err::create_dir(&outside).expect("made");
+        fs_err::set_permissions(&outside, std::fs::Permissions::from_mode(0o700)).expect("set");
+        fs_err::write(outside.join("key"), "mine").expect("written");
+        let (folder, key) = (outside.display().to_string(), outside.join("key"));
+        let key = key.display().to_string();
+        for entries in [
+            &[("out", EntryType::Link, &*key)][..],
+            &[("out", EntryType::Directory, ""), ("out/key", EntryType::Link, "../outside/key")],
+            &[("out", EntryType::Symlink, &*folder), ("out", EntryType::Directory, "")],
+        ] {
+            let read = Unpacked::read(&archive(entries)[..], "out", &here.path().join("other"));
+            assert!(read.is_err(), "{entries:?}");
+        }
+        let (folder, key) = (fs_err::metadata(&outside), fs_err::metadata(outside.join("key")));
+        assert_eq!(folder.expect("there").mode() & 0o777, 0o700);
+        assert_eq!(key.expect("there").nlink(), 1);
+    }
+
+    /// Where a header says one size and the extension before it another, who goes by the wrong one takes what is in a file
+    /// for further files.
+    #[test]
+    fn a11_an_archive_within_an_archive_is_one_file() {
+        let inner = archive(&[("out/evil", EntryType::Regular, "x")]);
+        let mut outer = Builder::new(Vec::new());
+        let size = inner.len().to_string();
+        outer.append_pax_extensions([("size", size.as_bytes())]).expect("written");
+        let mut header = tar::Header::new_ustar();
+        header.set_path("out/inner.tar").expect("a name");
+        header.set_entry_type(EntryType::Regular);
+        header.set_mode(0o644);
+        header.set_size(0);
+        header.set_cksum();
+        outer.append(&header, &inner[..]).expect("written");
+        let here = tempfile::tempdir().expect("a folder");
+        let copy = here.path().join("copy");
+        let bytes = outer.into_inner().expect("whole");
+        Unpacked::read(&bytes[..], "out", &copy).expect("unpacked").place(&copy).expect("placed");
+        assert!(!copy.join("evil").exists());
+        assert_eq!(fs_err::read(copy.join("inner.tar")).expect("there"), inner);
+    }
+
+    #[test]
+    fn what_climbs_or_was_not_asked_for_is_refused() {
+        let here = tempfile::tempdir().expect("a folder");
+        let inner = here.path().join("inner");
+        fs_err::create_dir(&inner).expect("made");
+        let file = EntryType::Regular;
+        for entries in [
+            &[("out/../../evil", file, "x")][..],
+            &[("/tmp/evil", file, "x")],
+            &[("../evil", file, "x")],
+            &[("other", file, "x")],
+            &[("out", EntryType::Symlink, "../.."), ("out/evil", file, "x")],
+            &[("out", EntryType::Symlink, "/"), ("out/evil", file, "x")],
+        ] {
+            let copy = inner.join("copy");
+            let read = Unpacked::read(&archive(entries)[..], "out", &copy);
+            assert!(read.is_err(), "{entries:?}");
+            drop(read);
+            assert_eq!(fs_err::read_dir(&inner).expect("listed").count(), 0, "{entries:?}");
+            assert_eq!(fs_err::read_dir(here.path()).expect("listed").count(), 1, "{entries:?}");
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! `runyard exec`: a command beside a stage that runs.
+
+use std::collections::BTreeMap;
+
+use runyard_client::Env;
+use runyard_errors::{Error, Exit, Result};
+
+use super::remote_command::{self, Place, Streams};
+
+/// Flags of `exec`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "It runs where the stage runs: same files, variables, user and limits, and it ends with \
+                  the stage.\nThe exit code is the command's; 125: it could not get there, 127: there is no \
+                  such command."
+)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    place: Place,
+    /// The command reads what comes here by stdin
+    #[arg(short, long)]
+    interactive: bool,
+    /// The command has a terminal
+    #[arg(short, long)]
+    tty: bool,
+    /// A variable besides those of the stage
+    #[arg(short, long = "env", value_name = "NAME=VALUE")]
+    env: Vec<String>,
+    /// The command and its arguments
+    #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let Args { place, interactive, tty, env: given, command } = args;
+    if interactive && tty && !remote_command::is_at_terminal() {
+        return Err(Error::usage("stdin is no terminal").help("leave -t out, or call it from one"));
+    }
+    let client = env.client().await?;
+    let streams = Streams { input: interactive, terminal: tty };
+    remote_command::run(&client, &place, command, variables(&given)?, streams).await
+}
+
+fn variables(given: &[String]) -> Result<BTreeMap<String, String>> {
+    let pair = |text: &String| match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => Err(Error::usage(format!("--env {text} has no name and value"))
+            .help("write --env NAME=VALUE")),
+    };
+    given.iter().map(pair).collect()
+}

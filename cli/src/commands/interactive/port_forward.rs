@@ -1,0 +1,123 @@
+//! `runyard port-forward`: ports of a running worker on this machine.
+
+use std::net::Ipv4Addr;
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Context, Error, Exit, Kind, Result};
+use runyard_output::Printer;
+use runyard_proto::v1::{Exec, errand::What};
+use runyard_transport::task;
+use tokio::io::{duplex, sink};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::remote_command::Place;
+
+/// Flags of `port-forward`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    place: Place,
+    /// A port at which something in the worker listens, and the one on this machine if it is another; 0 is any
+    /// that is free
+    #[arg(required = true, value_name = "[LOCAL:]REMOTE", value_parser = Ports::parse)]
+    ports: Vec<Ports>,
+}
+
+/// A port here, and the one that it stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Ports {
+    local: u16,
+    remote: u16,
+}
+
+impl Ports {
+    fn parse(text: &str) -> Result<Self, String> {
+        let port = |text: &str| text.parse::<u16>().map_err(|_| format!("`{text}` is no port"));
+        let (local, remote) = text.split_once(':').unwrap_or((text, text));
+        match port(remote)? {
+            0 => Err("nothing listens at port 0".to_owned()),
+            remote => Ok(Self { local: port(local)?, remote }),
+        }
+    }
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = env.client().await?;
+    // It reads what never comes. So it is known from the start that the worker is there, and later when it has ended; and
+    // whoever looks whether somebody is in the worker sees it.
+    let stay = What::Exec(Exec { argv: vec!["cat".to_owned()], ..Exec::default() });
+    let staying = client.open_exec_stream(&args.place.target, args.place.rank, stay).await?;
+    let worker = staying.worker.clone();
+    for ports in args.ports {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, ports.local)).await;
+        let listener = listener
+            .context(Kind::Conflict, || format!("cannot listen at port {} here", ports.local))
+            .map_err(|error| error.help(format!("`0:{}` takes any that is free", ports.remote)))?;
+        let here = listener.local_addr().context(Kind::Failed, || "a port has no number".into())?;
+        env.printer.data(format!("{here} -> {worker} port {}\n", ports.remote).as_bytes())?;
+        let (client, worker, printer) = (client.clone(), worker.clone(), env.printer.clone());
+        drop(task::spawn("listen", async move {
+            accept(&client, &worker, ports.remote, &printer, listener).await;
+        }));
+    }
+    let (_open, silence) = duplex(1);
+    tokio::select! {
+        // Dropped, all ways close.
+        ended = staying.serve(silence, sink(), sink()) => {
+            ended?;
+            Err(Error::failed(format!("{worker} has ended"))
+                .help(format!("`runyard logs {worker}` has what it wrote")))
+        }
+        _ = tokio::signal::ctrl_c() => Ok(Exit::of(Kind::Interrupted)),
+    }
+}
+
+async fn accept(
+    client: &Client,
+    worker: &str,
+    port: u16,
+    printer: &Printer,
+    listener: TcpListener,
+) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            // No descriptor is left; those that are open end some time.
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            continue;
+        };
+        let (client, worker, printer) = (client.clone(), worker.to_owned(), printer.clone());
+        drop(task::spawn("forward", async move {
+            match forward(&client, &worker, port, stream).await {
+                // Who called has left, as is usual.
+                Err(error) if error.kind != Kind::OutputClosed => {
+                    printer.warn(&format!("a connection to port {port} is over: {error}"));
+                }
+                _ => {}
+            }
+        }));
+    }
+}
+
+async fn forward(client: &Client, worker: &str, port: u16, stream: TcpStream) -> Result<()> {
+    // What is typed goes at once.
+    let _ = stream.set_nodelay(true);
+    let tunnel = client.open_exec_stream(worker, None, What::Port(port.into())).await?;
+    let (from, to) = stream.into_split();
+    tunnel.serve(from, to, sink()).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_may_differ() {
+        let of = |text| Ports::parse(text).map(|ports| (ports.local, ports.remote));
+        assert_eq!(of("8888"), Ok((8888, 8888)));
+        assert_eq!(of("0:6006"), Ok((0, 6006)));
+        for wrong in ["", "x", "80:", "70000", "80:0", "1:2:3"] {
+            assert!(of(wrong).is_err(), "{wrong}");
+        }
+    }
+}

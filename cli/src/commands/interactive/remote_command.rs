@@ -1,0 +1,188 @@
+//! Commands in running workers, with the streams of this process as their own.
+
+use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
+use std::os::fd::AsFd;
+
+use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use runyard_client::{Client, Way, Words};
+use runyard_errors::{Context, Error, Exit, Kind, Result};
+use runyard_output::plain;
+use runyard_proto::v1::{Exec, TerminalSize, errand::What, worker_input::Part};
+use rustix::termios::tcgetwinsize;
+use tokio::fs::File;
+use tokio::io::{AsyncRead, AsyncWrite, empty};
+use tokio::signal::ctrl_c;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// What Ctrl-C sends.
+const INTERRUPT: u32 = 2;
+/// The size of a terminal that nobody sees.
+const UNSEEN: TerminalSize = TerminalSize { rows: 24, columns: 80 };
+
+/// A worker as people name it.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct Place {
+    /// Run, stage, task, attempt or worker; one of it runs
+    #[arg(value_name = "NAME")]
+    pub(crate) target: String,
+    /// The worker of a gang
+    #[arg(long, value_name = "RANK")]
+    pub(crate) rank: Option<u32>,
+}
+
+/// How a command gets on with this process's streams.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Streams {
+    /// It reads what comes here by stdin.
+    pub(crate) input: bool,
+    /// It has a terminal, which this one stands for.
+    pub(crate) terminal: bool,
+}
+
+/// Runs a command in a worker; the exit code is its own.
+pub(crate) async fn run(
+    client: &Client,
+    place: &Place,
+    argv: Vec<String>,
+    mut env: BTreeMap<String, String>,
+    streams: Streams,
+) -> Result<Exit> {
+    let terminal = streams.terminal.then(size);
+    if streams.terminal
+        && let Ok(kind) = std::env::var("TERM")
+    {
+        env.entry("TERM".to_owned()).or_insert(kind);
+    }
+    let exec = Exec { argv, env, terminal };
+    let stream = client.open_exec_stream(&place.target, place.rank, What::Exec(exec)).await?;
+    let control = stream.control();
+    let _raw = match streams.terminal && streams.input {
+        true => Some(Raw::set()?),
+        false => None,
+    };
+    let code = tokio::select! {
+        // Dropped, it ends the command.
+        code = serve(stream, streams.input) => code?,
+        () = pass_on(&control, streams.terminal) => return Ok(Exit::of(Kind::Interrupted)),
+    };
+    Ok(Exit(u8::try_from(code).unwrap_or(u8::MAX)))
+}
+
+/// How a command in a worker has ended.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    pub(crate) code: u32,
+    /// What it wrote to its standard error.
+    pub(crate) said: String,
+    /// The command and its worker.
+    pub(crate) what: String,
+}
+
+impl Ended {
+    /// One that fails is an error, with what it said.
+    pub(crate) fn well(self) -> Result<()> {
+        let Self { code, said, what } = self;
+        match code {
+            0 => Ok(()),
+            _ => Err(Error::failed(format!("{what} ended with exit code {code}")).because(said)),
+        }
+    }
+}
+
+/// Runs a command in a worker between two ends here.
+pub(crate) async fn through(
+    client: &Client,
+    place: &Place,
+    argv: Vec<String>,
+    input: impl AsyncRead + Unpin,
+    output: impl AsyncWrite + Unpin,
+) -> Result<Ended> {
+    let program = argv.first().cloned().unwrap_or_default();
+    let exec = Exec { argv, ..Exec::default() };
+    let stream = client.open_exec_stream(&place.target, place.rank, What::Exec(exec)).await?;
+    let what = format!("{program} in {}", stream.worker);
+    let mut said = Vec::new();
+    let code = stream.serve(input, output, &mut said).await?;
+    Ok(Ended { code, said: plain(String::from_utf8_lossy(&said).trim()), what })
+}
+
+async fn serve(stream: Way, has_input: bool) -> Result<u32> {
+    let input: Box<dyn AsyncRead + Unpin> = match has_input {
+        true => Box::new(own(std::io::stdin())?),
+        false => Box::new(empty()),
+    };
+    stream.serve(input, own(std::io::stdout())?, own(std::io::stderr())?).await
+}
+
+/// A stream of this process, without the buffers that others use.
+fn own(stream: impl AsFd) -> Result<File> {
+    let own = stream.as_fd().try_clone_to_owned();
+    let own = own.context(Kind::Failed, || "a standard stream is closed".to_owned())?;
+    Ok(File::from_std(own.into()))
+}
+
+/// Passes on what happens to this process: another size, Ctrl-C. At the second one it returns, whatever the command makes
+/// of the first.
+async fn pass_on(control: &Words, has_terminal: bool) {
+    let mut resized = signal(SignalKind::window_change()).ok();
+    let mut is_told = false;
+    loop {
+        let changed = async {
+            match &mut resized {
+                Some(resized) if has_terminal => resized.recv().await,
+                _ => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            // Cancel-safe: both only observe.
+            _ = changed => control.send(Part::Size(size())).await,
+            _ = ctrl_c() => {
+                if is_told {
+                    return;
+                }
+                control.send(Part::Signal(INTERRUPT)).await;
+                is_told = true;
+            }
+        }
+    }
+}
+
+fn size() -> TerminalSize {
+    let sizes = [
+        tcgetwinsize(std::io::stdin()),
+        tcgetwinsize(std::io::stdout()),
+        tcgetwinsize(std::io::stderr()),
+    ];
+    let seen = sizes.into_iter().flatten().find(|size| size.ws_row > 0 && size.ws_col > 0);
+    seen.map_or(UNSEEN, |size| TerminalSize {
+        rows: size.ws_row.into(),
+        columns: size.ws_col.into(),
+    })
+}
+
+/// Whether somebody sits at stdin.
+pub(crate) fn is_at_terminal() -> bool {
+    std::io::stdin().is_terminal()
+}
+
+/// The terminal at stdin passes on what is typed as it is; dropped, it is as before.
+struct Raw(Termios);
+
+impl Raw {
+    fn set() -> Result<Self> {
+        let failed = || "cannot hand the terminal over".to_owned();
+        let before = tcgetattr(std::io::stdin()).context(Kind::Failed, failed)?;
+        let mut raw = before.clone();
+        cfmakeraw(&mut raw);
+        tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, &raw).context(Kind::Failed, failed)?;
+        Ok(Self(before))
+    }
+}
+
+impl Drop for Raw {
+    fn drop(&mut self) {
+        // One that is gone needs nothing.
+        let _ = tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, &self.0);
+    }
+}

@@ -1,0 +1,144 @@
+//! `runyard shell`: a shell in a stage that runs, or in one of its own.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use runyard_client::{Client, Env, is_finished};
+use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_output::{Progress, plain};
+use runyard_proto::v1;
+
+use super::remote_command::{self, Place, Streams};
+use crate::commands::runs::run::{Room, Source, submission};
+use crate::commands::runs::watch;
+use crate::commands::value_parsers::parse_duration;
+
+/// What most people like best, where it is there.
+const SHELL: &str = "if command -v bash >/dev/null; then exec bash; else exec sh; fi";
+
+/// What a stage does that is there for who is in it. Whoever has entered has a parent that is not seen from inside, as
+/// only the first process has else. Where the stage has no PID namespace, its shim is not the first, and who lets somebody
+/// in is seen: he names the worker's folder. (The brackets keep `grep` from finding itself.)
+const WAIT: &str = r#"left=IDLE
+if [ "$PPID" = 1 ]; then
+  somebody() { grep -lsx 'PPid:	0' /proc/[0-9]*/status | grep -qvx /proc/1/status; }
+else
+  somebody() { grep -qs "[/]workers/$RUNYARD_WORKER" /proc/[0-9]*/cmdline; }
+fi
+while [ "$left" -gt 0 ]; do
+  sleep STEP
+  if somebody; then left=IDLE; else left=$((left - STEP)); fi
+done
+echo 'nobody has been here for IDLE s'"#;
+
+/// Flags of `shell`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Without a NAME a stage of its own is started, with the code of this folder, and ends when the \
+                  shell is left."
+)]
+pub(crate) struct Args {
+    /// Run, stage, task, attempt or worker; one of it runs
+    #[arg(value_name = "NAME", conflicts_with_all = ["gpus", "cpus", "memory", "python", "timeout", "idle", "keep"])]
+    target: Option<String>,
+    /// The worker of a gang
+    #[arg(long, value_name = "RANK", requires = "target")]
+    rank: Option<u32>,
+    #[command(flatten)]
+    room: Room,
+    /// The stage ends when nobody has been in it for so long
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30m")]
+    idle: Duration,
+    /// The stage stays when the shell is left, until nobody has been in it for long
+    #[arg(long)]
+    keep: bool,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    if let Some(target) = args.target {
+        let client = env.client().await?;
+        return enter(&client, &Place { target, rank: args.rank }).await;
+    }
+    let source = Source::of_script("shell", args.room, waiting(args.idle)?);
+    let file = source.load(env)?;
+    let client = env.client().await?;
+    let progress = Progress::new(&env.printer);
+    let request = submission(&client, env, &progress, &file, &source).await?;
+    let run = client.submit(request).await?.run;
+    progress.line(&format!("● {} submitted", plain(&run)));
+    let waited = wait(&client, &progress, &run).await;
+    progress.clear();
+    let exit = match waited {
+        Ok(()) => enter(&client, &Place { target: run.clone(), rank: None }).await,
+        Err(error) => {
+            end(&client, env, &run).await;
+            return Err(error);
+        }
+    };
+    // A connection that broke, as that of a laptop that slept, is no wish to lose what is in there.
+    if args.keep || exit.is_err() {
+        env.printer.next(&format!("runyard shell {run}"));
+    } else {
+        end(&client, env, &run).await;
+    }
+    exit
+}
+
+/// Waits for the stage's place.
+async fn wait(client: &Client, progress: &Progress, run: &str) -> Result<()> {
+    let is_running = |now: &v1::Run| {
+        let mut tasks = now.stages.iter().flat_map(|stage| &stage.tasks);
+        Ok(tasks.any(|task| task.state == "running"))
+    };
+    let now = tokio::select! {
+        // Dropping it changes nothing: the caller cancels the run.
+        now = watch::follow(client, progress, run, is_running) => now?,
+        _ = tokio::signal::ctrl_c() => return Err(Error::new(Kind::Interrupted, "interrupted")),
+    };
+    if is_finished(&now.state) {
+        return Err(Error::failed(format!("{run} is {}, and nobody was in it", plain(&now.state)))
+            .help(format!("`runyard why {run}` tells why")));
+    }
+    Ok(())
+}
+
+async fn enter(client: &Client, place: &Place) -> Result<Exit> {
+    let streams = Streams { input: true, terminal: remote_command::is_at_terminal() };
+    let shell = ["/bin/sh", "-c", SHELL].map(str::to_owned).to_vec();
+    remote_command::run(client, place, shell, BTreeMap::new(), streams).await
+}
+
+/// Ends the stage; an error is said.
+async fn end(client: &Client, env: &Env, run: &str) {
+    if let Err(error) = cancel(client, run).await
+        // It may have ended before.
+        && error.kind != Kind::Conflict
+    {
+        env.printer.warn(&format!("{run} may still be there: {error}"));
+    }
+}
+
+async fn cancel(client: &Client, run: &str) -> Result<()> {
+    let cancelled = client.write(|client| {
+        let request = v1::CancelRequest {
+            project: client.project.clone(),
+            run: run.to_owned(),
+            reason: "its shell was left".to_owned(),
+        };
+        let mut runs = client.runs();
+        async move { runs.cancel(request).await }
+    });
+    cancelled.await.map(drop)
+}
+
+/// The script of a stage that ends when nobody has been in it for so long.
+fn waiting(idle: Duration) -> Result<String> {
+    let idle = idle.as_secs();
+    if idle == 0 {
+        return Err(Error::usage("--idle is less than a second").help("write e.g. --idle 30m"));
+    }
+    // A look costs little, and need not be more precise than this.
+    let step = (idle / 20).clamp(1, 15);
+    Ok(WAIT.replace("IDLE", &idle.to_string()).replace("STEP", &step.to_string()))
+}

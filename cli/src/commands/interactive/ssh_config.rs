@@ -1,0 +1,224 @@
+//! `runyard ssh-config`: ssh, and what goes by it, into a stage that runs.
+//!
+//! Nothing listens anywhere: ssh's bytes go by the way that `exec` takes, to an `sshd` that serves this one connection with
+//! keys that were made for it.
+
+use std::collections::BTreeMap;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Context, Error, Exit, Kind, Result};
+use runyard_proto::v1::{Exec, errand::What};
+use tokio::io::{empty, sink};
+use tokio::process::Command;
+
+use super::remote_command::{self, Place, Streams};
+use crate::commands::runs::run::shell_line;
+
+/// Flags of `ssh-config`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "As in: runyard ssh-config digits-42/train >> ~/.ssh/config\n\
+                  The node, or the stage's image, needs OpenSSH's sshd; it need not run there.")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    place: Place,
+    /// What ssh itself calls: speaks to an sshd in the worker that lets this public key in
+    #[arg(long, value_name = "FILE", hide = true)]
+    serve: Option<PathBuf>,
+}
+
+/// Serves one connection. The user that the stage has may be no other's, and what its programs go by is the stage's.
+const SERVE: &str = r#"if [ "$(id -u)" = 0 ] && [ "$(grep -scv ' 1$' /proc/self/uid_map)" = 0 ]; then
+  echo 'sshd needs users beside root, and there are none where this stage runs: in a rootless container, ranges for the user of the agent in /etc/subuid and /etc/subgid of its host help (then `podman system migrate`); `runyard shell` needs none' >&2; exit 127
+fi
+sshd=$(PATH=$PATH:/usr/sbin:/usr/local/sbin command -v sshd) ||
+  { echo 'there is no sshd where this stage runs: install openssh-server on its host, or in its image; it need not run' >&2; exit 127; }
+set -e
+umask 077
+here=$(mktemp -d)
+trap 'rm -rf -- "$here"' EXIT
+trap 'exit 1' HUP TERM
+ssh-keygen -q -t ed25519 -N '' -f "$here/host"
+printf '%s\n' "$1" > "$here/keys"
+if [ "$(id -u)" = 0 ]; then mkdir -p /run/sshd; fi
+variables=
+for name in PATH HOME PYTHONPATH VIRTUAL_ENV LD_LIBRARY_PATH CUDA_VISIBLE_DEVICES $(env | sed -n 's/^\(RUNYARD_[A-Z0-9_]*\)=.*/\1/p'); do
+  eval "value=\${$name-}"
+  case "$name$value" in "$name" | *[\"\\]* | *'
+'*) ;; *) variables="$variables \"$name=$value\"" ;; esac
+done
+cat > "$here/config" <<END
+HostKey $here/host
+AuthorizedKeysFile $here/keys
+AuthenticationMethods publickey
+StrictModes no
+UsePAM no
+PidFile none
+PrintMotd no
+LogLevel ERROR
+Subsystem sftp internal-sftp
+SetEnv$variables
+END
+"$sshd" -i -f "$here/config""#;
+
+/// Tells the stage's user, and what its host's list has of him. Of one without a name `id` tells the number, and fails.
+const WHO: &str = r#"id -un || exit; getent passwd "$(id -un)"; true"#;
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = env.client().await?;
+    if let Some(key) = &args.serve {
+        let key = fs_err::read_to_string(key).context(Kind::NotFound, || {
+            "the key that was made for this connection is gone; call `runyard ssh-config` again"
+                .into()
+        })?;
+        let argv = ["/bin/sh", "-c", SERVE, "ssh", key.trim()].map(str::to_owned).to_vec();
+        let streams = Streams { input: true, terminal: false };
+        return remote_command::run(&client, &args.place, argv, BTreeMap::new(), streams).await;
+    }
+    let (worker, user) = who(&client, &args.place).await?;
+    let host = host(&worker);
+    let key = make_key(&env.paths.cache.join("ssh"), &host).await?;
+    let proxy = proxy(env, &key.with_extension("pub"), &worker)?;
+    let entry = format!(
+        "Host {host}\n  User {user}\n  IdentityFile \"{}\"\n  IdentitiesOnly yes\n  StrictHostKeyChecking no\n  \
+         UserKnownHostsFile /dev/null\n  LogLevel ERROR\n  ProxyCommand {}\n",
+        percent(&key.display().to_string()),
+        percent(&proxy),
+    );
+    env.printer.data(entry.as_bytes())?;
+    env.printer.next(&format!("ssh {host}"));
+    Ok(Exit::OK)
+}
+
+/// The worker that is meant, and the user that its stage is.
+async fn who(client: &Client, place: &Place) -> Result<(String, String)> {
+    let argv = ["/bin/sh", "-c", WHO].map(str::to_owned).to_vec();
+    let exec = Exec { argv, ..Exec::default() };
+    let stream = client.open_exec_stream(&place.target, place.rank, What::Exec(exec)).await?;
+    let (worker, mut said) = (stream.worker.clone(), Vec::new());
+    let code = stream.serve(empty(), &mut said, sink()).await?;
+    let said = String::from_utf8_lossy(&said);
+    let (user, entry) = said.split_once('\n').unwrap_or_default();
+    let is_name =
+        !user.is_empty() && user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    if code != 0 || !is_name {
+        return Err(Error::failed(format!("the user of {worker} has no name on its host"))
+            .help("ssh needs one; `runyard shell` does not"));
+    }
+    if !has_shell(entry) {
+        let text = format!("{user}, the user of {worker}, has no shell, and ssh begins with that");
+        return Err(Error::failed(text).help(format!(
+            "as root on its host: `usermod --shell /bin/bash --expiredate 1 {user}`; `runyard shell` needs none"
+        )));
+    }
+    Ok((worker, user.to_owned()))
+}
+
+/// Whether somebody can begin a session, by the host's entry for him. Where nobody could be asked, ssh will tell.
+fn has_shell(entry: &str) -> bool {
+    let shell = entry.trim().rsplit(['/', ':']).next().unwrap_or_default();
+    !["nologin", "false"].contains(&shell)
+}
+
+/// `digits-42/train[3].1:0` → `digits-42-train-3-1-0`.
+fn host(worker: &str) -> String {
+    let tame = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+    let tame: String = worker.chars().map(tame).collect();
+    tame.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-")
+}
+
+/// Makes a key for one worker, in place of an earlier one.
+async fn make_key(folder: &Path, host: &str) -> Result<PathBuf> {
+    let failed = || format!("cannot make a key in {}", folder.display());
+    let mut private = DirBuilder::new();
+    private.recursive(true).mode(0o700).create(folder).context(Kind::Failed, failed)?;
+    let key = folder.join(host);
+    for old in [key.clone(), key.with_extension("pub")] {
+        match fs_err::remove_file(old) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(error).context(Kind::Failed, failed);
+            }
+            _ => {}
+        }
+    }
+    let mut make = Command::new("ssh-keygen");
+    make.args(["-q", "-t", "ed25519", "-N", "", "-C", "runyard", "-f"]).arg(&key);
+    let made = make.output().await.context(Kind::Failed, || "cannot call ssh-keygen".to_owned())?;
+    match made.status.success() {
+        true => Ok(key),
+        false => Err(Error::failed(failed()).because(String::from_utf8_lossy(&made.stderr).trim())),
+    }
+}
+
+/// The command by which ssh gets there: this very program, where and as it was called now.
+fn proxy(env: &Env, key: &Path, worker: &str) -> Result<String> {
+    let here =
+        std::env::current_dir().context(Kind::Failed, || "the working directory is gone".into())?;
+    let program =
+        std::env::current_exe().context(Kind::Failed, || "this program is gone".into())?;
+    let text = |path: &Path| path.display().to_string();
+    let mut words = ["sh", "-c", r#"cd "$0" && exec "$@""#].map(str::to_owned).to_vec();
+    words.extend([text(&here), text(&program), "--project".to_owned(), env.project.clone()]);
+    let (global, _) = env.settings();
+    let files = [("--ca", &global.ca), ("--token-file", &global.token_file)];
+    let files = files.map(|(flag, file)| (flag, file.as_deref().map(text)));
+    let names = [("--address", global.address.clone()), ("--context", global.context.clone())];
+    for (flag, value) in names.into_iter().chain(files) {
+        words.extend(value.into_iter().flat_map(|value| [flag.to_owned(), value]));
+    }
+    words.extend(["ssh-config".to_owned(), "--serve".to_owned(), text(key), worker.to_owned()]);
+    Ok(shell_line(&words))
+}
+
+/// As ssh's configuration writes it.
+fn percent(text: &str) -> String {
+    text.replace('%', "%%")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_is_a_host_by_a_name_that_ssh_takes() {
+        assert_eq!(host("digits-42/train[3].1:0"), "digits-42-train-3-1-0");
+    }
+
+    #[test]
+    fn who_has_no_name_is_known_and_who_is_in_no_list_has_one() {
+        let is_told = |id: &str| {
+            let script = format!("id() {{ {id}; }}\n{WHO}");
+            let said = std::process::Command::new("/bin/sh").args(["-c", &script]).output();
+            said.expect("a shell").status.success()
+        };
+        assert!(!is_told("echo 1234; return 1"));
+        assert!(is_told("echo of-no-list"));
+    }
+
+    #[test]
+    fn a_container_that_has_no_user_but_root_is_told_of() {
+        let told = |users: &str| {
+            // Neither is there an sshd.
+            let script = format!(
+                "id() {{ echo 0; }}\ngrep() {{ printf '{users}' | env grep \"$1\" \"$2\"; }}\n\
+                 command() {{ return 1; }}\n{SERVE}"
+            );
+            let said = std::process::Command::new("/bin/sh").args(["-c", &script]).output();
+            String::from_utf8(said.expect("a shell").stderr).expect("text")
+        };
+        let root = "         0       1000          1\\n";
+        assert!(told(root).contains("/etc/subuid"), "{}", told(root));
+        let more = format!("{root}         1     100000      65536\\n");
+        assert!(told(&more).contains("there is no sshd"), "{}", told(&more));
+    }
+
+    #[test]
+    fn who_has_no_shell_is_known() {
+        assert!(has_shell("root:x:0:0:root:/root:/bin/bash\n") && has_shell(""));
+        assert!(!has_shell("runyard-stage:x:996:996::/home:/usr/sbin/nologin\n"));
+        assert!(!has_shell("sync:x:4:4::/:/bin/false"));
+    }
+}

@@ -1,0 +1,126 @@
+//! `runyard deploy`: served models.
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Exit, Result};
+use runyard_output::{Cell, Column, Look, Table};
+use runyard_proto::v1;
+use serde_json::json;
+
+use crate::commands::inspect::describe::{DeploymentView, last_rollout};
+use crate::commands::list::{List, Listed};
+
+/// Flags of `deploy`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// List deployments
+    Ls,
+    /// Revisions, replicas, requests and errors of a deployment
+    Get {
+        /// The deployment
+        name: String,
+    },
+    /// Stop serving and forget a deployment
+    Rm {
+        /// The deployment
+        name: String,
+    },
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = match &args.verb {
+        Verb::Ls | Verb::Get { .. } => env.reader().await?,
+        _ => env.client().await?,
+    };
+    match args.verb {
+        Verb::Ls => env.printer.show(&list(&client).await?)?,
+        Verb::Get { name } => env.printer.show(&DeploymentView(get(&client, &name).await?))?,
+        Verb::Rm { name } => {
+            env.confirm(&format!("stop serving {name} and forget its revisions?"))?;
+            client
+                .write(|client| {
+                    let mut models = client.models();
+                    let request =
+                        v1::RemoveDeploymentRequest { project: client.project, name: name.clone() };
+                    async move { models.remove_deployment(request).await }
+                })
+                .await?;
+            env.printer.note(&format!("{name} is removed; requests in flight go to their end"));
+            env.printer.answer(&json!({ "deployment": name, "removed": true }))?;
+            env.printer.next("runyard deploy ls");
+        }
+    }
+    Ok(Exit::OK)
+}
+
+/// All of the project.
+pub(crate) async fn list(client: &Client) -> Result<List<v1::Deployment>> {
+    let answer = client
+        .read(|client| {
+            let mut models = client.models();
+            let request = v1::ListDeploymentsRequest { project: client.project };
+            async move { models.list_deployments(request).await }
+        })
+        .await?;
+    Ok(List { index: answer.index, items: answer.items })
+}
+
+/// One deployment.
+pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Deployment> {
+    client
+        .read(|client| {
+            let mut models = client.models();
+            let request =
+                v1::GetDeploymentRequest { project: client.project, name: name.to_owned() };
+            async move { models.get_deployment(request).await }
+        })
+        .await
+}
+
+impl Listed for v1::Deployment {
+    const MESSAGE: &'static str = "Deployment";
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn table(items: &[Self], _look: &Look) -> Table {
+        let columns = [
+            Column::new("NAME"),
+            Column::new("STATE"),
+            Column::new("SERVING"),
+            Column::new("MODEL"),
+            Column::new("REQUESTS"),
+            Column::new("ERRORS"),
+            Column::new("LAST ROLLOUT"),
+            Column::new("ADDRESS"),
+        ];
+        let mut table =
+            Table::new(columns, "No deployments yet; a stage with `deploy:` makes one.");
+        for deployment in items {
+            let serving =
+                deployment.revisions.iter().find(|r| r.number == deployment.serving_revision);
+            let model = serving.map(|r| format!("{}@{}", deployment.model, r.model_version));
+            table.row([
+                Cell::new(&deployment.name),
+                Cell::state(&deployment.state),
+                Cell::new(match deployment.serving_revision {
+                    0 => String::new(),
+                    number => format!("revision {number}"),
+                }),
+                Cell::new(model.unwrap_or_else(|| deployment.model.clone())),
+                Cell::new(deployment.revisions.iter().map(|r| r.requests).sum::<u64>()),
+                Cell::new(deployment.revisions.iter().map(|r| r.errors).sum::<u64>()),
+                Cell::new(last_rollout(deployment).unwrap_or_default()),
+                Cell::new(deployment.addresses.join(",")),
+            ]);
+        }
+        table
+    }
+}

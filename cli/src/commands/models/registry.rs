@@ -1,0 +1,149 @@
+//! `runyard models`: registered models and their aliases.
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Error, Exit, Result};
+use runyard_output::{Cell, Column, Look, Table};
+use runyard_proto::v1;
+
+use crate::commands::inspect::describe::ModelView;
+use crate::commands::list::{List, Listed};
+
+/// Flags of `models`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// List models
+    Ls,
+    /// Versions and aliases of a model
+    Get {
+        /// The model
+        name: String,
+    },
+    /// Move an alias to a version
+    Alias {
+        /// MODEL@ALIAS, e.g. digits@champion
+        name: String,
+        /// The version it moves to
+        #[arg(required_unless_present = "remove", conflicts_with = "remove")]
+        version: Option<u64>,
+        /// Remove the alias
+        #[arg(long)]
+        remove: bool,
+        /// Move a protected alias past its gate, for this reason (recorded)
+        #[arg(long, value_name = "REASON", default_value = "", hide_default_value = true)]
+        override_reason: String,
+        /// Only if it is at this revision, as `models get -o json` shows it; 0: only if it is not there
+        #[arg(long, value_name = "REVISION")]
+        if_revision: Option<u64>,
+    },
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = match &args.verb {
+        Verb::Ls | Verb::Get { .. } => env.reader().await?,
+        _ => env.client().await?,
+    };
+    match args.verb {
+        Verb::Ls => env.printer.show(&list(&client).await?)?,
+        Verb::Get { name } => env.printer.show(&ModelView(get(&client, &name).await?))?,
+        Verb::Alias { name, version, remove, override_reason, if_revision } => {
+            let (model, alias) = name.split_once('@').ok_or_else(|| {
+                Error::usage(format!("`{name}` names no alias")).help("write MODEL@ALIAS")
+            })?;
+            let request = v1::SetAliasRequest {
+                project: client.project.clone(),
+                model: model.to_owned(),
+                alias: alias.to_owned(),
+                version: version.unwrap_or(0),
+                remove,
+                override_reason,
+                expected_revision: if_revision,
+            };
+            let moved = set_alias(&client, request).await?;
+            env.printer.note(&match version {
+                Some(version) => format!("{model}@{alias} is version {version}"),
+                None => format!("{model}@{alias} is removed"),
+            });
+            if env.printer.structured() {
+                env.printer.show(&ModelView(moved))?;
+            }
+            env.printer.next(&format!("runyard models get {model}"));
+        }
+    }
+    Ok(Exit::OK)
+}
+
+async fn set_alias(client: &Client, request: v1::SetAliasRequest) -> Result<v1::Model> {
+    let moved = client.write(|client| {
+        let (mut models, request) = (client.models(), request.clone());
+        async move { models.set_alias(request).await }
+    });
+    let protected = |error: &Error| error.message().contains("is protected");
+    moved.await.map_err(|error| match protected(&error) && request.override_reason.is_empty() {
+        true => error.help("--override-reason TEXT moves it past its gate; the reason is recorded"),
+        false => error,
+    })
+}
+
+async fn list(client: &Client) -> Result<List<v1::Model>> {
+    let answer = client
+        .read(|client| {
+            let mut models = client.models();
+            let request = v1::ListModelsRequest { project: client.project };
+            async move { models.list_models(request).await }
+        })
+        .await?;
+    Ok(List { index: answer.index, items: answer.items })
+}
+
+/// One model.
+pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Model> {
+    client
+        .read(|client| {
+            let mut models = client.models();
+            let request = v1::GetModelRequest { project: client.project, name: name.to_owned() };
+            async move { models.get_model(request).await }
+        })
+        .await
+}
+
+impl Listed for v1::Model {
+    const MESSAGE: &'static str = "Model";
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn table(items: &[Self], look: &Look) -> Table {
+        let columns = [
+            Column::new("NAME"),
+            Column::new("VERSIONS"),
+            Column::new("LATEST"),
+            Column::new("ALIASES"),
+            Column::new("AGE"),
+        ];
+        let mut table = Table::new(columns, "No models yet; a gate's `promote` registers them.");
+        for model in items {
+            let latest = model.versions.iter().max_by_key(|version| version.version);
+            let aliases: Vec<String> = model
+                .aliases
+                .iter()
+                .map(|alias| format!("{}={}", alias.name, alias.version))
+                .collect();
+            table.row([
+                Cell::new(&model.name),
+                Cell::new(model.versions.len()),
+                Cell::new(latest.map(|v| v.version.to_string()).unwrap_or_default()),
+                Cell::new(aliases.join(" ")),
+                Cell::age(look, latest.map_or(0, |v| v.created_ms)),
+            ]);
+        }
+        table
+    }
+}

@@ -1,0 +1,118 @@
+//! `runyard rollback`: back to a revision that served.
+
+use runyard_client::Env;
+use runyard_errors::{Exit, Result};
+use runyard_proto::v1;
+
+use crate::commands::inspect::describe::DeploymentView;
+
+/// Flags of `rollback`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The deployment
+    #[arg(value_name = "DEPLOYMENT")]
+    name: String,
+    /// The revision to go back to; the one that served before, if not given
+    #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
+    to: u32,
+    /// Why, for the record
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    reason: String,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = env.client().await?;
+    let before = super::deploy::get(&client, &args.name).await?;
+    let request = v1::RollbackRequest {
+        project: client.project.clone(),
+        deployment: args.name.clone(),
+        to_revision: args.to,
+        reason: args.reason,
+    };
+    let rolled_back = client.write(|client| {
+        let (mut models, request) = (client.models(), request.clone());
+        async move { models.rollback(request).await }
+    });
+    let deployment = rolled_back.await?;
+    env.printer.note(&told(&before, &deployment));
+    if env.printer.structured() {
+        env.printer.show(&DeploymentView(deployment))?;
+    }
+    env.printer.next(&format!("runyard deploy get {}", args.name));
+    Ok(Exit::OK)
+}
+
+/// What a rollback does. One that starts something anew is known by a revision that was not there before, whatever
+/// that is called: where nothing else is up, it is said to serve before anything of it runs. One that is over already
+/// was deployed by somebody else meanwhile, and is what was rolled back from.
+fn told(before: &v1::Deployment, after: &v1::Deployment) -> String {
+    let (name, serving) = (&after.name, after.serving_revision);
+    let last = before.revisions.last().map_or(0, |revision| revision.number);
+    let is_finished =
+        |revision: &v1::Revision| matches!(revision.state.as_str(), "failed" | "rolled_back");
+    let mut new = after.revisions.iter().filter(|revision| revision.number > last);
+    let Some(anew) = new.rfind(|revision| !is_finished(revision)) else {
+        return format!("{name} goes back to revision {serving}");
+    };
+    let meanwhile = if serving == 0 || serving == anew.number {
+        "nothing answers until that is ready".to_owned()
+    } else {
+        format!("revision {serving} serves until that is ready")
+    };
+    format!(
+        "{name} goes back to {}@{}: its replicas were gone, so it is started anew as revision {}; {meanwhile}",
+        after.model, anew.model_version, anew.number
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn deployment(serving: u32, revisions: &[(u32, &str)]) -> v1::Deployment {
+        let revision = |(number, state): &(u32, &str)| v1::Revision {
+            number: *number,
+            model_version: 1,
+            state: (*state).to_owned(),
+            ..v1::Revision::default()
+        };
+        v1::Deployment {
+            name: "shop".into(),
+            model: "shop".into(),
+            serving_revision: serving,
+            revisions: revisions.iter().map(revision).collect(),
+            ..v1::Deployment::default()
+        }
+    }
+
+    #[test]
+    fn what_was_deployed_meanwhile_is_not_taken_for_the_way_back() {
+        let before = deployment(2, &[(1, "warm"), (2, "serving")]);
+        for over in ["rolled_back", "failed"] {
+            let after = deployment(2, &[(1, "warm"), (2, "serving"), (3, over)]);
+            assert_eq!(told(&before, &after), "shop goes back to revision 2", "{over}");
+        }
+    }
+
+    #[test]
+    fn what_is_started_anew_is_told_as_such() {
+        let before = deployment(2, &[(1, "warm"), (2, "serving")]);
+        let warm = deployment(1, &[(1, "serving"), (2, "rolled_back")]);
+        assert_eq!(told(&before, &warm), "shop goes back to revision 1");
+
+        let before = deployment(2, &[(1, "retired"), (2, "serving")]);
+        let beside = deployment(2, &[(1, "retired"), (2, "serving"), (3, "starting")]);
+        assert_eq!(
+            told(&before, &beside),
+            "shop goes back to shop@1: its replicas were gone, so it is started anew as revision 3; revision 2 serves until that is ready"
+        );
+        // The first was stopped to make room for the second.
+        let before = deployment(0, &[(1, "retired"), (2, "starting")]);
+        let alone = deployment(3, &[(1, "retired"), (2, "failed"), (3, "serving")]);
+        assert_eq!(
+            told(&before, &alone),
+            "shop goes back to shop@1: its replicas were gone, so it is started anew as revision 3; nothing answers until that is ready"
+        );
+    }
+}

@@ -1,0 +1,91 @@
+//! `runyard init`: reads a repository and writes a pipeline file that runs.
+
+use std::path::{Path, PathBuf};
+
+use runyard_client::{Env, files};
+use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_output::{count, plain};
+
+use super::pipeline_file::DEFAULT_NAME;
+use crate::commands::runs::run::folder_name;
+
+/// Flags of `init`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The repository
+    #[arg(value_name = "DIR", default_value = ".")]
+    dir: PathBuf,
+    /// Name of the pipeline [default: the folder's]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Replace a runyard.yaml that is there
+    #[arg(long)]
+    force: bool,
+    /// Print the file in place of writing it
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let root = fs_err::canonicalize(&args.dir)
+        .context(Kind::NotFound, || format!("there is no folder `{}`", args.dir.display()))?;
+    let name = args.name.clone().unwrap_or_else(|| folder_name(&root));
+    runyard_types::PipelineName::new(&name)
+        .map_err(|error| Error::usage(error.to_string()).help("give another with --name"))?;
+    let file = root.join(DEFAULT_NAME);
+    let there = file.symlink_metadata().is_ok();
+    if there && !args.force && !args.dry_run {
+        return Err(Error::new(Kind::Conflict, format!("`{}` is there already", file.display()))
+            .help("--force replaces it, --dry-run prints what would be written"));
+    }
+    let generated = runyard_init::generate(&root, &name);
+    check(&generated.text)?;
+    if args.dry_run && !env.printer.structured() {
+        env.printer.data(generated.text.as_bytes())?;
+    }
+    if !args.dry_run {
+        files::write_whole(&file, &generated.text, 0o644)?;
+        env.printer.note(&format!("✓ wrote {}", shown(&file)));
+        if let Some(ignore) = &generated.ignore_text {
+            let path = root.join(runyard_init::IGNORE_FILE_NAME);
+            files::write_whole(&path, ignore, 0o644)?;
+            env.printer.note(&format!("✓ wrote {}", shown(&path)));
+        }
+    }
+    env.printer.answer(&serde_json::json!({
+        "file": file.display().to_string(),
+        "text": generated.text,
+        "notes": generated.notes,
+        "written": !args.dry_run,
+    }))?;
+    for script in &generated.scripts {
+        let options = count(script.option_count as u64, "option");
+        env.printer.note(&format!("  found {} ({options})", script.path));
+    }
+    for data in &generated.data {
+        let link = data.link.as_ref().map(|link| format!(", a link to {link}")).unwrap_or_default();
+        let size = runyard_output::bytes(data.bytes);
+        env.printer.note(&plain(&format!("  found data {} ({size}{link})", data.path)));
+    }
+    for note in &generated.notes {
+        env.printer.note(&format!("  note: {note}"));
+    }
+    env.printer.next("runyard validate && runyard run");
+    Ok(Exit::OK)
+}
+
+/// What is written must be right: anything else is a bug of ours.
+fn check(text: &str) -> Result<()> {
+    runyard_pipeline::parse(DEFAULT_NAME, text).map(|_| ()).map_err(|found| {
+        let shown: Vec<String> = found.iter().map(|diagnostic| diagnostic.render(text)).collect();
+        Error::new(Kind::Internal, "the file that `init` made is not right; nothing was written")
+            .because(shown.join("\n"))
+            .help("please report it with the scripts' options; `runyard schema` helps to write one by hand")
+    })
+}
+
+fn shown(path: &Path) -> String {
+    let here = std::env::current_dir().unwrap_or_default();
+    path.strip_prefix(here).unwrap_or(path).display().to_string()
+}

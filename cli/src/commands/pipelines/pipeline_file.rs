@@ -1,0 +1,192 @@
+//! Reading a pipeline file, and telling what is wrong with it.
+
+mod clip;
+mod diagnostics;
+mod referenced_files;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use runyard_client::{Env, files};
+use runyard_errors::{Error, Kind, Result};
+use runyard_pipeline::{Diagnostic, Label, Pipeline, Severity};
+
+pub(crate) use diagnostics::DiagnosticFormat;
+
+/// The file used where none is named.
+pub(crate) const DEFAULT_NAME: &str = "runyard.yaml";
+
+/// A file that is right.
+#[derive(Debug)]
+pub(crate) struct PipelineFile {
+    pub(crate) path: PathBuf,
+    pub(crate) text: String,
+    pub(crate) pipeline: Pipeline,
+    pub(crate) warnings: Vec<Diagnostic>,
+    /// The files that it names, with their places in it.
+    files: BTreeMap<String, Label>,
+}
+
+impl PipelineFile {
+    /// The folder that the file's paths are relative to.
+    pub(crate) fn folder(&self) -> PathBuf {
+        match self.path.parent() {
+            Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
+            _ => PathBuf::from("."),
+        }
+    }
+
+    /// Its name for messages.
+    pub(crate) fn name(&self) -> String {
+        shown(&self.path)
+    }
+
+    /// Another verb for this file, which is named unless it is the one that is found without.
+    pub(crate) fn next(&self, verb: &str) -> String {
+        let mut up = self.path.ancestors().skip(1).take_while(|path| !path.as_os_str().is_empty());
+        let is_found = self.path.ends_with(DEFAULT_NAME) && up.all(|path| path.ends_with(".."));
+        match is_found || !self.path.is_file() {
+            true => format!("runyard {verb}"),
+            false => format!("runyard {verb} -f {}", self.path.display()),
+        }
+    }
+
+    /// Which of a coordinator's warnings are news: it reads the same file, and says again what was said with its place.
+    pub(crate) fn news<'a>(&'a self, warnings: &'a [String]) -> impl Iterator<Item = &'a String> {
+        let is_said = |text: &String| self.warnings.iter().any(|said| said.message == *text);
+        warnings.iter().filter(move |text| !is_said(text))
+    }
+
+    /// Prints its warnings, and what the stages `only` (all, where it is empty) need and is not there; that
+    /// ends the verb. Absent data is as grave as `data` says. Returns how many warnings there are.
+    pub(crate) fn report(
+        &self,
+        env: &Env,
+        format: DiagnosticFormat,
+        only: &[String],
+        data: Severity,
+    ) -> Result<usize> {
+        let mut found = self.warnings.clone();
+        found.extend(referenced_files::missing(self, only, data));
+        found.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
+        diagnostics::print(env, format, &self.name(), &self.text, &found)?;
+        let missing = found.iter().filter(|finding| finding.severity == Severity::Error).count();
+        match missing {
+            0 => Ok(found.len()),
+            _ => Err(Error::not_found(format!(
+                "`{}` names {} that {} not there",
+                self.name(),
+                runyard_output::count(missing as u64, "file"),
+                if missing == 1 { "is" } else { "are" }
+            ))),
+        }
+    }
+}
+
+fn shown(path: &Path) -> String {
+    if path == Path::new("-") { "stdin".into() } else { path.display().to_string() }
+}
+
+/// Reads and parses; errors are printed and end the verb. Warnings wait for [`PipelineFile::report`].
+/// Without a path it is the file here, or the one above in the same git repository.
+pub(crate) fn load(
+    env: &Env,
+    path: Option<&Path>,
+    format: DiagnosticFormat,
+) -> Result<PipelineFile> {
+    let here = Path::new(DEFAULT_NAME);
+    let above = match path.is_none() && !here.exists() {
+        true => std::env::current_dir().ok().and_then(|folder| above(&folder)),
+        false => None,
+    };
+    let path = match (path, &above) {
+        (Some(path), _) => path,
+        (None, Some(Above { path, in_repository: true })) => {
+            env.printer.note(&format!("using {}", path.display()));
+            path
+        }
+        (None, _) => here,
+    };
+    let text = files::read_text(path).map_err(|error| match (error.kind, &above) {
+        (Kind::NotFound, Some(above)) => error.help(format!(
+            "-f names one; `{}` lies above, but not in a git repository with this folder",
+            above.path.display()
+        )),
+        (Kind::NotFound, None) => error.help("`runyard init` writes one; -f names another"),
+        _ => error,
+    })?;
+    parse(env, path.to_owned(), text, format)
+}
+
+/// A pipeline file above a folder.
+#[derive(Debug, PartialEq, Eq)]
+struct Above {
+    /// Relative to that folder.
+    path: PathBuf,
+    /// Whether one git repository holds both. Elsewhere it may be anybody's, and its folder any folder.
+    in_repository: bool,
+}
+
+/// The nearest one; a repository's root ends the search.
+fn above(folder: &Path) -> Option<Above> {
+    let mut up = PathBuf::new();
+    let is_root = |folder: &Path| folder.join(".git").exists();
+    for folder in folder.ancestors() {
+        let path = up.join(DEFAULT_NAME);
+        if folder.join(DEFAULT_NAME).is_file() {
+            return Some(Above { path, in_repository: folder.ancestors().any(is_root) });
+        }
+        if is_root(folder) {
+            return None;
+        }
+        up.push("..");
+    }
+    None
+}
+
+/// Parses a text.
+pub(crate) fn parse(
+    env: &Env,
+    path: PathBuf,
+    text: String,
+    format: DiagnosticFormat,
+) -> Result<PipelineFile> {
+    let name = shown(&path);
+    match runyard_pipeline::parse(&name, &text) {
+        Ok(parsed) => {
+            let runyard_pipeline::Parsed { pipeline, warnings, files } = parsed;
+            Ok(PipelineFile { path, text, pipeline, warnings, files })
+        }
+        Err(found) => {
+            diagnostics::print(env, format, &name, &text, &found)?;
+            let errors = found.iter().filter(|d| d.severity == Severity::Error).count();
+            let what = if errors == 1 { "an error".to_owned() } else { format!("{errors} errors") };
+            let error = Error::usage(format!("`{name}` has {what}"));
+            let first = found.iter().find(|d| d.severity == Severity::Error);
+            Err(match first {
+                Some(first) => error.help(format!("`runyard explain {}` tells more", first.code)),
+                None => error,
+            })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_above_is_that_of_the_repository() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let deep = dir.path().join("repo/src/deep");
+        fs_err::create_dir_all(&deep).expect("mkdir");
+        fs_err::write(dir.path().join(DEFAULT_NAME), "").expect("write");
+        let outside = Above { path: "../../../runyard.yaml".into(), in_repository: false };
+        assert_eq!(above(&deep), Some(outside));
+        fs_err::create_dir(dir.path().join("repo/.git")).expect("mkdir");
+        assert_eq!(above(&deep), None, "the repository has none");
+        fs_err::write(dir.path().join("repo/runyard.yaml"), "").expect("write");
+        let own = Above { path: "../../runyard.yaml".into(), in_repository: true };
+        assert_eq!(above(&deep), Some(own));
+    }
+}

@@ -1,0 +1,15 @@
+//! `runyard schema`: the JSON Schema of the pipeline file.
+
+use runyard_client::Env;
+use runyard_errors::{Exit, Result};
+
+/// Flags of `schema`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {}
+
+/// Does what the verb says.
+pub(crate) async fn run(_args: Args, env: &Env) -> Result<Exit> {
+    let schema = runyard_pipeline::schema();
+    env.printer.data(format!("{schema:#}\n").as_bytes())?;
+    Ok(Exit::OK)
+}

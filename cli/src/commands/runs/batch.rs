@@ -1,0 +1,39 @@
+//! What is done to whole runs, one after the other.
+
+use runyard_client::{Client, Env};
+use runyard_errors::{Error, Exit, Result};
+use serde_json::{Value, json};
+
+/// Does `act`, which `verb` stands for, to each run by its name, and answers with what it says of each. Every run is tried;
+/// each error is told, and the last one makes the exit code.
+pub(super) async fn each(
+    env: &Env,
+    client: &Client,
+    names: &[String],
+    verb: &str,
+    act: impl AsyncFn(&str) -> Result<Value>,
+) -> Result<Exit> {
+    let (mut failed, mut done) = (None, Vec::new());
+    for name in names {
+        let one = async {
+            let target = client.target(name).await?;
+            if !target.rest.is_empty() {
+                return Err(Error::usage(format!("`{name}` is a part of a run"))
+                    .help(format!("this is for whole runs: `runyard {verb} {}`", target.run)));
+            }
+            act(&target.run).await
+        };
+        match one.await {
+            Ok(item) => done.push(item),
+            Err(error) => {
+                if let Some(earlier) = failed.replace(error) {
+                    env.printer.warn(earlier.render().trim_end());
+                }
+            }
+        }
+    }
+    if failed.is_none() || !done.is_empty() {
+        env.printer.answer(&json!({ "index": 0, "items": done }))?;
+    }
+    failed.map_or(Ok(Exit::OK), Err)
+}

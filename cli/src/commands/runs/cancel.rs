@@ -1,0 +1,48 @@
+//! `runyard cancel`: stop runs.
+
+use runyard_client::Env;
+use runyard_errors::{Exit, Result};
+use runyard_proto::v1;
+use serde_json::json;
+
+use super::batch;
+use crate::commands::stdin;
+
+/// Flags of `cancel`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Runs; `-` reads them from stdin
+    #[arg(required = true, value_name = "RUN")]
+    runs: Vec<String>,
+    /// Why, for the record
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    reason: String,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = env.client().await?;
+    let names = stdin::names(&args.runs)?;
+    let cancel = async |run: &str| {
+        let answer = client
+            .write(|client| {
+                let mut runs = client.runs();
+                let request = v1::CancelRequest {
+                    project: client.project,
+                    run: run.to_owned(),
+                    reason: args.reason.clone(),
+                };
+                async move { runs.cancel(request).await }
+            })
+            .await?;
+        let stops = match answer.stopped {
+            0 => "nothing of it was running".to_owned(),
+            1 => "its running attempt stops".to_owned(),
+            count => format!("its {count} running attempts stop"),
+        };
+        env.printer.note(&format!("{run} is cancelled; {stops}"));
+        env.printer.next(&format!("runyard describe {run}"));
+        Ok(json!({ "run": run, "stopped": answer.stopped }))
+    };
+    batch::each(env, &client, &names, "cancel", cancel).await
+}

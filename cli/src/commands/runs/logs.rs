@@ -1,0 +1,314 @@
+//! `runyard logs`: what stages wrote, as it comes or as it was.
+
+mod lines;
+mod tail;
+
+pub(crate) use lines::Lines;
+pub(crate) use tail::Tail;
+
+use runyard_client::{Client, Env, Happening, Target, waits};
+use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_output::{Items, glyph, json_of, plain};
+use runyard_proto::v1;
+use runyard_types::DurationMs;
+
+use crate::commands::stdin;
+
+/// Flags of `logs`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Run, stage, task or attempt; with --system also a node
+    #[arg(value_name = "NAME")]
+    target: String,
+    /// The log of the agent itself, on the node that has or had this: its last lines
+    #[arg(long, conflicts_with_all = ["failed", "previous", "timestamps"])]
+    system: bool,
+    /// Follow while it runs. This is what happens to a run anyhow; a replica of a deployment serves
+    /// without end, and is followed only with this flag
+    #[arg(short, long, overrides_with = "no_follow")]
+    follow: bool,
+    /// Print what is there and end
+    #[arg(long, overrides_with = "follow")]
+    no_follow: bool,
+    /// Begin so many lines before the end of each worker's log
+    #[arg(
+        long,
+        short_alias = 'n',
+        value_name = "LINES",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
+    tail: u64,
+    /// Only what was written since: a duration ago (10m) or an instant (2026-01-31T12:00:00Z)
+    #[arg(long, value_name = "WHEN")]
+    since: Option<String>,
+    /// Only tasks that did not succeed
+    #[arg(long)]
+    failed: bool,
+    /// Only this attempt
+    #[arg(long, value_name = "N", conflicts_with = "previous")]
+    attempt: Option<u32>,
+    /// The attempt before the latest
+    #[arg(long)]
+    previous: bool,
+    /// Only this worker of the gang
+    #[arg(long, value_name = "RANK")]
+    worker: Option<u32>,
+    /// Print the time of each line
+    #[arg(short, long)]
+    timestamps: bool,
+    /// Only lines that contain this text
+    #[arg(long, value_name = "TEXT")]
+    grep: Option<String>,
+}
+
+/// What is shown of the past where somebody looks in.
+const LATEST: u64 = 10;
+
+impl Args {
+    /// What a target writes from now on, with its last lines.
+    pub(crate) fn from_now(target: String, worker: Option<u32>) -> Self {
+        Self {
+            target,
+            system: false,
+            follow: true,
+            no_follow: false,
+            tail: LATEST,
+            since: None,
+            failed: false,
+            attempt: None,
+            previous: false,
+            worker,
+            timestamps: false,
+            grep: None,
+        }
+    }
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    // Who says that he follows it waits for the next leader.
+    let client = if args.follow { env.client().await? } else { env.reader().await? };
+    let name = stdin::name(&args.target)?;
+    // A replica of a deployment belongs to no run, and neither does a node.
+    let target = match name.split_once('@') {
+        _ if args.system => None,
+        Some((head, _)) if !head.is_empty() => None,
+        _ => Some(client.target(&name).await?),
+    };
+    let attempt = match (&target, args.previous) {
+        (Some(target), true) => previous(&client, target).await?,
+        (None, true) => return Err(Error::usage("--previous needs a task of a run")),
+        (_, false) => args.attempt.unwrap_or(0),
+    };
+    let since_ms = match &args.since {
+        Some(text) => past("--since", text, env.printer.look().now_ms)?,
+        None => 0,
+    };
+    // A run ends, and so does its log; what serves never does.
+    let follow = args.follow || (!args.no_follow && target.is_some());
+    let request = v1::LogsRequest {
+        target: target.as_ref().map_or_else(|| name.clone(), Target::key),
+        follow,
+        tail_lines: args.tail,
+        since_ms,
+        failed: args.failed,
+        attempt,
+        worker: args.worker,
+        system: args.system,
+        together: true,
+        ..Default::default()
+    };
+    let mut lines =
+        Lines::new(&env.printer).timestamps(args.timestamps).containing(args.grep.clone());
+    let mut waiting = None;
+    if let Some(target) = &target {
+        let run = client.run(&target.run).await?;
+        check_writes(&run, target)?;
+        waiting = (follow && waits(&run)).then(|| target.run.clone());
+        let named = |stage: &&v1::Stage| Some(stage.name.as_str()) == target.stage();
+        if let Some(stage) = run.stages.iter().find(named)
+            && follow
+            && stage.state == "waiting"
+            && !stage.needs.is_empty()
+        {
+            let (name, needs) = (plain(&stage.name), plain(&stage.needs.join(", ")));
+            env.printer.note(&format!("{} {name} waits for {needs}", glyph(&stage.state)));
+        }
+        // Known before the first line, so that lines look the same from the first to the last.
+        lines.expect(&run, Some(target));
+    }
+    let mut items = env.printer.items();
+    let exit = tokio::select! {
+        printed = print(&client, env, request, lines, &mut items) => {
+            printed?;
+            Exit::OK
+        }
+        never = tell_why(&client, env, waiting) => match never {},
+        // Reading changes nothing: dropping it is safe.
+        _ = tokio::signal::ctrl_c() => Exit::of(Kind::Interrupted),
+    };
+    env.printer.data(items.end().as_bytes())?;
+    Ok(exit)
+}
+
+/// A gate has no process that could write: what it decided is shown elsewhere.
+fn check_writes(run: &v1::Run, target: &Target) -> Result<()> {
+    let is_gate =
+        |stage: &v1::Stage| Some(stage.name.as_str()) == target.stage() && stage.kind == "gate";
+    match run.stages.iter().any(is_gate) {
+        true => Err(Error::not_found(format!("{} is a gate, which writes no log", target.key()))
+            .help(format!("`runyard gate show {}` shows what it decided", target.key()))),
+        false => Ok(()),
+    }
+}
+
+/// Says why nothing comes of a run as long as all of it waits.
+async fn tell_why(client: &Client, env: &Env, waiting: Option<String>) -> std::convert::Infallible {
+    if let Some(run) = waiting {
+        let (mut follow, mut told) = (client.follow_state(&run), String::new());
+        while let Some(Ok(happening)) = follow.next().await {
+            match happening {
+                Happening::Waits(why) => {
+                    let (stage, words) = runyard_output::waits(&why);
+                    let line = format!("{} {stage}: {words}", glyph("queued"));
+                    if line != told {
+                        env.printer.note(&line);
+                        told = line;
+                    }
+                }
+                Happening::Run(run) if !waits(&run) => break,
+                Happening::Run(_) | Happening::Log(_) => {}
+            }
+        }
+    }
+    std::future::pending().await
+}
+
+/// How long the first record may take.
+const FIRST_RECORD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3600);
+/// How long nothing must come for the past to be over.
+const IDLE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(300);
+
+async fn print(
+    client: &Client,
+    env: &Env,
+    request: v1::LogsRequest,
+    mut lines: Lines,
+    items: &mut Items,
+) -> Result<()> {
+    // Of a node that was named it is known; of others each line says which.
+    let node = request.system.then(|| request.target.clone());
+    let mut past = (request.tail_lines > 0).then(|| tail::Tail::new(request.tail_lines));
+    let mut logs = client.logs(request);
+    loop {
+        let next = match &mut past {
+            None => logs.next().await,
+            // Until something has come, nothing tells a slow answer from an empty log.
+            Some(tail) => {
+                match tokio::time::timeout(
+                    if tail.is_empty() { FIRST_RECORD_TIMEOUT } else { IDLE_TIMEOUT },
+                    logs.next(),
+                )
+                .await
+                {
+                    Ok(Ok(Some(record))) => {
+                        tail.push(record);
+                        continue;
+                    }
+                    // The present is reached, or the end.
+                    other => {
+                        for record in tail.take() {
+                            show(env, &mut lines, items, &record, node.as_deref())?;
+                        }
+                        past = None;
+                        match other {
+                            Ok(end) => end,
+                            Err(_) => continue,
+                        }
+                    }
+                }
+            }
+        };
+        match next? {
+            Some(record) => show(env, &mut lines, items, &record, node.as_deref())?,
+            None => return env.printer.data(&lines.finish()),
+        }
+    }
+}
+
+fn show(
+    env: &Env,
+    lines: &mut Lines,
+    items: &mut Items,
+    record: &v1::LogRecord,
+    node: Option<&str>,
+) -> Result<()> {
+    if node.is_some_and(|node| node != record.worker) {
+        lines.named();
+    }
+    match items.wanted() {
+        true => env.printer.data(items.item(&json_of("LogRecord", record)?)?.as_bytes()),
+        false => env.printer.data(&lines.push(record)),
+    }
+}
+
+/// The number of the attempt before the latest.
+async fn previous(client: &Client, target: &Target) -> Result<u32> {
+    let run = client.run(&target.run).await?;
+    let attempts = run
+        .stages
+        .iter()
+        .flat_map(|stage| &stage.tasks)
+        .filter(|task| target.covers(&task.key))
+        .map(|task| task.attempts.len())
+        .max()
+        .unwrap_or(0);
+    match u32::try_from(attempts) {
+        Ok(attempts) if attempts > 1 => Ok(attempts - 1),
+        _ => Err(Error::not_found(format!("{} has no attempt before its latest", target.key()))),
+    }
+}
+
+/// `10m` before now, or an instant, as a flag has it; never 0, which means none.
+pub(crate) fn past(flag: &str, text: &str, now_ms: u64) -> Result<u64> {
+    if let Ok(ago) = DurationMs::parse(text) {
+        return Ok(now_ms.saturating_sub(ago.get()).max(1));
+    }
+    let at = humantime::parse_rfc3339_weak(text).map_err(|error| {
+        Error::usage(format!("`{text}` is no time for {flag}"))
+            .because(error)
+            .help("write a duration (10m) or an instant in UTC (2026-01-31T12:00:00Z)")
+    })?;
+    let since = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Ok(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gate_writes_no_log_and_says_where_its_decision_is() {
+        let stage = |name: &str, kind: &str| v1::Stage {
+            name: name.into(),
+            kind: kind.into(),
+            ..Default::default()
+        };
+        let stages = vec![stage("train", "task"), stage("gate", "gate")];
+        let run = v1::Run { stages, ..Default::default() };
+        let of = |rest: &str| check_writes(&run, &Target { run: "d-1".into(), rest: rest.into() });
+        assert!(of("").is_ok() && of("train").is_ok());
+        let refused = of("gate").expect_err("it writes nothing").render();
+        assert!(refused.contains("runyard gate show d-1/gate"), "{refused}");
+    }
+
+    #[test]
+    fn since_takes_durations_and_instants() {
+        let since = |text, now_ms| past("--since", text, now_ms);
+        assert_eq!(since("10m", 1_000_000).expect("parses"), 400_000);
+        assert_eq!(since("1h", 1_000).expect("parses"), 1, "never zero, which means all");
+        assert_eq!(since("1970-01-01T00:00:02Z", 9).expect("parses"), 2_000);
+        assert_eq!(since("yesterday", 9).expect_err("is refused").kind, Kind::Usage);
+    }
+}

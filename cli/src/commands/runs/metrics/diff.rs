@@ -1,0 +1,189 @@
+//! `runyard metrics diff A B`: the last value of each metric in two runs, side by side.
+
+use std::collections::BTreeMap;
+
+use runyard_client::{Client, Env, Target};
+use runyard_errors::{Error, Exit, Result};
+use runyard_output::{Cell, Column, Look, Output, Table, number};
+use runyard_proto::v1;
+use serde_json::{Value, json};
+
+use super::asked;
+
+/// Only the last point of a series is looked at; the coordinator keeps it when it thins the others out.
+const POINTS: u32 = 2;
+
+/// Flags of `metrics diff`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Run, stage or task
+    #[arg(value_name = "A")]
+    a: String,
+    /// What it is compared with
+    #[arg(value_name = "B")]
+    b: String,
+    /// Only these metrics
+    #[arg(value_name = "METRIC")]
+    names: Vec<String>,
+}
+
+pub(super) async fn run(args: &Args, client: &Client, env: &Env) -> Result<Exit> {
+    let (a, b) = (client.target(&args.a).await?, client.target(&args.b).await?);
+    let (key_a, key_b) = (a.key(), b.key());
+    let (of_a, of_b) = tokio::try_join!(
+        asked(client, &key_a, &args.names, POINTS),
+        asked(client, &key_b, &args.names, POINTS)
+    )?;
+    let diff =
+        Diff { rows: rows(last(&of_a.series, &a), last(&of_b.series, &b)), a: key_a, b: key_b };
+    if diff.rows.is_empty() {
+        return Err(Error::not_found(format!("{} and {} have no such metrics", diff.a, diff.b))
+            .help(format!("`runyard metrics {}` lists what it has", diff.a)));
+    }
+    env.printer.show(&diff)?;
+    Ok(Exit::OK)
+}
+
+/// A series by its task, without the run's name, and by its own.
+type Key = (String, String);
+
+fn last(series: &[v1::Series], target: &Target) -> BTreeMap<Key, f64> {
+    // Two stages or tasks are compared whatever they are called.
+    let named = target.key();
+    let place = |task: &str| match task.strip_prefix(&named) {
+        Some(rest) => rest.trim_start_matches('/').to_owned(),
+        None => task.to_owned(),
+    };
+    let last = series
+        .iter()
+        .filter_map(|one| Some(((place(&one.task), one.name.clone()), one.points.last()?.value)));
+    last.collect()
+}
+
+#[derive(Debug, PartialEq)]
+struct Row {
+    key: Key,
+    a: Option<f64>,
+    b: Option<f64>,
+}
+
+impl Row {
+    /// From A to B.
+    fn change(&self) -> Option<f64> {
+        Some(self.b? - self.a?)
+    }
+}
+
+fn rows(a: BTreeMap<Key, f64>, mut b: BTreeMap<Key, f64>) -> Vec<Row> {
+    let mut rows: Vec<Row> =
+        a.into_iter().map(|(key, a)| Row { b: b.remove(&key), a: Some(a), key }).collect();
+    rows.extend(b.into_iter().map(|(key, b)| Row { key, a: None, b: Some(b) }));
+    rows.sort_by(|one, other| one.key.cmp(&other.key));
+    rows
+}
+
+/// As the messages of the API have it.
+fn json_number(value: f64) -> Value {
+    match value {
+        f64::INFINITY => json!("Infinity"),
+        f64::NEG_INFINITY => json!("-Infinity"),
+        _ if value.is_nan() => json!("NaN"),
+        _ => json!(value),
+    }
+}
+
+struct Diff {
+    a: String,
+    b: String,
+    rows: Vec<Row>,
+}
+
+impl Output for Diff {
+    fn json(&self) -> Result<Value> {
+        let items = self.rows.iter().map(|row| {
+            let (task, metric) = &row.key;
+            let [a, b, change] = [row.a, row.b, row.change()].map(|it| it.map(json_number));
+            json!({ "task": task, "metric": metric, "a": a, "b": b, "change": change })
+        });
+        let items: Vec<Value> = items.collect();
+        Ok(
+            json!({ "api_version": "runyard.v1", "index": 0, "a": self.a, "b": self.b, "items": items }),
+        )
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.rows.iter().map(|row| row.key.1.clone()).collect()
+    }
+
+    fn table(&self, _look: &Look) -> Table {
+        let columns = [
+            Column::new("TASK"),
+            Column::new("METRIC"),
+            Column::new("A"),
+            Column::new("B"),
+            Column::new("CHANGE"),
+        ];
+        let mut table = Table::new(columns, "No metrics.");
+        let shown = |value: Option<f64>| {
+            Cell::with_raw(
+                value.map(number).unwrap_or_default(),
+                value.map(|v| v.to_string()).unwrap_or_default(),
+            )
+        };
+        for row in &self.rows {
+            let sign = if row.change().is_some_and(|change| change > 0.0) { "+" } else { "" };
+            let change = row.change().map(|change| format!("{sign}{}", number(change)));
+            let raw = row.change().map(|change| change.to_string());
+            table.row([
+                Cell::new(&row.key.0),
+                Cell::new(&row.key.1),
+                shown(row.a),
+                shown(row.b),
+                Cell::with_raw(change.unwrap_or_default(), raw.unwrap_or_default()),
+            ]);
+        }
+        table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn series(task: &str, name: &str, values: &[f64]) -> v1::Series {
+        let points = values.iter().map(|value| v1::Point { value: *value, ..Default::default() });
+        v1::Series { task: task.into(), name: name.into(), points: points.collect() }
+    }
+
+    #[test]
+    fn series_meet_by_stage_and_name() {
+        let target = |run: &str, rest: &str| Target { run: run.into(), rest: rest.into() };
+        let a = [series("d-1/train", "loss", &[2.0, 0.5]), series("d-1/train", "old", &[1.0])];
+        let b = [series("d-2/train", "loss", &[0.25]), series("d-2/eval", "acc", &[0.9])];
+        let whole = rows(last(&a, &target("d-1", "")), last(&b, &target("d-2", "")));
+        let found: Vec<_> = whole
+            .iter()
+            .map(|row| (row.key.0.as_str(), row.key.1.as_str(), row.change()))
+            .collect();
+        assert_eq!(
+            found,
+            [("eval", "acc", None), ("train", "loss", Some(-0.25)), ("train", "old", None)]
+        );
+        let b = [series("d-2/tune", "loss", &[1.0])];
+        let parts = rows(last(&a[..1], &target("d-1", "train")), last(&b, &target("d-2", "tune")));
+        assert_eq!(
+            parts[0].change(),
+            Some(0.5),
+            "two stages are compared whatever they are called"
+        );
+        let diff = Diff { a: "d-1".into(), b: "d-2".into(), rows: whole };
+        let look = Look { now_ms: 0, wide: false, width: None, color: false };
+        assert_eq!(
+            diff.table(&look).csv(),
+            "task,metric,a,b,change\neval,acc,,0.9,\ntrain,loss,0.5,0.25,-0.25\ntrain,old,1,,\n"
+        );
+        let row = Row { key: ("train".into(), "loss".into()), a: Some(f64::NAN), b: None };
+        let json = Diff { rows: vec![row], ..diff }.json().expect("JSON");
+        assert_eq!((&json["items"][0]["a"], &json["items"][0]["b"]), (&json!("NaN"), &Value::Null));
+    }
+}

@@ -1,0 +1,56 @@
+//! `runyard retry`: run again what did not succeed.
+
+use runyard_client::Env;
+use runyard_errors::{Exit, Result};
+use runyard_proto::v1;
+use serde_json::json;
+
+use crate::commands::stdin;
+
+/// Flags of `retry`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Run, or RUN/STAGE
+    #[arg(value_name = "RUN[/STAGE]")]
+    target: String,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let client = env.client().await?;
+    let target = client.target(&stdin::name(&args.target)?).await?;
+    let request = v1::RetryRequest {
+        project: client.project.clone(),
+        run: target.run.clone(),
+        stage: target.stage().unwrap_or_default().to_owned(),
+    };
+    let retried = client.write(|client| {
+        let (mut runs, request) = (client.runs(), request.clone());
+        async move { runs.retry(request).await }
+    });
+    let answer = retried.await?;
+    // An older coordinator does not say it.
+    let run = if answer.run.is_empty() { target.run.clone() } else { answer.run };
+    env.printer.answer(&json!({ "run": run, "tasks": answer.tasks }))?;
+    if run != target.run {
+        if !env.printer.structured() {
+            env.printer.data(format!("{}\n", runyard_output::plain(&run)).as_bytes())?;
+        }
+        let old = &target.run;
+        env.printer.note(&format!("{old} is in the archive, where nothing changes: {run} does it again, and takes what succeeded from the cache"));
+        env.printer.next(&format!("runyard logs {run}"));
+        return Ok(Exit::OK);
+    }
+    for task in answer.tasks.iter().filter(|_| !env.printer.structured()) {
+        env.printer.data(format!("{}\n", runyard_output::plain(task)).as_bytes())?;
+    }
+    match answer.tasks.is_empty() {
+        true => env.printer.note("nothing to run again"),
+        false => {
+            env.printer
+                .note("with the code that it had; `runyard run` takes what was changed since");
+            env.printer.next(&format!("runyard logs {}", target.run));
+        }
+    }
+    Ok(Exit::OK)
+}

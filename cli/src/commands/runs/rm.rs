@@ -1,0 +1,39 @@
+//! `runyard rm`: delete runs that are over.
+
+use runyard_client::Env;
+use runyard_errors::{Exit, Result};
+use runyard_output::count;
+use runyard_proto::v1;
+use serde_json::json;
+
+use super::batch;
+use crate::commands::stdin;
+
+/// Flags of `rm`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Runs; `-` reads them from stdin
+    #[arg(required = true, value_name = "RUN")]
+    runs: Vec<String>,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let names = stdin::names(&args.runs)?;
+    let what = match names.as_slice() {
+        [one] => one.clone(),
+        all => count(all.len() as u64, "run"),
+    };
+    env.confirm(&format!("delete {what} for ever, with logs and metrics?"))?;
+    let client = env.client().await?;
+    let delete = async |run: &str| {
+        let deleted = client.write(|client| {
+            let (mut runs, run) = (client.runs(), run.to_owned());
+            async move { runs.delete(v1::DeleteRequest { project: client.project, run }).await }
+        });
+        deleted.await?;
+        env.printer.note(&format!("{run} is deleted"));
+        Ok(json!({ "run": run, "deleted": true }))
+    };
+    batch::each(env, &client, &names, "rm", delete).await
+}

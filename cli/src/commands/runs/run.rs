@@ -1,0 +1,197 @@
+//! `runyard run`: check, upload, submit, attach.
+
+mod adhoc;
+mod attach;
+mod failure_logs;
+mod git;
+mod quota_check;
+mod report;
+mod source;
+mod submission;
+
+use std::time::Duration;
+
+use runyard_client::{Client, Env, Target, is_finished};
+use runyard_errors::{Exit, Kind, Result};
+use runyard_output::{Progress, json_of, plain, remains};
+use runyard_proto::v1;
+use ulid::Ulid;
+
+pub(crate) use adhoc::{folder_name, shell_line};
+pub(crate) use attach::{Ended, attached};
+pub(crate) use source::{Room, Source};
+pub(crate) use submission::{Freight, planned, submission};
+
+use super::watch;
+use crate::commands::value_parsers::parse_duration;
+
+/// Flags of `run`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    source: Source,
+    /// Submit and come back
+    #[arg(short, long, conflicts_with_all = ["wait", "exit_status", "timeout"])]
+    detach: bool,
+    /// Wait for the end without the logs; then print the run (-o markdown: the report for a pull request)
+    #[arg(long)]
+    wait: bool,
+    /// Wait without the logs until the run has come to this state, as `running`; then print its name
+    #[arg(long, value_name = "STATE", value_parser = watch::STATES,
+          conflicts_with_all = ["detach", "wait", "exit_status"])]
+    wait_for: Option<String>,
+    /// Give up waiting after this long (exit code 8); the run goes on
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Option<Duration>,
+    /// Exit with the exit status of the command itself
+    #[arg(long)]
+    exit_status: bool,
+    /// A key of your own: the same submission with the same key makes one run, however often it is tried. A ULID or a UUID
+    /// of version 7, not older than a day
+    #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
+    idempotency_key: Option<Ulid>,
+}
+
+/// Both are 128 bits that begin with the time, in other letters.
+fn idempotency_key(text: &str) -> Result<Ulid, String> {
+    let digits: String = text.chars().filter(|c| *c != '-').collect();
+    let of_uuid = || u128::from_str_radix(&digits, 16).ok().map(Ulid::from);
+    let key = if digits.len() == 32 { of_uuid() } else { Ulid::from_string(text).ok() };
+    key.ok_or_else(|| "it is neither a ULID nor a UUID".to_owned())
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let file = args.source.load(env)?;
+    let client = env.client().await?;
+    let progress = Progress::new(&env.printer);
+    let submitting = submit(&client, env, &progress, &file, &args);
+    let submitted = tokio::select! {
+        submitted = submitting => submitted?,
+        // What was uploaded stays for the next try; nothing is half submitted, because a submission
+        // is one call.
+        _ = tokio::signal::ctrl_c() => {
+            progress.clear();
+            env.printer.warn("stopped before the run was known to be submitted; `runyard ps` tells");
+            return Ok(Exit::of(Kind::Interrupted));
+        }
+    };
+    let run = submitted.run.clone();
+    if args.detach {
+        progress.clear();
+        if env.printer.structured() {
+            env.printer.answer(&json_of("SubmitResponse", &submitted)?)?;
+            return Ok(Exit::OK);
+        }
+        env.printer.data(format!("{run}\n").as_bytes())?;
+        env.printer.next(&format!("runyard logs {run}"));
+        return Ok(Exit::OK);
+    }
+    if let Some(state) = &args.wait_for {
+        if !env.printer.structured() {
+            env.printer.data(format!("{run}\n").as_bytes())?;
+        }
+        let target = Target { run, rest: String::new() };
+        return watch::until(&client, env, &progress, &target, state, args.timeout).await;
+    }
+    let logs = !args.wait && !env.printer.for_programs();
+    let over = match attach::attach(&client, env, &progress, &run, logs, args.timeout).await? {
+        attach::Ended::Over(run) => *run,
+        attach::Ended::Detached(exit) => return Ok(exit),
+    };
+    finish(&client, env, &progress, &args, over).await
+}
+
+async fn submit(
+    client: &Client,
+    env: &Env,
+    progress: &Progress,
+    file: &crate::commands::pipelines::pipeline_file::PipelineFile,
+    args: &Args,
+) -> Result<v1::SubmitResponse> {
+    let mut request = submission(client, env, progress, file, &args.source).await?;
+    if let Some(key) = &args.idempotency_key {
+        request.idempotency_key = key.to_string();
+    }
+    let key = request.idempotency_key.clone();
+    let answer = client.submit(request).await.map_err(|error| match error.kind {
+        Kind::Unreachable => error.help(format!(
+            "it may have been submitted all the same: with `--idempotency-key {key}` the same call makes no second run"
+        )),
+        _ => error,
+    })?;
+    for warning in file.news(&answer.warnings) {
+        env.printer.warn(&format!("warning: {}", plain(warning)));
+    }
+    progress.line(&format!("● {} submitted", plain(&answer.run)));
+    Ok(answer)
+}
+
+/// Prints the end, and makes it an exit code.
+async fn finish(
+    client: &Client,
+    env: &Env,
+    progress: &Progress,
+    args: &Args,
+    run: v1::Run,
+) -> Result<Exit> {
+    debug_assert!(is_finished(&run.state), "attaching ends with the run");
+    if args.wait || env.printer.for_programs() {
+        let report = report::Report::collect(client, run.clone()).await?;
+        env.printer.show(&report)?;
+    } else {
+        let mut end = attach::ended(&run);
+        if progress.is_live() {
+            // Elsewhere each change has had its line.
+            end.insert_str(0, &remains(&run, env.printer.stderr_width));
+        }
+        env.printer.note(&end);
+        env.printer.next(&next(&run));
+    }
+    if args.exit_status
+        && let Some(code) = remote_code(&run)
+    {
+        return Ok(Exit(code));
+    }
+    client.exit_of(&run).await
+}
+
+/// What tells most about a run that is over: where it serves, why it failed, else all of it.
+fn next(run: &v1::Run) -> String {
+    let serves = |stage: &v1::Stage| stage.kind == "deploy" && stage.state == "succeeded";
+    match run.state.as_str() {
+        "succeeded" if run.stages.iter().any(serves) => "runyard deploy ls".to_owned(),
+        "failed" | "error" => format!("runyard why {}", run.name),
+        _ => format!("runyard describe {}", run.name),
+    }
+}
+
+/// The exit status of the first process that failed, of the latest attempts; signals as 128 + n.
+pub(crate) fn remote_code(run: &v1::Run) -> Option<u8> {
+    let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
+    let workers =
+        tasks.filter_map(|task| task.attempts.last()).flat_map(|attempt| &attempt.workers);
+    let codes: Vec<i32> = workers
+        .filter_map(|worker| worker.exit_code.or(worker.signal.map(|signal| 128 + signal)))
+        .collect();
+    let code = codes.iter().find(|code| **code != 0).or(codes.first())?;
+    u8::try_from(*code).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_a_ulid_or_a_uuid() {
+        let key = Ulid::from_parts(1_766_000_000_000, 7);
+        let digits = format!("{:032x}", u128::from(key));
+        let uuid = format!("{}-{}-{}", &digits[..8], &digits[8..12], &digits[12..]);
+        for text in [key.to_string(), key.to_string().to_lowercase(), digits, uuid] {
+            assert_eq!(idempotency_key(&text), Ok(key), "{text}");
+        }
+        for text in ["", "nightly", "2026-12-24", "zz345678123456781234567812345678"] {
+            assert!(idempotency_key(text).is_err(), "{text}");
+        }
+    }
+}

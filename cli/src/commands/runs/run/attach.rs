@@ -1,0 +1,118 @@
+//! Staying with a run: its stages on stderr, its log on stdout.
+
+use std::time::Duration;
+
+use runyard_client::{Client, Env, Happening, is_finished};
+use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_output::{Progress, duration, glyph, plain};
+use runyard_proto::v1;
+
+use crate::commands::runs::logs::Lines;
+
+/// How staying with a run ended.
+pub(crate) enum Ended {
+    /// What was waited for is there.
+    Over(Box<v1::Run>),
+    /// By Ctrl-C.
+    Detached(Exit),
+}
+
+/// Stays until the run is over, Ctrl-C, or the limit.
+pub(super) async fn attach(
+    client: &Client,
+    env: &Env,
+    progress: &Progress,
+    run: &str,
+    logs: bool,
+    limit: Option<Duration>,
+) -> Result<Ended> {
+    attached(env, progress, run, limit, stay(client, env, progress, run, logs)).await
+}
+
+/// Waits for what follows a run, for Ctrl-C, or for the limit; the run itself goes on whatever comes first.
+pub(crate) async fn attached(
+    env: &Env,
+    progress: &Progress,
+    run: &str,
+    limit: Option<Duration>,
+    following: impl Future<Output = Result<v1::Run>>,
+) -> Result<Ended> {
+    // A deadline that far is none.
+    let limit = limit.unwrap_or(Duration::MAX).min(Duration::from_secs(86_400 * 365));
+    let ended = tokio::select! {
+        // All arms may be dropped at any point: staying changes nothing.
+        over = following => over.map(|run| Ended::Over(Box::new(run))),
+        _ = tokio::signal::ctrl_c() => Ok(Ended::Detached(Exit::of(Kind::Interrupted))),
+        () = tokio::time::sleep(limit) => {
+            let waited = humantime::format_duration(limit);
+            let error = Error::new(Kind::Pending, format!("waited {waited} for {run}, in vain"));
+            Err(error.help(format!("it goes on; `runyard watch {run}` waits again")))
+        }
+    };
+    progress.clear();
+    if let Ok(Ended::Detached(_)) = ended {
+        env.printer.warn(&detached(run));
+    }
+    ended
+}
+
+async fn stay(
+    client: &Client,
+    env: &Env,
+    progress: &Progress,
+    run: &str,
+    logs: bool,
+) -> Result<v1::Run> {
+    let mut stages = progress.stages();
+    let mut lines = Lines::new(&env.printer).whole(progress.is_live());
+    // Before the first line is printed, so that all lines look alike.
+    lines.expect(&client.run(run).await?, None);
+    let mut last = None;
+    let mut follow = if logs { client.follow(run) } else { client.follow_state(run) };
+    while let Some(happening) = stages.until(follow.next()).await {
+        match happening? {
+            Happening::Run(now) => {
+                lines.expect(&now, None);
+                stages.update(&now);
+                last = Some(*now);
+            }
+            Happening::Waits(why) => stages.waits(&why),
+            Happening::Log(record) => {
+                let text = lines.push(&record);
+                if !text.is_empty() {
+                    progress.data(&text)?;
+                }
+            }
+        }
+    }
+    progress.data(&lines.finish())?;
+    match last {
+        Some(run) if is_finished(&run.state) => Ok(run),
+        _ => client.wait(run, None).await,
+    }
+}
+
+/// What to say after Ctrl-C.
+fn detached(run: &str) -> String {
+    format!(
+        "\ndetached: {run} goes on\n→ runyard logs {run}     to come back\n→ runyard cancel {run}   to stop it"
+    )
+}
+
+/// When the run's work began; one that was restored as a whole began when it was submitted.
+pub(super) fn began(run: &v1::Run) -> u64 {
+    if run.started_ms > 0 { run.started_ms } else { run.created_ms.max(1) }
+}
+
+/// One line about the end.
+pub(super) fn ended(run: &v1::Run) -> String {
+    let reason =
+        if run.reason.is_empty() { String::new() } else { format!(": {}", plain(&run.reason)) };
+    format!(
+        "{} {} {} in {}{reason}",
+        glyph(&run.state),
+        plain(&run.name),
+        plain(&run.state),
+        duration(run.ended_ms, began(run), run.ended_ms)
+    )
+}

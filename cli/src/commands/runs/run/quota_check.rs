@@ -1,0 +1,51 @@
+//! Whether what a submission sends fits into its project's quota: asked before the first byte goes up.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use runyard_client::{Client, Env, retry, source_size};
+use runyard_errors::{Error, Result};
+use runyard_output::{Progress, bytes};
+use runyard_proto::v1;
+
+/// Refuses what the project's quota has no room for: the code in `folder`, and the `file:` inputs beside it.
+pub(super) async fn check(
+    client: &Client,
+    env: &Env,
+    progress: &Progress,
+    folder: &Path,
+    inputs: &BTreeSet<String>,
+) -> Result<()> {
+    let quotas = retry(|| {
+        let mut fleet = client.fleet();
+        async move { fleet.list_quotas(v1::ListQuotasRequest {}).await }
+    })
+    .await?;
+    let own = quotas.items.into_iter().find(|quota| quota.name == client.project);
+    let Some((has, most)) = own.and_then(|own| Some((own.stored_bytes_used, own.stored_bytes?)))
+    else {
+        return Ok(());
+    };
+    // Of a project that has its quota the coordinator takes nothing at all, and says whom to ask.
+    if has >= most || source_size(folder, inputs)? <= most - has {
+        return Ok(());
+    }
+    // Only what is new counts, and what that takes when it is compressed: it has to be read to know. What code and inputs
+    // share is sent once, so the largest of them is what is certain; the store itself refuses what is beyond.
+    let mut new = client.measure_code(folder, &env.paths, progress).await?.packed_bytes;
+    for path in inputs {
+        let input = client.measure_input(folder, path, &env.paths, progress).await?;
+        new = new.max(input.packed_bytes);
+    }
+    if new <= most - has {
+        return Ok(());
+    }
+    let project = &client.project;
+    let (new, has, most) = (bytes(new), bytes(has), bytes(most));
+    Err(Error::failed(format!(
+        "project {project} has {has} in the blob store, and its quota is {most}: there is no room for {new} of new code and inputs; nothing was sent"
+    ))
+    .help(format!(
+        "ask an admin for more: `runyard quota set {project} --stored SIZE`; `runyard plan` says what is large, and .runyardignore leaves files out of the code"
+    )))
+}

@@ -1,0 +1,77 @@
+//! `runyard completions`: for a shell.
+
+use clap::CommandFactory as _;
+use clap_complete::{Generator, Shell as Known};
+use clap_complete_nushell::Nushell;
+use runyard_client::Env;
+use runyard_errors::{Exit, Result};
+
+use crate::commands::App;
+
+/// The shells that have completions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Shell {
+    Bash,
+    Elvish,
+    Fish,
+    Nushell,
+    Powershell,
+    Zsh,
+}
+
+/// Flags of `completions`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The shell
+    #[arg(value_enum)]
+    shell: Shell,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let script = script(args.shell);
+    if env.printer.structured() {
+        let text = String::from_utf8_lossy(&script);
+        let shell = format!("{:?}", args.shell).to_ascii_lowercase();
+        let answer = serde_json::json!({ "shell": shell, "script": text });
+        env.printer.answer(&answer)?;
+        return Ok(Exit::OK);
+    }
+    env.printer.data(&script)?;
+    Ok(Exit::OK)
+}
+
+/// The script of a shell.
+fn script(shell: Shell) -> Vec<u8> {
+    match shell {
+        Shell::Bash => generated(Known::Bash),
+        Shell::Elvish => generated(Known::Elvish),
+        Shell::Fish => generated(Known::Fish),
+        Shell::Nushell => generated(Nushell),
+        Shell::Powershell => generated(Known::PowerShell),
+        Shell::Zsh => generated(Known::Zsh),
+    }
+}
+
+fn generated(generator: impl Generator) -> Vec<u8> {
+    let mut script = Vec::new();
+    clap_complete::generate(generator, &mut App::command(), "runyard", &mut script);
+    script
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ValueEnum;
+
+    use super::*;
+
+    #[test]
+    fn each_shell_gets_a_script_that_knows_the_verbs() {
+        for shell in Shell::value_variants() {
+            let text = String::from_utf8(script(*shell)).expect("UTF-8");
+            for verb in ["artifacts", "rollback", "uncordon"] {
+                assert!(text.contains(verb), "{shell:?} lacks {verb}");
+            }
+        }
+    }
+}

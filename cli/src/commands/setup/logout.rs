@@ -1,0 +1,28 @@
+//! `runyard logout`: forget a context and its token.
+
+use runyard_client::Env;
+use runyard_errors::{Error, Exit, Result};
+use runyard_transport::Contexts;
+use runyard_types::Name;
+
+/// Flags of `logout`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The context; the current one, if not given
+    name: Option<String>,
+}
+
+/// Does what the verb says.
+pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+    let contexts = Contexts::at(&env.paths.config);
+    let name = match args.name {
+        Some(name) => Name::new(&name).map_err(|error| Error::usage(error.to_string()))?,
+        None => contexts.current()?.ok_or_else(|| Error::not_found("you are not logged in"))?,
+    };
+    contexts.remove(&name)?;
+    env.printer
+        .note(&format!("forgot context `{name}`; its token stays valid until it is revoked"));
+    env.printer.answer(&serde_json::json!({ "context": name.to_string(), "forgotten": true }))?;
+    env.printer.next("runyard context ls");
+    Ok(Exit::OK)
+}

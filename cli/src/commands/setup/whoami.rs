@@ -1,0 +1,75 @@
+//! `runyard whoami`: who the cluster takes you for.
+
+use runyard_client::Env;
+use runyard_errors::{Exit, Result};
+use runyard_output::{Cell, Column, Look, Output, Table, json_of};
+use runyard_proto::v1;
+use serde_json::{Value, json};
+
+/// Flags of `whoami`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {}
+
+/// Does what the verb says.
+pub(crate) async fn run(_args: Args, env: &Env) -> Result<Exit> {
+    let connection = env.connection()?;
+    let client = env.reader().await?;
+    let status = client.read(|client| {
+        let mut fleet = client.fleet();
+        async move { fleet.status(v1::StatusRequest {}).await }
+    });
+    let status = status.await?;
+    env.printer.show(&Who {
+        principal: status.principal,
+        grants: status.grants,
+        project: env.project.clone(),
+        addresses: connection.addresses,
+        origin: connection.origin,
+    })?;
+    Ok(Exit::OK)
+}
+
+struct Who {
+    principal: String,
+    /// What the token opens.
+    grants: Vec<v1::Grant>,
+    project: String,
+    addresses: Vec<String>,
+    origin: String,
+}
+
+impl Output for Who {
+    fn json(&self) -> Result<Value> {
+        let grants: Vec<Value> =
+            self.grants.iter().map(|grant| json_of("Grant", grant)).collect::<Result<_>>()?;
+        Ok(json!({
+            "api_version": "runyard.v1",
+            "principal": self.principal,
+            "grants": grants,
+            "project": self.project,
+            "addresses": self.addresses,
+            "origin": self.origin,
+        }))
+    }
+    fn names(&self) -> Vec<String> {
+        vec![self.principal.clone()]
+    }
+    fn table(&self, _look: &Look) -> Table {
+        let columns = [
+            Column::new("PRINCIPAL"),
+            Column::new("ROLES"),
+            Column::new("PROJECT"),
+            Column::new("CLUSTER"),
+            Column::new("FROM"),
+        ];
+        let mut table = Table::new(columns, "");
+        table.row([
+            Cell::new(&self.principal),
+            Cell::new(crate::commands::admin::user::roles(&self.grants)),
+            Cell::new(&self.project),
+            Cell::new(self.addresses.join(",")),
+            Cell::new(&self.origin),
+        ]);
+        table
+    }
+}

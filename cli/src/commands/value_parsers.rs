@@ -1,0 +1,15 @@
+//! Parsers for flag values that several verbs share.
+
+use std::time::Duration;
+
+use runyard_types::{ByteSize, DurationMs};
+
+/// Parses a duration such as `1h30m`.
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+    DurationMs::parse(text).map(|d| Duration::from_millis(d.get())).map_err(|e| e.to_string())
+}
+
+/// Parses a size such as `20GiB`.
+pub(crate) fn parse_size(text: &str) -> Result<ByteSize, String> {
+    ByteSize::parse(text).map_err(|error| error.to_string())
+}
