@@ -3,8 +3,8 @@
 use runyard_errors::Result;
 use serde_json::{Value, json};
 
-use super::{Format, yaml};
-use crate::printer::API_VERSION;
+use crate::view::API_VERSION;
+use crate::{Format, yaml};
 
 /// The text of a list that grows. Its length is not known, so nothing is kept back.
 #[derive(Debug)]

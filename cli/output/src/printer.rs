@@ -8,27 +8,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use runyard_errors::{Error, Kind, Result};
 use serde_json::Value;
 
-use super::color;
-use super::{Format, Output, yaml};
+use crate::color;
 use crate::color::ColorChoice;
 use crate::items::Items;
-use crate::progress::ProgressChoice;
+use crate::look::Look;
+use crate::progress_choice::ProgressChoice;
 use crate::table::Table;
-
-/// The package whose messages the JSON forms are; each document names it.
-pub(crate) const API_VERSION: &str = "runyard.v1";
-
-/// How things look.
-#[derive(Debug, Clone)]
-pub struct Look {
-    /// For ages.
-    pub now_ms: u64,
-    /// All columns.
-    pub wide: bool,
-    /// Columns of the terminal; `None` where stdout is none.
-    pub width: Option<u16>,
-    pub color: bool,
-}
+use crate::view::API_VERSION;
+use crate::{Format, Output, yaml};
 
 /// Prints data and notes.
 #[derive(Debug, Clone)]

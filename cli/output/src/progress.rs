@@ -8,21 +8,9 @@ use runyard_errors::Result;
 use runyard_proto::v1;
 use tokio::time::Instant;
 
-use super::{Printer, glyph, plain, tone};
+use crate::progress_choice::ProgressChoice;
 use crate::stage_summary::{cut, waits, words};
-
-/// `--progress`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum ProgressChoice {
-    /// tty on a terminal outside CI, else plain
-    #[default]
-    Auto,
-    /// Live
-    Tty,
-    /// One line per change
-    Plain,
-    None,
-}
+use crate::{Printer, glyph, plain, tone};
 
 /// Between two looks at the clock.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use runyard_proto::v1;
 
-use super::{count, duration, fitted, glyph, plain};
+use crate::{count, duration, fitted, glyph, plain};
 
 /// A stage's state in words; the time that it took is told when `now` is given or it has ended.
 pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {

@@ -2,10 +2,10 @@
 
 use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 
-use super::{Tone, age, bytes, csv, duration, glyph, minute, time, tone};
-use crate::printer::Look;
+use crate::look::Look;
 use crate::sanitise::plain;
 use crate::wrap::wrapped;
+use crate::{Tone, age, bytes, csv, duration, glyph, minute, time, tone};
 
 /// What is left free between two columns, and before what stands below a row.
 const GAP: u16 = 2;

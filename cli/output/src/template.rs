@@ -3,7 +3,7 @@
 use runyard_errors::{Error, Result};
 use serde_json::Value;
 
-use super::plain;
+use crate::plain;
 
 /// A text with the places of values in it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use prost_reflect::prost::Message;
 use runyard_errors::Result;
 use serde_json::Value;
 
-use crate::printer::Look;
+use crate::look::Look;
 use crate::table::Table;
 use crate::template::Template;
 
@@ -83,6 +83,9 @@ impl TypedValueParser for FormatParser {
         Some(Box::new(named.chain([template])))
     }
 }
+
+/// The package whose messages the JSON forms are; each document names it.
+pub(crate) const API_VERSION: &str = "runyard.v1";
 
 /// A thing to print.
 pub trait Output {
