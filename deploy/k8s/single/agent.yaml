@@ -30,7 +30,7 @@ spec:
       terminationGracePeriodSeconds: 330
       containers:
         - name: agent
-          image: runyard:0.1.0
+          image: runyard:0.2.0
           # The first process stays when the agent ends, and starts it again under its workers.
           command:
             - sh
