@@ -181,7 +181,7 @@ pub struct State {
 impl Default for State {
     fn default() -> Self {
         Self {
-            version: version::FIRST,
+            version: version::V1,
             clock: Clock::default(),
             limits: Limits::default(),
             runs: RedBlackTreeMapSync::new_sync(),

@@ -40,6 +40,6 @@ pub struct Replacement {
 impl Peer {
     /// The newest state version that it can apply, as far as it told.
     pub fn known_version(&self) -> u32 {
-        self.state_version.max(version::FIRST)
+        self.state_version.max(version::V1)
     }
 }
