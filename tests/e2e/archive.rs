@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{Group, wait_for, write_files};
+use runyard_harness::{Group, exclusive_host, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(180);
@@ -77,7 +77,9 @@ fn told(group: &Group, run: &str) -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "long: archives 5,400 tasks"]
 fn a_run_that_left_the_state_is_told_of_as_before() {
+    let _host = exclusive_host();
     let mut group = Group::start(BINARY, 1, 1);
     let (story, filled) = (group.folder("story"), group.folder("filler"));
     write_files(&story, &[("runyard.yaml", STORY)]);

@@ -1,6 +1,5 @@
 //! Groups that lost their coordinators, or most of them: work on the nodes goes on, and its results arrive.
 
-#[path = "backup/scheduled.rs"]
 mod scheduled;
 
 use std::path::{Path, PathBuf};

@@ -10,8 +10,6 @@ use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
-/// A node is lost after ten seconds and two minutes. The rest is for a busy machine.
-const REPLACED: Duration = Duration::from_secs(420);
 
 /// Counts to 12, and saves every so often. At the seventh step (the second worker of a gang at the fourth) it waits for a
 /// word of the test, or until it is asked to leave. Its first attempt also leaves something half written.
@@ -97,12 +95,12 @@ fn kill_host(cluster: &mut Cluster, node: &str) {
 
 #[test]
 fn a_training_goes_on_elsewhere_from_its_last_checkpoint_after_its_host_died() {
-    let mut cluster = Cluster::builder(BINARY).start();
+    let mut cluster = Cluster::builder(BINARY).env("RUNYARD_NODE_LOST_AFTER", "5s").start();
     let (run, hold) = submit(&cluster, "");
     let node = wait_saved(&cluster, &run, 1, "step-5");
     kill_host(&mut cluster, &node);
     hold.release();
-    let over = cluster.wait_over(&run, REPLACED);
+    let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "{over}");
     let [first, second] = attempts(&over) else { panic!("{over}") };
     assert_ne!(second["workers"][0]["node"], node.as_str(), "{over}");

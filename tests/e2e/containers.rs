@@ -1,31 +1,16 @@
 //! Stages in containers, by a real podman.
 
-#[path = "containers/agent.rs"]
 mod agent;
-#[path = "install/debian.rs"]
-mod debian;
-#[path = "containers/docker.rs"]
 mod docker;
-#[path = "containers/faults.rs"]
+mod exec;
 mod faults;
-#[path = "containers/images.rs"]
 mod images;
-#[path = "containers/inside.rs"]
-mod inside;
-#[path = "containers/leave.rs"]
-mod leave;
-#[path = "containers/podman.rs"]
-mod podman;
-#[path = "install/release.rs"]
-mod release;
-#[path = "containers/rootless.rs"]
+mod isolation;
+pub(crate) mod podman;
+mod preemption;
+mod root_squash;
 mod rootless;
-#[path = "containers/served.rs"]
-mod served;
-#[path = "containers/squashed.rs"]
-mod squashed;
-#[path = "containers/walls.rs"]
-mod walls;
+mod serving;
 
 use std::time::Duration;
 
@@ -74,7 +59,7 @@ const SAME: &str = r#"
 
 #[test]
 fn a_stage_does_the_same_in_a_container_as_without() {
-    let Some(podman) = Podman::here("a_stage_does_the_same_in_a_container_as_without") else {
+    let Some(podman) = Podman::here() else {
         return;
     };
     let cluster = podman.cluster(1);

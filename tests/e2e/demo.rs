@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use runyard_harness::{Sweep, processes_of, skipped, wait_for, wait_none_left};
+use runyard_harness::{Sweep, exclusive_host, processes_of, skip, wait_for, wait_none_left};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -18,7 +18,7 @@ fn demo(dir: &Path) -> Command {
             command.env_remove(name);
         }
     }
-    let own = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let own = crate::target_tmpdir();
     command
         .arg("demo")
         .arg("--dir")
@@ -31,10 +31,7 @@ fn demo(dir: &Path) -> Command {
 }
 
 fn folder(prefix: &str) -> tempfile::TempDir {
-    tempfile::Builder::new()
-        .prefix(prefix)
-        .tempdir_in(env!("CARGO_TARGET_TMPDIR"))
-        .expect("a folder")
+    tempfile::Builder::new().prefix(prefix).tempdir_in(crate::target_tmpdir()).expect("a folder")
 }
 
 /// The ports of this host that the demo named.
@@ -49,7 +46,9 @@ fn ports(said: &str) -> Vec<u16> {
 }
 
 #[test]
+#[ignore = "long: installs Python packages and trains models"]
 fn the_demo_ends_as_it_is_described() {
+    let _host = exclusive_host();
     let dir = folder("demo-");
     let _sweep = Sweep::of(dir.path());
     let output = demo(dir.path()).output().expect("the binary starts");
@@ -62,7 +61,7 @@ fn the_demo_ends_as_it_is_described() {
         || told.contains("the demo cannot start")
     {
         let why = told.lines().rfind(|line| line.contains("cannot")).unwrap_or_default();
-        return skipped("the_demo_ends_as_it_is_described", why);
+        return skip(why);
     }
     assert!(output.status.success(), "{told}");
     for part in [

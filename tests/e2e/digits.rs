@@ -5,11 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{COORDINATOR, Cluster, Dice, skipped, wait_for};
+use runyard_harness::{COORDINATOR, Cluster, Dice, exclusive_host, skip, wait_for};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(300);
-const TEST: &str = "digits_is_served_after_kills_of_everything";
 
 /// The status and the body of a prediction.
 fn predict(gateway: SocketAddr, body: &str) -> std::io::Result<String> {
@@ -33,13 +32,15 @@ fn state_of(run: &serde_json::Value, stage: &str) -> String {
 }
 
 #[test]
+#[ignore = "long: installs Python packages and trains models"]
 fn digits_is_served_after_kills_of_everything() {
+    let _host = exclusive_host();
     let mut dice = Dice::new();
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/digits");
     let mut cluster = Cluster::builder(BINARY)
         .agents(1)
         .gateway()
-        .environments_in(env!("CARGO_TARGET_TMPDIR"))
+        .environments_in(crate::target_tmpdir())
         .start();
     let said = cluster.cli(&example, &["run", "-d", "-p", "model=search"]).exits(0);
     let run = said.stdout.trim().to_owned();
@@ -53,7 +54,7 @@ fn digits_is_served_after_kills_of_everything() {
     });
     match began {
         Err(why) if why.contains("cannot build the Python environment") => {
-            return skipped(TEST, "no package index can be reached");
+            return skip("no package index can be reached");
         }
         began => began.expect("the search runs"),
     }

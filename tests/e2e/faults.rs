@@ -1,39 +1,22 @@
 //! Faults of whole machines through the whole product: full disks, a reboot, damaged files, output without
 //! end, an agent that keeps dying under twenty workers. What becomes of each run is told truthfully.
 
-#[path = "faults/agent_dies.rs"]
 mod agent_dies;
-#[path = "faults/caches.rs"]
 mod caches;
-#[path = "faults/damage.rs"]
-mod damage;
-#[path = "faults/exclusive.rs"]
+mod corruption;
 mod exclusive;
-#[path = "../../agent/runtime/tests/common/freezer.rs"]
+#[path = "../../agent/runtime/tests/runtime/common/freezer.rs"]
 mod freezer;
-#[path = "faults/full_disks.rs"]
 mod full_disks;
-#[path = "faults/kills.rs"]
 mod kills;
-#[path = "faults/large_output.rs"]
 mod large_output;
-#[path = "faults/many_lines.rs"]
 mod many_lines;
-#[path = "faults/plain_user.rs"]
-mod plain_user;
-#[path = "containers/podman.rs"]
-#[expect(dead_code, reason = "the tests of containers use more of it")]
-mod podman;
-#[path = "faults/reboot.rs"]
 mod reboot;
-#[path = "faults/stage_user.rs"]
+mod stage_confinement;
 mod stage_user;
-#[path = "faults/stages_reach_out.rs"]
-mod stages_reach_out;
-#[path = "faults/weak_isolation.rs"]
+mod unkillable;
+mod unprivileged;
 mod weak_isolation;
-#[path = "faults/wedged.rs"]
-mod wedged;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,19 +1,12 @@
 //! GPUs through the whole product, by a driver that does what a test scripts: faults and what follows from them for
 //! devices, nodes and work.
 
-#[path = "gpus/checks.rs"]
 mod checks;
-#[path = "gpus/doctor.rs"]
 mod doctor;
-#[path = "gpus/drivers.rs"]
 mod drivers;
-#[path = "gpus/faults.rs"]
 mod faults;
-#[path = "gpus/idle.rs"]
 mod idle;
-#[path = "gpus/limits.rs"]
 mod limits;
-#[path = "gpus/reuse.rs"]
 mod reuse;
 
 use std::path::{Path, PathBuf};

@@ -1,12 +1,10 @@
 //! What many clients at once are told by any coordinator can have happened in one order, whatever goes wrong meanwhile.
 //!
 //! Each fault has a history of its own, of some seconds. For more and longer ones, half of them in each test:
-//! `RUNYARD_TEST_HISTORIES=100 RUNYARD_TEST_SECONDS=30 cargo test -p runyard --test e2e_linearizable -- --nocapture`,
+//! `RUNYARD_TEST_HISTORIES=100 RUNYARD_TEST_SECONDS=30 cargo test -p runyard --test e2e linearizable -- --ignored --nocapture`,
 //! and with `RUNYARD_TEST_PROGRAM=…/release/runyard` an optimised one is what they call.
 
-#[path = "linearizable/clients.rs"]
 mod clients;
-#[path = "linearizable/faults.rs"]
 mod faults;
 
 use std::ops::Range;
@@ -18,8 +16,8 @@ use clients::Clients;
 use faults::{Fault, SmallDisks};
 use futures::future::join_all;
 use runyard_harness::{
-    Clocks, Dice, Group, Surroundings, judged, judged_rows, patient, skipped, wait_for, with_disks,
-    with_network, write_files,
+    Clocks, Dice, Group, Surroundings, exclusive_host, judged, judged_rows, patient, skip,
+    wait_for, with_disks, with_network, write_files,
 };
 use runyard_linearizability::{End, History, Limits};
 use tokio::runtime::Runtime;
@@ -27,10 +25,10 @@ use tokio::runtime::Runtime;
 const PATIENCE: Duration = Duration::from_secs(120);
 const COORDINATORS: u32 = 3;
 const CLIENTS: u32 = 40;
-/// Of all clients together, as long as each is answered at once.
-const CALLS_PER_SECOND: u32 = 400;
-/// So many must be answered while something is wrong, or the history proves little: on a machine that has nothing else to do.
-const ANSWERS_PER_SECOND_MIN: f64 = 100.0;
+/// Calls per second of each client, as long as it is answered at once.
+const CALLS_PER_SECOND: u32 = 10;
+/// The share of the healthy cluster's throughput that must remain during a fault. With less, the history proves little.
+const THROUGHPUT_SHARE_MIN: f64 = 0.25;
 /// Of the model whose aliases are moved.
 const VERSIONS: u64 = 3;
 /// Nothing goes wrong for so long, again and again.
@@ -69,7 +67,7 @@ fn turns(faults: &[Fault]) -> Vec<Turn> {
 }
 
 /// Plays a history for each turn, and holds the group to it.
-fn play_all(mut group: Group, disks: &SmallDisks, turns: &[Turn]) {
+fn play_all(mut group: Group, disks: &SmallDisks, turns: &[Turn], clients: u32) {
     register_versions(&group);
     // Its threads are where this one is.
     let runtime =
@@ -77,10 +75,17 @@ fn play_all(mut group: Group, disks: &SmallDisks, turns: &[Turn]) {
     let runtime = runtime.expect("a runtime");
     for (fault, seed) in turns {
         let path = group.root().join(format!("history-{seed}.jsonl"));
-        let (sick, repeats) = play(&mut group, disks, &runtime, (*fault, *seed), &path);
+        let (phases, repeats) = play(&mut group, disks, &runtime, (*fault, *seed), clients, &path);
         print!("{fault}, seed {seed}, {repeats} changes confirmed when repeated: ");
-        judge(&path, &sick);
+        judge(&path, &phases, clients);
     }
+}
+
+/// When the cluster was healthy and when a fault was present, by the history's clock.
+#[derive(Default)]
+struct Phases {
+    healthy: Vec<Range<Duration>>,
+    faulty: Vec<Range<Duration>>,
 }
 
 /// Lets clients call while a fault comes and goes. Says when it was there, by the history's time, and how many repeated
@@ -90,34 +95,37 @@ fn play(
     disks: &SmallDisks,
     runtime: &Runtime,
     (fault, seed): Turn,
+    client_count: u32,
     history: &Path,
-) -> (Vec<Range<Duration>>, u64) {
+) -> (Phases, u64) {
     let length = Duration::from_secs(given("RUNYARD_TEST_SECONDS").unwrap_or(1));
     let clients = Clients::new(group, runtime.handle(), ("shop", VERSIONS), history);
     let mut dice = Dice::of(seed);
-    let seeds: Vec<u64> = (0..CLIENTS).map(|_| dice.between(0, u64::MAX)).collect();
-    let mut sick = Vec::new();
+    let seeds: Vec<u64> = (0..client_count).map(|_| dice.between(0, u64::MAX)).collect();
+    let mut phases = Phases::default();
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
-            let pause = Duration::from_secs(1) * CLIENTS / CALLS_PER_SECOND;
+            let pause = Duration::from_secs(1) / CALLS_PER_SECOND;
             let client = |(number, seed)| clients.client(number, Dice::of(seed), pause);
-            runtime.block_on(join_all((0..CLIENTS).zip(seeds).map(client)));
+            runtime.block_on(join_all((0..client_count).zip(seeds).map(client)));
         });
         // However the fault ends, the clients do.
         let stop = Stop(&clients);
         let begun = Instant::now();
         while begun.elapsed() < length {
+            let calm_from = clients.elapsed();
             std::thread::sleep(CALM);
+            phases.healthy.push(calm_from..clients.elapsed());
             let struck = fault.strike(group, disks, &clients, &mut dice);
             std::thread::sleep((struck.at + SICK).saturating_sub(clients.elapsed()));
-            sick.push(struck.at..clients.elapsed());
+            phases.faulty.push(struck.at..clients.elapsed());
             fault.heal(group, disks, &struck.leader);
             clients.meet(group);
             group.wait_in_step();
         }
         let before = clients.answers();
         wait_for("clients to be answered again", PATIENCE, || match clients.answers() - before {
-            answers if answers >= CALLS_PER_SECOND.into() => Ok(()),
+            answers if answers >= u64::from(client_count * CALLS_PER_SECOND) => Ok(()),
             answers => Err(format!("{answers} answers")),
         });
         drop(stop);
@@ -125,12 +133,12 @@ fn play(
     });
     let repeats = clients.repeats();
     clients.finish().expect("all was written");
-    (sick, repeats)
+    (phases, repeats)
 }
 
-/// Holds what clients were told to have an order, and to be enough also at the times when the group was `sick`.
+/// Holds what clients were told to have an order, and to be enough also at the times when a fault was present.
 #[track_caller]
-fn judge(path: &Path, sick: &[Range<Duration>]) {
+fn judge(path: &Path, phases: &Phases, clients: u32) {
     let history = History::read(path).expect("a history");
     let begun = Instant::now();
     let report = history.check(Limits::default());
@@ -145,43 +153,60 @@ fn judge(path: &Path, sick: &[Range<Duration>]) {
     println!(
         "{verdict}, {unknown} with an unknown end, {failed} without effect; checked in {took:.1?}"
     );
-    let came_then = |end: &End| match end {
-        End::Answered { at_ns, .. } => {
-            let at = Duration::from_nanos(*at_ns);
-            sick.iter().any(|span| span.contains(&at))
-        }
-        End::Unknown { .. } | End::Failed { .. } => false,
-    };
-    let answers = history.events.iter().filter(|event| came_then(&event.end)).count();
-    let time: Duration = sick.iter().map(|span| span.end - span.start).sum();
-    let per_second = answers as f64 / time.as_secs_f64();
-    println!("{per_second:.0} answers a second in the {time:.0?} in which something was wrong");
-    // Beside other tests it tells of these.
-    let is_alone = patient(Duration::from_secs(1)) == Duration::from_secs(1);
+    let healthy = answers_per_second(&history, &phases.healthy);
+    let faulty = answers_per_second(&history, &phases.faulty);
+    println!("{faulty:.0} answers a second during the fault, {healthy:.0} before it");
+    // An idle machine must sustain the offered load. On a busy one, the baseline is what it sustained before the fault.
+    let is_idle = patient(Duration::from_secs(1)) == Duration::from_secs(1);
+    let baseline = if is_idle { f64::from(clients * CALLS_PER_SECOND) } else { healthy };
+    assert!(baseline > 0.0, "no client was answered before the fault");
     assert!(
-        !is_alone || per_second >= ANSWERS_PER_SECOND_MIN,
-        "clients were hardly answered: {per_second:.0} a second"
+        faulty >= baseline * THROUGHPUT_SHARE_MIN,
+        "clients were hardly answered: {faulty:.0} a second, against a baseline of {baseline:.0}"
     );
 }
 
+/// Returns the rate at which calls were answered within these spans.
+fn answers_per_second(history: &History, spans: &[Range<Duration>]) -> f64 {
+    let is_within = |end: &End| match end {
+        End::Answered { at_ns, .. } => {
+            let at = Duration::from_nanos(*at_ns);
+            spans.iter().any(|span| span.contains(&at))
+        }
+        End::Unknown { .. } | End::Failed { .. } => false,
+    };
+    let answers = history.events.iter().filter(|event| is_within(&event.end)).count();
+    let time: Duration = spans.iter().map(|span| span.end - span.start).sum();
+    answers as f64 / time.as_secs_f64()
+}
+
 #[test]
+fn history_of_a_few_clients_is_linearizable_across_a_killed_coordinator() {
+    let group = Group::start(program(), COORDINATORS, 1);
+    play_all(group, &SmallDisks::new(), &turns(&[Fault::Killed])[..1], 8);
+}
+
+#[test]
+#[ignore = "long: 40 clients for three faults"]
 fn f12_f18_what_clients_are_told_has_an_order_while_coordinators_die_stand_still_and_change() {
+    let _host = exclusive_host();
     for turns in turns(&[Fault::Killed, Fault::Stopped, Fault::Members]).chunks(PER_GROUP) {
-        play_all(Group::start(program(), COORDINATORS, 1), &SmallDisks::new(), turns);
+        play_all(Group::start(program(), COORDINATORS, 1), &SmallDisks::new(), turns, CLIENTS);
     }
 }
 
 #[test]
+#[ignore = "long: 40 clients for three faults"]
 fn f8_f13_f21_what_clients_are_told_has_an_order_while_networks_disks_and_clocks_fail() {
-    let test = "f8_f13_f21_what_clients_are_told_has_an_order_while_networks_disks_and_clocks_fail";
+    let _host = exclusive_host();
     let (clocks, mut faults) = (Clocks::find(), vec![Fault::Split, Fault::FullDisk]);
     match clocks {
         Some(_) => faults.push(Fault::WrongClock),
-        None => skipped(test, "a wrong clock, for there is no libfaketime"),
+        None => skip("a wrong clock, for there is no libfaketime"),
     }
     for turns in turns(&faults).chunks(PER_GROUP) {
-        with_disks(test, |disks| {
-            with_network(test, |network| {
+        with_disks(|disks| {
+            with_network(|network| {
                 let surroundings = Surroundings {
                     clocks: clocks.clone(),
                     network: Some(network),
@@ -189,7 +214,7 @@ fn f8_f13_f21_what_clients_are_told_has_an_order_while_networks_disks_and_clocks
                 };
                 let mut group = Group::start_in(surroundings, program(), COORDINATORS, 1);
                 let disks = faults::small_disks(&mut group, disks);
-                play_all(group, &disks, turns);
+                play_all(group, &disks, turns, CLIENTS);
             });
         });
     }

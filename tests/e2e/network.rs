@@ -1,21 +1,13 @@
 //! Networks that fail between coordinators and agents, each on a host of its own (F13 to F16, F27).
 
-#[path = "network/away.rs"]
-mod away;
-#[path = "network/bridge.rs"]
-mod bridge;
-#[path = "network/lossy.rs"]
+mod absent_nodes;
+mod asymmetric;
 mod lossy;
-#[path = "network/slow.rs"]
+mod nat_and_proxy;
+mod partition;
 mod slow;
-#[path = "network/split.rs"]
-mod split;
-#[path = "network/unmet.rs"]
-mod unmet;
-#[path = "network/unseen.rs"]
-mod unseen;
-#[path = "network/ways.rs"]
-mod ways;
+mod transparent_failover;
+mod unreachable_pairs;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,16 +1,14 @@
 //! F23, F45: a coordinator with more callers than it can serve, without a descriptor left, or short of memory. It sends
 //! users away for a moment, keeps its nodes and their work, and is itself again without a restart.
 
-#[path = "overload/flood.rs"]
+mod cluster;
 mod flood;
-#[path = "overload/group.rs"]
-mod group;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -19,7 +17,7 @@ use futures::stream::{once, pending};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use runyard_harness::{COORDINATOR, Cluster, patient, wait_for, write_files};
+use runyard_harness::{COORDINATOR, Cluster, exclusive_host, patient, wait_for, write_files};
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::{ListNodesRequest, SetQuotaRequest, StatusRequest};
 use runyard_transport::retry::{RETRY_AFTER_MS, Verdict, classify};
@@ -36,13 +34,6 @@ const OVER: Duration = Duration::from_secs(120);
 /// A node that is not heard for ten seconds is taken for unreachable.
 const LONGER_THAN_SILENCE: Duration = Duration::from_secs(13);
 const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.05; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
-
-/// For the tests whose load takes all the processors there are. Beside another one, a coordinator has so little of them that it
-/// answers no ping in time, however well it sheds its own load.
-fn in_turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The program, whose coordinators have as much as this says.
 struct Poor {
@@ -154,7 +145,9 @@ fn leave_descriptors(pid: i32, count: u64, most: u64) {
 }
 
 #[test]
+#[ignore = "long: exhausts descriptors for longer than the liveness timeout"]
 fn f45_without_a_descriptor_left_users_wait_nodes_do_not_and_it_heals() {
+    let _host = exclusive_host();
     let poor = Poor::new();
     poor.give("descriptors", 256);
     let mut cluster = Cluster::builder(poor.program()).agents(2).start();
@@ -237,9 +230,10 @@ async fn fill(admin: &Admin, calls: usize) -> Vec<tokio::task::JoinHandle<()>> {
 }
 
 #[test]
+#[ignore = "long: fills the memory of a coordinator"]
 fn f45_short_of_memory_nothing_new_is_taken_on_until_there_is_some() {
+    let _host = exclusive_host();
     const SPARE: u64 = 24 << 20;
-    let _turn = in_turn();
     let poor = Poor::new();
     let mut cluster = Cluster::builder(poor.program()).agents(1).start();
     let run = hold(&cluster);
@@ -305,11 +299,12 @@ async fn storm(mut fleet: Fleet, until: Instant, ends: Arc<Ends>) {
 }
 
 #[test]
+#[ignore = "long: overloads a coordinator"]
 fn f23_of_ten_times_too_many_callers_some_are_sent_away_and_no_node_is_missed() {
+    let _host = exclusive_host();
     // With so little memory 16 calls are worked on at once, and of one address 16 wait.
     const CALLERS: usize = 320;
     const CONNECTIONS: usize = 8;
-    let _turn = in_turn();
     let poor = Poor::new();
     poor.give("memory", 512 << 20);
     let cluster = Cluster::builder(poor.program()).agents(2).start();

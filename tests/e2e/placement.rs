@@ -1,6 +1,5 @@
 //! Where work may go: nodes that are kept for some, and nodes that will be away.
 
-#[path = "placement/drains.rs"]
 mod drains;
 
 use std::path::{Path, PathBuf};

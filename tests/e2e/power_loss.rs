@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{Begun, Group, skipped, wait_for, with_disks, write_files};
+use runyard_harness::{Begun, Group, exclusive_host, skip, wait_for, with_disks, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
@@ -42,8 +42,8 @@ fn first(calls: &mut Vec<Begun>) -> String {
     acknowledged(calls.remove(first))
 }
 
-fn nothing_acknowledged_is_lost(test: &str, coordinators: u32) {
-    with_disks(test, |disks| {
+fn nothing_acknowledged_is_lost(coordinators: u32) {
+    with_disks(|disks| {
         let mut group = Group::start(BINARY, coordinators, 0);
         let names: Vec<String> = (1..=coordinators).map(|number| format!("c{number}")).collect();
         let folder = group.folder("short");
@@ -55,7 +55,7 @@ fn nothing_acknowledged_is_lost(test: &str, coordinators: u32) {
             places.iter().map(|place| disks.put_on_mains(place, MIB)).collect();
         let on_mains = match on_mains {
             Ok(on_mains) => on_mains,
-            Err(lacks) => return skipped(test, &lacks),
+            Err(lacks) => return skip(lacks),
         };
         names.iter().for_each(|name| group.begin(name));
         group.wait_voters(coordinators as usize);
@@ -117,12 +117,12 @@ fn check_copy(group: &Group, name: &str) {
 
 #[test]
 fn f1_a_coordinator_alone_loses_nothing_acknowledged_when_its_power_is_cut() {
-    let test = "f1_a_coordinator_alone_loses_nothing_acknowledged_when_its_power_is_cut";
-    nothing_acknowledged_is_lost(test, 1);
+    nothing_acknowledged_is_lost(1);
 }
 
 #[test]
+#[ignore = "long: four power cuts of three coordinators under load"]
 fn f1_three_coordinators_lose_nothing_acknowledged_when_all_lose_power_at_once() {
-    let test = "f1_three_coordinators_lose_nothing_acknowledged_when_all_lose_power_at_once";
-    nothing_acknowledged_is_lost(test, 3);
+    let _host = exclusive_host();
+    nothing_acknowledged_is_lost(3);
 }

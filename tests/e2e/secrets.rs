@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::pty::{OpenptyResult, openpty};
-use runyard_harness::{Cluster, judged, judged_rows, wait_for, write_files};
+use runyard_harness::{Cluster, exclusive_host, judged, judged_rows, wait_for, write_files};
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{SecretsRequest, SecretsResponse};
 use runyard_transport::{AgentIdentity, Target};
@@ -373,7 +373,9 @@ fn a39_what_a_project_has_no_gpus_left_for_waits_and_is_not_refused() {
 }
 
 #[test]
+#[ignore = "long: hashes hundreds of MiB"]
 fn a39_a_submission_beyond_the_quota_is_refused_before_anything_is_sent() {
+    let _host = exclusive_host();
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("large");
     let pipeline = "version: 1\nname: large\nstages:\n  a:\n    run: wc -c data\n    inputs: { data: { from: \"file:data\", at: data } }\n";

@@ -1,14 +1,12 @@
 //! F20, G12: a group of three goes from one version to the next while it is used, and back, until `cluster finalize`.
 
-#[path = "upgrade/agents.rs"]
 mod agents;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use runyard_harness::{Group, wait_for, write_files};
+use runyard_harness::{Group, skip, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
@@ -23,21 +21,17 @@ stages:
 const SHORT: &str =
     "version: 1\nname: short\nstages:\n  say: { run: echo hello, resources: { cpu: 0.5 } }\n";
 
-/// Builds this program as one that claims to be the next version, beside the one that is tested.
-fn next_version() -> PathBuf {
-    let folder = Path::new(BINARY).parent().expect("a folder");
-    let mut build = Command::new(env!("CARGO"));
-    build.args(["build", "--package", "runyard", "--bin", "runyard-next"]);
-    build.args(["--features", "next-version", "--target-dir"]);
-    build.arg(folder.parent().expect("the target folder"));
-    if folder.ends_with("release") {
-        build.arg("--release");
-    }
-    // Nobody builds it a second time.
-    build.env("CARGO_INCREMENTAL", "0").current_dir(env!("CARGO_MANIFEST_DIR"));
-    let built = build.output().expect("cargo starts");
-    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    folder.join("runyard-next")
+/// Returns the build of this program that claims to be the next version, or skips. To make one:
+/// `cargo build -p runyard --bin runyard-next --features next-version`.
+fn next_version() -> Option<PathBuf> {
+    let Some(path) = std::env::var_os("RUNYARD_TEST_NEXT_BINARY") else {
+        skip("RUNYARD_TEST_NEXT_BINARY does not name a build with the feature `next-version`");
+        return None;
+    };
+    Some(
+        fs_err::canonicalize(path)
+            .expect("RUNYARD_TEST_NEXT_BINARY is the absolute path of a file"),
+    )
 }
 
 /// How the state says that a run was cancelled: the next version says it otherwise.
@@ -83,8 +77,10 @@ fn wait_known(group: &Group, wanted: &[u64]) {
 }
 
 #[test]
+#[ignore = "long: upgrades between two builds"]
 fn f20_a_group_is_upgraded_under_work_goes_back_and_is_finalized() {
-    let (now, next) = (PathBuf::from(BINARY), next_version());
+    let Some(next) = next_version() else { return };
+    let now = PathBuf::from(BINARY);
     let mut group = Group::start(&now, 3, 1);
     let hold = group.hold();
     let (long, short) = (group.folder("long"), group.folder("short"));

@@ -70,7 +70,7 @@ mod tests {
     fn who_reads_as_a_user_reads_no_more_than_that_one() {
         let nobody = Account::find("nobody").expect("the list of users");
         let Some(nobody) = nobody.filter(|_| Uid::effective().is_root()) else {
-            return eprintln!("*** skipped: it needs root, and a user `nobody`");
+            return runyard_testkit::skip("it needs root, and a user `nobody`");
         };
         assert_eq!(
             Account::find(&nobody.user.uid.to_string()).expect("asked"),

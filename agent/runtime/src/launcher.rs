@@ -352,7 +352,7 @@ mod tests {
             return assert_eq!(secrets.pairs().map(<[u8]>::len).sum::<usize>(), 50_006);
         }
         if !Uid::effective().is_root() {
-            return eprintln!("*** skipped: many pipes of another user: only root can become one");
+            return runyard_testkit::skip("many pipes of another user: only root can become one");
         }
         let this = std::env::current_exe().expect("this test");
         let mut other = Command::new("setpriv");
@@ -360,7 +360,7 @@ mod tests {
         other.arg(this).args(["--exact", TEST]).env("HAS_MANY_PIPES", "1").current_dir("/");
         let done = other.output().expect("it runs");
         if matches!(done.status.code(), Some(126 | 127)) {
-            return eprintln!("*** skipped: another user's many pipes: he can't run this test");
+            return runyard_testkit::skip("another user's many pipes: he can't run this test");
         }
         let said = String::from_utf8_lossy(&done.stdout);
         assert!(done.status.success() && said.contains("1 passed"), "{done:?}");

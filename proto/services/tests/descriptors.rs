@@ -1,7 +1,8 @@
 //! Packages of version 1 only grow: a field, method or enum value that was released keeps its number,
 //! type and name.
 //!
-//! `RUNYARD_UPDATE_DESCRIPTORS=1 cargo test -p runyard-proto` writes the baseline anew, for additions.
+//! Additions need no change to the baseline, `released.binpb`. Rewrite it only when making a release, with
+//! `RUNYARD_UPDATE_DESCRIPTORS=1 cargo test -p runyard-proto`.
 
 use std::path::PathBuf;
 

@@ -2,21 +2,21 @@
 
 use std::path::Path;
 
-use runyard_harness::skipped;
+use runyard_harness::{exclusive_host, skip};
 
 use super::*;
-use crate::debian::packed;
-use crate::release::{release, repository};
+use crate::install::debian::packed;
+use crate::install::release::{release, repository};
 
 const BASE: &str = "docker.io/library/debian:12-slim";
 const IMAGE: &str = "localhost/runyard:latest";
 
 /// Builds the image from a Debian of our own in place of the registry's. `None`, said loudly: something lacks.
-fn build(test: &str, podman: &Podman) -> Option<()> {
+fn build(podman: &Podman) -> Option<()> {
     let (release, debian) = match release().and_then(|release| Ok((release, packed()?))) {
         Ok(made) => made,
         Err(lacks) => {
-            skipped(test, &lacks);
+            skip(lacks);
             return None;
         }
     };
@@ -32,10 +32,11 @@ fn build(test: &str, podman: &Podman) -> Option<()> {
 }
 
 #[test]
+#[ignore = "long: builds a Debian image and a release"]
 fn an_agent_in_a_container_joins_works_and_hands_its_work_back() {
-    let test = "an_agent_in_a_container_joins_works_and_hands_its_work_back";
-    let Some(podman) = Podman::here(test) else { return };
-    if build(test, &podman).is_none() {
+    let _host = exclusive_host();
+    let Some(podman) = Podman::here() else { return };
+    if build(&podman).is_none() {
         return;
     }
     let cluster = podman.cluster(0);

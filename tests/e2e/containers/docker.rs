@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Sweep, skipped};
+use runyard_harness::{Sweep, skip};
 
 use super::images::Registry;
 use super::podman::found;
@@ -26,14 +26,14 @@ struct Docker {
 
 impl Docker {
     /// `None`, said loudly: this machine has none.
-    fn start(test: &str, dir: &Path) -> Option<Self> {
+    fn start(dir: &Path) -> Option<Self> {
         let path = path_without_podman(&dir.join("bin"));
         let runs = |program: &str| {
             let asked = Command::new(dir.join("bin").join(program)).arg("--version").output();
             asked.is_ok_and(|said| said.status.success())
         };
         if !["dockerd", "containerd", "docker"].into_iter().all(runs) {
-            skipped(test, "no docker with its daemon");
+            skip("no docker with its daemon");
             return None;
         }
         let own = dir.join("docker");
@@ -109,10 +109,9 @@ fn path_without_podman(folder: &Path) -> String {
 
 #[test]
 fn a_stage_works_by_docker_and_says_that_its_memory_ran_out() {
-    let test = "a_stage_works_by_docker_and_says_that_its_memory_ran_out";
-    let Some(podman) = Podman::here(test) else { return };
-    let Some(registry) = Registry::start(test, &podman) else { return };
-    let Some(docker) = Docker::start(test, podman.dir()) else { return };
+    let Some(podman) = Podman::here() else { return };
+    let Some(registry) = Registry::start(&podman) else { return };
+    let Some(docker) = Docker::start(podman.dir()) else { return };
     let image = registry.push(&podman, "busy:v1", "by docker");
     let cluster =
         podman.builder(1).env("PATH", &docker.path).env("DOCKER_HOST", docker.host()).start();

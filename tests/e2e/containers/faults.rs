@@ -13,8 +13,7 @@ fn wait_none(podman: &Podman) {
 
 #[test]
 fn f31_a_container_that_runs_out_of_memory_says_so_with_its_peak() {
-    let test = "f31_a_container_that_runs_out_of_memory_says_so_with_its_peak";
-    let Some(podman) = Podman::here(test) else { return };
+    let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let name = submit(
         &cluster,
@@ -30,8 +29,7 @@ fn f31_a_container_that_runs_out_of_memory_says_so_with_its_peak() {
 
 #[test]
 fn a_stopped_container_hears_term_and_is_killed_after_its_grace() {
-    let test = "a_stopped_container_hears_term_and_is_killed_after_its_grace";
-    let Some(podman) = Podman::here(test) else { return };
+    let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let waits = |trap: &str| {
         format!(
@@ -50,8 +48,7 @@ fn a_stopped_container_hears_term_and_is_killed_after_its_grace() {
 
 #[test]
 fn who_works_below_a_shell_has_the_grace_in_a_container_and_without() {
-    let test = "who_works_below_a_shell_has_the_grace_in_a_container_and_without";
-    let Some(podman) = Podman::here(test) else { return };
+    let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let stage = |name: &str| {
         format!(
@@ -79,8 +76,7 @@ fn who_works_below_a_shell_has_the_grace_in_a_container_and_without() {
 
 #[test]
 fn f25_a_killed_shim_leaves_no_container_and_the_stage_is_tried_again() {
-    let test = "f25_a_killed_shim_leaves_no_container_and_the_stage_is_tried_again";
-    let Some(podman) = Podman::here(test) else { return };
+    let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let script = "echo $RUNYARD_ATTEMPT; while [ ! -e hold/go ]; do sleep 0.1; done";
     let stage = format!(
@@ -101,8 +97,7 @@ fn f25_a_killed_shim_leaves_no_container_and_the_stage_is_tried_again() {
 
 #[test]
 fn f24_a_container_outlives_its_agent_and_strays_go_at_the_next_start() {
-    let test = "f24_a_container_outlives_its_agent_and_strays_go_at_the_next_start";
-    let Some(podman) = Podman::here(test) else { return };
+    let Some(podman) = Podman::here() else { return };
     let mut cluster = podman.cluster(1);
     let stage = "  one: { run: 'echo ready; while [ ! -e hold/go ]; do sleep 0.1; done; echo on', image: IMAGE, inputs: { hold: { from: \"mount:HOLD\", at: hold } } }\n";
     let name = submit(&cluster, "lasting", stage);

@@ -15,9 +15,9 @@ pub(super) struct Registry {
 
 impl Registry {
     /// `None`, said loudly: this machine has none.
-    pub(super) fn start(test: &str, podman: &Podman) -> Option<Self> {
+    pub(super) fn start(podman: &Podman) -> Option<Self> {
         let Some(program) = found("docker-registry") else {
-            runyard_harness::skipped(test, "no docker-registry");
+            runyard_harness::skip("no docker-registry");
             return None;
         };
         let free = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -60,9 +60,8 @@ impl Drop for Registry {
 
 #[test]
 fn a_tag_that_moves_is_another_image_for_the_next_run_only() {
-    let test = "a_tag_that_moves_is_another_image_for_the_next_run_only";
-    let Some(podman) = Podman::here(test) else { return };
-    let Some(registry) = Registry::start(test, &podman) else { return };
+    let Some(podman) = Podman::here() else { return };
+    let Some(registry) = Registry::start(&podman) else { return };
     let image = registry.push(&podman, "busy:v1", "old");
     let cluster = podman.cluster(1);
     let stages = format!(
@@ -102,9 +101,8 @@ wait_for ends
 
 #[test]
 fn stages_that_want_one_image_wait_for_one_pull_which_says_how_far_it_is() {
-    let test = "stages_that_want_one_image_wait_for_one_pull_which_says_how_far_it_is";
-    let Some(podman) = Podman::here(test) else { return };
-    let Some(registry) = Registry::start(test, &podman) else { return };
+    let Some(podman) = Podman::here() else { return };
+    let Some(registry) = Registry::start(&podman) else { return };
     let image = registry.push(&podman, "busy:v1", "pulled");
     let (bin, real) = (podman.dir().join("bin"), found("podman").expect("it is there"));
     write_files(&bin, &[("podman", &HELD_PODMAN.replace("REAL", real.to_str().expect("text")))]);
@@ -142,9 +140,8 @@ fn stages_that_want_one_image_wait_for_one_pull_which_says_how_far_it_is() {
 
 #[test]
 fn an_image_that_is_not_to_be_had_is_named_with_its_registry() {
-    let test = "an_image_that_is_not_to_be_had_is_named_with_its_registry";
-    let Some(podman) = Podman::here(test) else { return };
-    let Some(registry) = Registry::start(test, &podman) else { return };
+    let Some(podman) = Podman::here() else { return };
+    let Some(registry) = Registry::start(&podman) else { return };
     let cluster = podman.cluster(1);
     let digest = "0".repeat(64);
     for (name, at) in [("tag", ":none"), ("digest", &*format!("@sha256:{digest}"))] {

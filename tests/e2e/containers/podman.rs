@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use runyard_harness::{Builder, Cluster, skipped};
+use runyard_harness::{Builder, Cluster, skip};
 use tempfile::TempDir;
 
 use super::BINARY;
@@ -18,7 +18,7 @@ pub(crate) struct Podman {
 
 impl Podman {
     /// `None`, said loudly: this machine has none, or the test may not use it.
-    pub(crate) fn here(test: &str) -> Option<Self> {
+    pub(crate) fn here() -> Option<Self> {
         let lacks = if !nix::unistd::geteuid().is_root() {
             "it needs root"
         } else if !has("podman") || !has("runc") {
@@ -32,7 +32,7 @@ impl Podman {
             podman.import(IMAGE, "first");
             return Some(podman);
         };
-        skipped(test, lacks);
+        skip(lacks);
         None
     }
 

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Sweep, skipped};
+use runyard_harness::{Sweep, skip};
 
 use super::*;
 
@@ -63,16 +63,15 @@ impl Drop for Nobody {
 
 #[test]
 fn a_stage_works_in_a_container_of_a_plain_user() {
-    let test = "a_stage_works_in_a_container_of_a_plain_user";
-    let Some(podman) = Podman::here(test) else { return };
+    let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(0);
     let nobody = Nobody::at(cluster.folder("home"));
     if !nobody.calls(BINARY, &["version", "--client"]).output().is_ok_and(|it| it.status.success())
     {
-        return skipped(test, "nobody can't run the binary here");
+        return skip("nobody can't run the binary here");
     }
     if !nobody.imports(&podman.dir().join("root.tar")) {
-        return skipped(test, "podman works for root only here");
+        return skip("podman works for root only here");
     }
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "-o", "json"]).exits(0);
     let join = format!("{}@{}", said.json()["token"].as_str().expect("a token"), cluster.address());

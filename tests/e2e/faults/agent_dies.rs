@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use runyard_harness::{Cluster, Dice, Group, patient, program_copy, wait_for};
 
-use crate::{BINARY, OVER, log, repository, submit, tasks, wait_running};
+use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
 
 const WORKERS: usize = 20;
 const LINES: usize = 60;
@@ -63,6 +63,7 @@ fn upgrade(cluster: &Cluster, program: &Path) {
 }
 
 #[test]
+#[ignore = "long: twenty workers and nine restarts of their agent"]
 fn f24_twenty_workers_do_not_notice_an_agent_that_keeps_dying() {
     let mut dice = Dice::new();
     let own = tempfile::tempdir().expect("a folder");

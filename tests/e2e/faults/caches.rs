@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use runyard_harness::{Cluster, wait_for, write_files};
 use serde_json::Value;
 
-use crate::{BINARY, OVER, repository, submit, wait_running};
+use super::{BINARY, OVER, repository, submit, wait_running};
 
 /// Two runs with an environment each: one goes on for as long as the test wants.
 const HOLDS: &str = r#"version: 1

@@ -8,10 +8,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use runyard_harness::{Cluster, wait_for, write_files};
 
-use crate::{BINARY, OVER, submit, tasks, wait_running};
+use super::{BINARY, OVER, submit, tasks, wait_running};
 
-/// A node is lost after ten seconds and two minutes, and its lease is over by then. The rest is for a busy machine.
-const REPLACED: Duration = Duration::from_secs(420);
+/// Shorter than the lease, so that only the lease holds the successor back. Long enough to see the node as unreachable.
+const LOST_AFTER: &str = "30s";
 
 /// The shortest lease that a file may ask for.
 const PIPELINE: &str = "version: 1
@@ -50,11 +50,16 @@ fn listen(outside: &UdpSocket, heard: &mut Heard) {
 }
 
 #[test]
+#[ignore = "long: waits out the shortest lease, 50 s"]
 fn f22_an_exclusive_stage_stops_by_itself_before_its_successor_starts() {
     let outside = UdpSocket::bind("127.0.0.1:0").expect("a port");
     outside.set_nonblocking(true).expect("it can");
     let port = outside.local_addr().expect("it is bound").port().to_string();
-    let mut cluster = Cluster::builder(BINARY).agents(4).gpus(0).start();
+    let mut cluster = Cluster::builder(BINARY)
+        .agents(4)
+        .gpus(0)
+        .env("RUNYARD_NODE_LOST_AFTER", LOST_AFTER)
+        .start();
     let folder = cluster.folder("release");
     let script = PUBLISH.replace("PORT", &port);
     write_files(&folder, &[("runyard.yaml", PIPELINE), ("publish.sh", &script)]);
@@ -80,7 +85,7 @@ fn f22_an_exclusive_stage_stops_by_itself_before_its_successor_starts() {
     });
     assert!(said.contains("the stage is exclusive: it stops by itself"), "{said}");
 
-    let over = wait_for("other attempts to end", REPLACED, || {
+    let over = wait_for("other attempts to end", OVER, || {
         listen(&outside, &mut heard);
         std::thread::sleep(Duration::from_millis(100));
         let now = cluster.run(&run)?;

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use nix::sys::statvfs::statvfs;
 use runyard_harness::{COORDINATOR, Cluster, Dice, Group, wait_for, with_disks, write_files};
 
-use crate::{BINARY, OVER, log, repository, submit, tasks, wait_running};
+use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
 
 const MIB: u64 = 64;
 
@@ -23,7 +23,7 @@ stages:
 
 #[test]
 fn f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals() {
-    with_disks("f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals", |disks| {
+    with_disks(|disks| {
         let mut cluster = Cluster::builder(BINARY).agents(1).start();
         cluster.kill(COORDINATOR);
         let disk = disks.put(&cluster.coordinator_dir(), MIB);
@@ -92,7 +92,7 @@ fn f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals() {
 /// Its log would not take what a leader may have to write, and another one's would.
 #[test]
 fn f8_a_leader_whose_log_has_no_room_lets_one_that_has_some_lead() {
-    with_disks("f8_a_leader_whose_log_has_no_room_lets_one_that_has_some_lead", |disks| {
+    with_disks(|disks| {
         // Of two, it is certain who leads next.
         let mut group = Group::start(BINARY, 2, 0);
         group.kill("c1");
@@ -150,7 +150,7 @@ stages:
 
 #[test]
 fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
-    with_disks("f34_an_agents_full_disk_stops_no_stage_and_heals", |disks| {
+    with_disks(|disks| {
         let mut cluster = Cluster::builder(BINARY).agents(1).start();
         cluster.kill("node-1");
         let disk = disks.put(&cluster.agent_dir("node-1"), MIB);
@@ -216,7 +216,7 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
 /// Whatever it is: here the disk is full but for an environment that nobody needs, and the node takes work all the same.
 #[test]
 fn f34_what_nobody_has_used_for_longest_gives_way_to_a_full_disk() {
-    with_disks("f34_what_nobody_has_used_for_longest_gives_way_to_a_full_disk", |disks| {
+    with_disks(|disks| {
         let mut cluster = Cluster::builder(BINARY).agents(1).start();
         cluster.kill("node-1");
         let _disk = disks.put(&cluster.agent_dir("node-1"), MIB);

@@ -4,17 +4,30 @@ use std::collections::BTreeMap;
 
 use runyard_soak::{Containers, Plan, TOGETHER, Until, run};
 
-use crate::BINARY;
-use crate::podman::{IMAGE, Podman};
+use runyard_harness::exclusive_host;
+
+use super::BINARY;
+use crate::containers::podman::{IMAGE, Podman};
 
 /// Attempts to be killed, times RUNYARD_TEST_SCALE. `cargo run -p runyard-soak -- --kills 10000` kills more.
 const KILLS: u64 = 200;
 
 #[test]
+fn nothing_is_left_after_a_few_random_kills() {
+    kill_attempts(8);
+}
+
+#[test]
+#[ignore = "long: 200 kills"]
 fn f25_f32_after_hundreds_of_kills_at_any_moment_nothing_is_left() {
-    let test = "f25_f32_after_hundreds_of_kills_at_any_moment_nothing_is_left, in containers";
+    let _host = exclusive_host();
     let scale = std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok());
-    let podman = Podman::here(test);
+    kill_attempts(KILLS * scale.unwrap_or(1));
+}
+
+/// Kills this many attempts at random moments, and checks that nothing of them is left on the host.
+fn kill_attempts(kills: u64) {
+    let podman = Podman::here();
     let containers = podman.as_ref().map(|podman| {
         let told = podman.command();
         let text = |text: &std::ffi::OsStr| text.to_str().expect("text").to_owned();
@@ -22,6 +35,6 @@ fn f25_f32_after_hundreds_of_kills_at_any_moment_nothing_is_left() {
             told.get_envs().filter_map(|(key, value)| Some((text(key), text(value?)))).collect();
         Containers { image: IMAGE.to_owned(), env }
     });
-    let until = Until::Killed(KILLS * scale.unwrap_or(1));
+    let until = Until::Killed(kills);
     run(&Plan { program: BINARY.into(), containers, until, together: TOGETHER });
 }

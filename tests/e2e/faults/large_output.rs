@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use runyard_harness::{COORDINATOR, Cluster};
+use runyard_harness::{COORDINATOR, Cluster, exclusive_host};
 
-use crate::{BINARY, OVER, submit};
+use super::{BINARY, OVER, submit};
 
 /// What the stage writes again and again, a number behind each.
 const BLOCK: usize = 1 << 20;
@@ -86,9 +86,20 @@ impl Drop for Peaks {
 }
 
 #[test]
+fn binary_output_of_several_segments_is_read_byte_exact() {
+    write_and_read_blocks(12);
+}
+
+#[test]
+#[ignore = "long: 300 MiB of output"]
 fn f35_hundreds_of_megabytes_without_a_line_are_read_byte_exact_and_take_no_memory() {
+    let _host = exclusive_host();
     let scale = std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok());
-    let blocks = BLOCKS.saturating_mul(scale.unwrap_or(1)).min(BLOCKS_MAX);
+    write_and_read_blocks(BLOCKS.saturating_mul(scale.unwrap_or(1)).min(BLOCKS_MAX));
+}
+
+/// Has a stage write this many blocks, reads them back, and checks the memory of coordinator and agent.
+fn write_and_read_blocks(blocks: usize) {
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("large");
     let noise = noise();

@@ -3,9 +3,9 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Command;
 
-use runyard_harness::{Cluster, skipped};
+use runyard_harness::{Cluster, exclusive_host, skip};
 
-use crate::{BINARY, OVER, repository, submit, wait_running};
+use super::{BINARY, OVER, repository, submit, wait_running};
 
 const WORKERS: usize = 8;
 /// Of each worker. With [`REST_BYTES`] more than the 8 MiB that are sealed at a time.
@@ -38,12 +38,29 @@ fn page(cluster: &Cluster, path: &str) -> Option<String> {
 }
 
 #[test]
+fn lines_of_concurrent_workers_are_read_in_order() {
+    write_and_follow(1_000);
+}
+
+#[test]
+#[ignore = "long: 800,000 lines"]
 fn f36_eight_that_write_lines_at_once_are_read_in_order_and_the_end_without_the_rest() {
-    const TEST: &str =
-        "f36_eight_that_write_lines_at_once_are_read_in_order_and_the_end_without_the_rest";
+    let _host = exclusive_host();
+    let (cluster, run) = write_and_follow(LINES);
+    // As the status page asks.
+    let Some(told) = page(&cluster, &format!("api/v1/logs/{run}/work%5B7%5D?tail=5000")) else {
+        return skip("no curl: what the page is sent is not looked at");
+    };
+    assert!(told.contains(last_lines(LINES, 1).trim_end()), "its end is missing");
+    // As a rule it is a seventh: what was sealed last.
+    assert!(told.len() < LINES * REST_BYTES, "all of it: {} bytes", told.len());
+}
+
+/// Has all workers write this many lines, and checks the followed log and its tail. Returns the cluster and the run.
+fn write_and_follow(lines: usize) -> (Cluster, String) {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (hold, rest) = (cluster.hold(), ".".repeat(REST_BYTES));
-    let pipeline = PIPELINE.replace("LINES", &LINES.to_string()).replace("REST", &rest);
+    let pipeline = PIPELINE.replace("LINES", &lines.to_string()).replace("REST", &rest);
     let run = submit(&cluster, &repository(&cluster, "many", &hold.named_in(&pipeline)));
     wait_running(&cluster, &run, "work", WORKERS);
     let mut reader = cluster.cli_begun(cluster.root(), &["logs", &run]);
@@ -60,20 +77,17 @@ fn f36_eight_that_write_lines_at_once_are_read_in_order_and_the_end_without_the_
     // It ends when all of each log is in the store.
     let said = reader.wait_with_output();
     assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
-    assert_eq!(seen, [LINES; WORKERS]);
+    assert_eq!(seen, [lines; WORKERS]);
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");
 
-    let last = |count: usize| -> String {
-        (LINES - count + 1..=LINES).map(|number| format!("7 {number} {rest}\n")).collect()
-    };
     let task = format!("{run}/work[7]");
     let tail = cluster.cli(cluster.root(), &["logs", &task, "--tail", "3", "--no-follow"]);
-    assert_eq!(tail.exits(0).stdout, last(3));
-    // As the status page asks.
-    let Some(told) = page(&cluster, &format!("api/v1/logs/{run}/work%5B7%5D?tail=5000")) else {
-        return skipped(TEST, "no curl: what the page is sent is not looked at");
-    };
-    assert!(told.contains(last(1).trim_end()), "its end is missing");
-    // As a rule it is a seventh: what was sealed last.
-    assert!(told.len() < LINES * REST_BYTES, "all of it: {} bytes", told.len());
+    assert_eq!(tail.exits(0).stdout, last_lines(lines, 3));
+    (cluster, run)
+}
+
+/// Returns the last `count` of the `lines` lines that the last worker writes.
+fn last_lines(lines: usize, count: usize) -> String {
+    let rest = ".".repeat(REST_BYTES);
+    (lines - count + 1..=lines).map(|number| format!("7 {number} {rest}\n")).collect()
 }

@@ -3,9 +3,9 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use runyard_harness::{Cluster, skipped, wait_for};
+use runyard_harness::{Cluster, skip, wait_for};
 
-use crate::{BINARY, OVER, log, repository, submit, tasks, wait_running};
+use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
 
 const PIPELINE: &str = r#"version: 1
 name: long
@@ -39,11 +39,10 @@ exec '{BINARY}' "$@"
 
 #[test]
 fn f30_after_a_reboot_what_ran_is_lost_and_says_so() {
-    const TEST: &str = "f30_after_a_reboot_what_ran_is_lost_and_says_so";
     let may = std::process::Command::new("unshare").args(["--mount", "true"]).output();
     match may {
         Ok(done) if done.status.success() => {}
-        other => return skipped(TEST, &format!("mounts of its own need root: {other:?}")),
+        other => return skip(format!("mounts of its own need root: {other:?}")),
     }
     let folder = tempfile::tempdir().expect("a folder");
     let boot = folder.path().join("boot_id");

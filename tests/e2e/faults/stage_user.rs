@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, User};
-use runyard_harness::{Cluster, Sweep, skipped, wait_for, write_files};
+use runyard_harness::{Cluster, Sweep, skip, wait_for, write_files};
 
-use crate::{BINARY, OVER, log, submit};
+use super::{BINARY, OVER, log, submit};
 
 const USER: &str = "nobody";
 /// Another one that hosts have.
@@ -104,9 +104,8 @@ fn end(mut agent: Child) {
 
 #[test]
 fn stages_of_root_are_another_users_with_all_that_they_need() {
-    const TEST: &str = "stages_of_root_are_another_users";
     if user(USER).is_none() {
-        return skipped(TEST, "it needs root, and a user `nobody`");
+        return skip("it needs root, and a user `nobody`");
     }
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let dir = cluster.folder("own");
@@ -138,12 +137,11 @@ fn finds(user: &User, path: &Path) -> bool {
 
 #[test]
 fn a28_stages_of_projects_with_users_of_their_own_read_nothing_of_each_other() {
-    const TEST: &str = "a28_stages_of_projects_with_users_of_their_own";
     let (Some(spy), Some(owner)) = (user(USER), user(OTHER)) else {
-        return skipped(TEST, "it needs root, and users `nobody` and `daemon`");
+        return skip("it needs root, and users `nobody` and `daemon`");
     };
     let Some(place) = open_folder() else {
-        return skipped(TEST, "no folder can be made in /srv");
+        return skip("no folder can be made in /srv");
     };
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let (dir, hold) = (place.path().join("own"), cluster.hold());
@@ -199,12 +197,11 @@ fn a28_stages_of_projects_with_users_of_their_own_read_nothing_of_each_other() {
 
 #[test]
 fn a_mount_that_refuses_root_is_read_as_the_stages_user() {
-    const TEST: &str = "a_mount_that_refuses_root";
     let (Some(user), Some(_)) = (user(USER), user(OTHER)) else {
-        return skipped(TEST, "it needs root, and users `nobody` and `daemon`");
+        return skip("it needs root, and users `nobody` and `daemon`");
     };
     let Some(share) = open_folder() else {
-        return skipped(TEST, "no folder can be made in /srv");
+        return skip("no folder can be made in /srv");
     };
     let (data, nas) = (share.path().join("data"), share.path().join("nas"));
     write_files(&data.join("numbers"), &[("numbers", "3 1 4 1 5\n")]);
@@ -217,7 +214,7 @@ fn a_mount_that_refuses_root_is_read_as_the_stages_user() {
     let mut mount = Command::new("python3");
     mount.args(["-c", SQUASHED]).arg(&data).arg(&nas).arg(user.uid.to_string());
     if !mount.status().is_ok_and(|status| status.success()) {
-        return skipped(TEST, "no mount can be had here in which root is nobody");
+        return skip("no mount can be had here in which root is nobody");
     }
     let _mounted = Mounted(nas.clone());
     let refused = fs_err::read_dir(&nas).map(drop).expect_err("root may look into it");

@@ -3,9 +3,9 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use runyard_harness::{Cluster, Sweep, processes_of, skipped, wait_for};
+use runyard_harness::{Cluster, Sweep, processes_of, skip, wait_for};
 
-use crate::{BINARY, OVER, repository, submit};
+use super::{BINARY, OVER, repository, submit};
 
 /// Runs a program as on such a host.
 const WEAK: &str = "echo 0 >/proc/sys/user/max_pid_namespaces && \
@@ -30,9 +30,8 @@ fn weak(words: &[&str]) -> Command {
 
 #[test]
 fn f32_a_node_without_namespaces_and_cgroups_says_so_and_leaves_nothing_all_the_same() {
-    const TEST: &str = "f32_a_node_without_namespaces_and_cgroups_says_so";
     if !weak(&["true"]).status().is_ok_and(|status| status.success()) {
-        return skipped(TEST, "no user namespace can be had here");
+        return skip("no user namespace can be had here");
     }
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let said =

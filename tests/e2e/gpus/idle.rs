@@ -5,6 +5,7 @@ use super::*;
 const WAITS: &str = "while [ ! -e hold/go ]; do sleep 0.1; done";
 
 #[test]
+#[ignore = "long: waits out idle rules of 30 s"]
 fn a_stage_that_leaves_its_gpu_idle_is_warned_of_or_stopped_by_its_rule() {
     let (cluster, mut hosts) = cluster(1, 3);
     let rule = |then: &str| format!("idle: {{ after: 30s, then: {then} }}");

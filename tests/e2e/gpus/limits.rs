@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-use runyard_harness::skipped;
+use runyard_harness::skip;
 
 use super::*;
 
@@ -35,16 +35,15 @@ impl Drop for Files {
 
 #[test]
 fn a_stage_can_open_the_gpus_that_it_was_given_and_no_others() {
-    let test = "a_stage_can_open_the_gpus_that_it_was_given_and_no_others";
     let Some(files) = Files::make() else {
-        return skipped(test, "no device files can be made here");
+        return skip("no device files can be made here");
     };
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let host = Host::join(&cluster, HOST, 2);
     cluster.wait_nodes("ready", 1);
     let node = host.node(&cluster);
     if node.to_string().contains("device limits: ") {
-        return skipped(test, &format!("no mount namespace here: {node}"));
+        return skip(format!("no mount namespace here: {node}"));
     }
     // The numbers of the GPUs that it was given, and those that it can open.
     let [one, other] = files.0.each_ref().map(|file| file.display().to_string());

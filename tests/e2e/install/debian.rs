@@ -1,10 +1,10 @@
 //! A Debian of the tests' own.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-use crate::release::find;
+use super::release::find;
 
 /// Packages besides the essential ones: for a host with systemd, and those of the image that `deploy/docker` makes, so that
 /// they are fetched once.
@@ -16,7 +16,7 @@ pub(crate) fn packed() -> Result<PathBuf, String> {
     let mut packages = DefaultHasher::new();
     PACKAGES.hash(&mut packages);
     let name = format!("debian-{:x}.tar", packages.finish());
-    let kept = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let kept = crate::target_tmpdir().join(name);
     if !kept.exists() {
         find("mmdebstrap")?;
         let new = kept.with_extension(std::process::id().to_string());

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use runyard_harness::{skipped, wait_for};
+use runyard_harness::{exclusive_host, skip, wait_for};
 use serde_json::{Value, json};
 
-use crate::release::repository;
+use super::release::repository;
 
 const OVER: Duration = Duration::from_secs(180);
 const TOKEN: &str = "of-this-test";
@@ -25,7 +25,7 @@ struct Plane {
 impl Plane {
     /// `None`, said loudly: this machine lacks one of its programs. They are looked for where controllers' own tests have
     /// them, and on the `PATH`.
-    fn start(test: &str) -> Option<Self> {
+    fn start() -> Option<Self> {
         const NAMES: [&str; 6] = [
             "kube-apiserver",
             "kube-controller-manager",
@@ -37,7 +37,7 @@ impl Plane {
         let mut found = Vec::new();
         for name in NAMES {
             let Some(program) = program(name) else {
-                skipped(test, &format!("no {name}"));
+                skip(format!("no {name}"));
                 return None;
             };
             found.push(program);
@@ -261,9 +261,10 @@ fn name(object: &Value) -> &str {
 }
 
 #[test]
+#[ignore = "long: starts a Kubernetes control plane"]
 fn a_control_plane_makes_of_the_manifests_what_is_meant() {
-    let test = "a_control_plane_makes_of_the_manifests_what_is_meant";
-    let Some(plane) = Plane::start(test) else { return };
+    let _host = exclusive_host();
+    let Some(plane) = Plane::start() else { return };
     plane.furnish();
     plane.apply("single");
     plane.pods("runyard-server", 1);

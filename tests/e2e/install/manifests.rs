@@ -8,8 +8,8 @@ use std::process::{Command, Output};
 use runyard_harness::Group;
 use serde_json::Value;
 
-use crate::BINARY;
-use crate::release::repository;
+use super::BINARY;
+use super::release::repository;
 
 const FOLDER: &str = "deploy/k8s";
 

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use runyard_harness::{processes_of, skipped};
+use runyard_harness::{exclusive_host, processes_of, skip};
 
-use crate::release::{find, release, repository};
+use super::release::{find, release, repository};
 
 /// Somebody's home, and a shell.
 struct Person {
@@ -43,14 +43,16 @@ impl Person {
 /// All that are here of those that people have.
 fn shells() -> Vec<&'static [&'static str]> {
     let all: [&[&str]; 3] = [&["dash"], &["busybox", "sh"], &["bash", "--posix"]];
-    all.into_iter().filter(|shell| find(shell[0]).is_ok()).collect()
+    all.into_iter().filter(|shell| find(shell[0]).map_err(skip).is_ok()).collect()
 }
 
 #[test]
+#[ignore = "long: packs and installs a release"]
 fn the_command_line_is_installed_without_root_again_and_taken_off() {
+    let _host = exclusive_host();
     let release = match release() {
         Ok(release) => release,
-        Err(lacks) => return skipped("a release", &lacks),
+        Err(lacks) => return skip(format!("a release: {lacks}")),
     };
     let (script, from) = (release.join("install.sh"), release.display().to_string());
     for shell in shells() {
@@ -82,10 +84,12 @@ fn the_command_line_is_installed_without_root_again_and_taken_off() {
 }
 
 #[test]
+#[ignore = "long: packs and installs a release"]
 fn what_is_not_as_it_has_to_be_is_not_installed() {
+    let _host = exclusive_host();
     let release = match release() {
         Ok(release) => release,
-        Err(lacks) => return skipped("a release", &lacks),
+        Err(lacks) => return skip(format!("a release: {lacks}")),
     };
     let changed = tempfile::tempdir().expect("a folder");
     let mut archive = String::new();
@@ -135,7 +139,7 @@ fn what_is_not_as_it_has_to_be_is_not_installed() {
 #[test]
 fn the_scripts_are_plain_posix() {
     if let Err(lacks) = find("shellcheck") {
-        return skipped("shellcheck", &lacks);
+        return skip(format!("shellcheck: {lacks}"));
     }
     let deploy = repository().join("deploy");
     let scripts =

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use runyard_harness::{Cluster, Sweep, skipped, wait_for, wait_none_left, write_files};
+use runyard_harness::{Cluster, Sweep, skip, wait_for, wait_none_left, write_files};
 use serde_json::Value;
 
-use crate::BINARY;
-use crate::release::{find, repository};
+use super::BINARY;
+use super::release::{find, repository};
 
 const OVER: Duration = Duration::from_secs(120);
 /// How long killed jobs may take to be gone.
@@ -174,11 +174,11 @@ fn wait_attempt(cluster: &Cluster, run: &str, stage: &str, (count, state): (usiz
 }
 
 #[test]
+#[ignore = "long: starts Slurm"]
 fn an_allocation_of_slurm_is_a_node_while_it_lasts_and_hands_its_work_back() {
-    const TEST: &str = "an allocation of Slurm as a node";
     for program in ["munged", "slurmctld", "slurmd", "sbatch"] {
         if find(program).is_err() {
-            return skipped(TEST, &format!("no slurm: {program} is not installed"));
+            return skip(format!("no slurm: {program} is not installed"));
         }
     }
     let cluster = Cluster::builder(BINARY).agents(0).start();

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use runyard_harness::{Group, Sweep, wait_for, write_files};
 use serde_json::Value;
 
-use crate::BINARY;
+use super::BINARY;
 
 const OVER: Duration = Duration::from_secs(120);
 const LONG: &str = r#"version: 1

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Uid};
-use runyard_harness::{skipped, wait_for};
+use runyard_harness::{exclusive_host, skip, wait_for};
+use runyard_testkit::{AllowedSkip, skip_allowed};
 
-use crate::debian::{packed, sh};
-use crate::release::{find, release, repository};
+use super::debian::{packed, sh};
+use super::release::{find, release, repository};
 
 const STEPS: &str = include_str!("guest.sh");
 const UNIT: &str = "[Unit]\nDescription=The test\nAfter=multi-user.target\n\n[Service]\nType=oneshot\n\
@@ -24,13 +25,21 @@ const MASKED: [&str; 3] = ["console-getty", "e2scrub_reap", "systemd-networkd-wa
 const OVER: Duration = Duration::from_secs(600);
 
 #[test]
+#[ignore = "long: builds a Debian and boots it with systemd"]
 fn f24_packages_units_and_upgrades_leave_the_work_alone_on_a_host_with_systemd() {
+    let _host = exclusive_host();
     let root = match debian() {
         Ok(root) => root,
-        Err(lacks) => return skipped("a host with systemd", &lacks),
+        Err(lacks) => return skip(format!("a host with systemd: {lacks}")),
     };
     let said = run(root.path());
     eprintln!("{said}");
+    for (_, reason) in said.lines().filter_map(|line| line.split_once("skipped: ")) {
+        match reason.starts_with("a limit of memory") {
+            true => skip_allowed(AllowedSkip::CgroupV2MemoryController, reason),
+            false => skip(reason),
+        }
+    }
     // Its functions that the last loop calls.
     let called = STEPS.rsplit("\nfor name in ").next().expect("a loop").split(';').next();
     let steps: Vec<&str> =
@@ -52,7 +61,7 @@ fn debian() -> Result<tempfile::TempDir, String> {
     let release = release()?;
     let packed = packed()?;
     // Not below /tmp, where it has another one.
-    let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let root = tempfile::tempdir_in(crate::target_tmpdir()).expect("a folder");
     sh(&format!("tar -xf '{}' -C '{}'", packed.display(), root.path().display()))?;
     let units = root.path().join("etc/systemd/system");
     let patience = std::env::var("RUNYARD_TEST_PATIENCE").unwrap_or_else(|_| "1".into());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use runyard_harness::{Dice, Disk, Disks, Group};
 
-use crate::clients::Clients;
+use super::clients::Clients;
 
 /// Of one coordinator's log, keys and read model, in MiB.
 const DISK_MIB: u64 = 128;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use runyard_harness::{Group, Way, patient, skipped, wait_for, with_network};
+use runyard_harness::{Group, Way, patient, skip, wait_for, with_network};
 
 use super::{LONG, SHORT, done_in_one_go, hosts, others, repository, start, wait_ready};
 
@@ -84,9 +84,9 @@ fn a_follower_vanishes(group: &Group) {
 }
 
 #[test]
+#[ignore = "long: waits out flapping, lossy and dead links"]
 fn f15_networks_that_flap_lose_and_die_give_an_answer_in_time_and_leave_nobody_behind() {
-    let test = "f15_networks_that_flap_lose_and_die_give_an_answer_in_time_and_leave_nobody_behind";
-    with_network(test, |network| {
+    with_network(|network| {
         let group = start(network, 1);
         let network = group.network();
         let (long, short) = (repository(&group, "long", LONG), repository(&group, "short", SHORT));
@@ -137,12 +137,12 @@ fn f15_networks_that_flap_lose_and_die_give_an_answer_in_time_and_leave_nobody_b
 }
 
 #[test]
+#[ignore = "long: works over a link that loses packets"]
 fn f15_packets_that_are_lost_doubled_and_overtaken_cost_no_work_and_double_none() {
-    let test = "f15_packets_that_are_lost_doubled_and_overtaken_cost_no_work_and_double_none";
-    with_network(test, |network| {
+    with_network(|network| {
         let network = match network.relayed() {
             Ok(network) => network,
-            Err(lacks) => return skipped(test, &lacks),
+            Err(lacks) => return skip(lacks),
         };
         let group = start(network, 1);
         let (long, short) = (repository(&group, "long", LONG), repository(&group, "short", SHORT));

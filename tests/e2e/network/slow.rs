@@ -3,9 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use runyard_harness::{
-    Dice, Group, Surroundings, Way, skipped, wait_for, with_network, write_files,
-};
+use runyard_harness::{Dice, Group, Surroundings, Way, skip, wait_for, with_network, write_files};
 
 use super::{
     BINARY, LONG, OVER, SHORT, done_in_one_go, hosts, never_lost, repository, start, wait_ready,
@@ -51,9 +49,9 @@ fn begin_from_snapshot(group: &mut Group) {
 }
 
 #[test]
+#[ignore = "long: sends a snapshot over 1 Mbit/s"]
 fn f16_over_a_slow_link_neither_snapshots_nor_entries_cost_a_leader_or_a_node() {
-    let test = "f16_over_a_slow_link_neither_snapshots_nor_entries_cost_a_leader_or_a_node";
-    with_network(test, |network| {
+    with_network(|network| {
         let surroundings = Surroundings { network: Some(network), ..Surroundings::default() };
         let mut group = Group::start_in(surroundings, BINARY, 1, 1);
         let mut dice = Dice::new();
@@ -65,7 +63,7 @@ fn f16_over_a_slow_link_neither_snapshots_nor_entries_cost_a_leader_or_a_node() 
         group.wait_state(&works, "running");
         for host in ["c1", "node-1"] {
             if let Err(lacks) = group.network().slow(host, KBIT) {
-                return skipped(test, &lacks);
+                return skip(lacks);
             }
         }
 
@@ -97,12 +95,12 @@ fn f16_over_a_slow_link_neither_snapshots_nor_entries_cost_a_leader_or_a_node() 
 }
 
 #[test]
+#[ignore = "long: works over links with high latency"]
 fn f16_hosts_that_are_far_from_each_other_keep_their_leader_and_no_node_is_missed() {
-    let test = "f16_hosts_that_are_far_from_each_other_keep_their_leader_and_no_node_is_missed";
-    with_network(test, |network| {
+    with_network(|network| {
         let network = match network.relayed() {
             Ok(network) => network,
-            Err(lacks) => return skipped(test, &lacks),
+            Err(lacks) => return skip(lacks),
         };
         let group = start(network, 1);
         let (long, short) = (repository(&group, "long", LONG), repository(&group, "short", SHORT));

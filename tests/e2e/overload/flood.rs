@@ -1,5 +1,7 @@
 //! A39: one project floods the group with logs, metrics and bytes.
 
+use runyard_harness::exclusive_host;
+
 use super::*;
 
 /// Hundreds of megabytes of each; it ends when it is cancelled.
@@ -33,8 +35,9 @@ const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello,
 const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 
 #[test]
+#[ignore = "long: floods a cluster with hundreds of MiB"]
 fn a39_while_a_project_floods_with_logs_metrics_and_bytes_the_others_go_on() {
-    let _turn = in_turn();
+    let _host = exclusive_host();
     let cluster = Cluster::builder(BINARY).agents(2).start();
     let (loud, calm, short) =
         (cluster.folder("loud"), cluster.folder("calm"), cluster.folder("short"));

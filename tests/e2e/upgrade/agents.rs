@@ -7,10 +7,10 @@ use std::process::Child;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Group, Sweep, program_copy, wait_for, write_files};
+use runyard_harness::{Group, Sweep, exclusive_host, program_copy, wait_for, write_files};
 use serde_json::Value;
 
-use crate::{BINARY, OVER, next_version};
+use super::{BINARY, OVER, next_version};
 
 const NODES: [&str; 3] = ["gpu-1", "gpu-2", "gpu-3"];
 
@@ -84,8 +84,10 @@ fn steps(group: &Group) -> (String, BTreeMap<String, String>) {
 }
 
 #[test]
+#[ignore = "long: upgrades between two builds"]
 fn f24_the_group_upgrades_its_agents_under_their_workers_and_halts_at_the_first_that_fails() {
-    let next = next_version();
+    let _host = exclusive_host();
+    let Some(next) = next_version() else { return };
     let group = Group::start(BINARY, 1, 0);
     group.folder("hold");
     let hosts = Hosts::begin(&group);

@@ -1,6 +1,6 @@
 //! Tests in surroundings of their own: mounts, a network.
 
-use crate::skipped;
+use crate::skip;
 
 /// Runs a test in a thread that `prepare` has put into other surroundings. What the thread starts is there, too, and
 /// nothing else is. Skipped, loudly, where that can't be had.
@@ -8,15 +8,14 @@ use crate::skipped;
 /// # Panics
 /// When the test does.
 pub(crate) fn apart<T>(
-    test: &str,
     prepare: impl FnOnce() -> Result<T, String> + Send,
     body: impl FnOnce(T) + Send,
 ) {
     let outcome = std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name(test.to_owned());
+        let thread = std::thread::Builder::new().name(runyard_testkit::test_name());
         let inside = move || match prepare() {
             Ok(surroundings) => body(surroundings),
-            Err(lacks) => skipped(test, &lacks),
+            Err(lacks) => skip(lacks),
         };
         thread.spawn_scoped(scope, inside).expect("a thread").join()
     });

@@ -24,12 +24,12 @@ pub struct Disks(());
 ///
 /// # Panics
 /// When the test does.
-pub fn with_disks(test: &str, body: impl FnOnce(&Disks) + Send) {
+pub fn with_disks(body: impl FnOnce(&Disks) + Send) {
     let mounts = || match own_mounts() {
         Ok(()) => Ok(Disks(())),
         Err(errno) => Err(format!("mounts of its own need root: {errno}")),
     };
-    apart(test, mounts, |disks| body(&disks));
+    apart(mounts, |disks| body(&disks));
 }
 
 /// Gives this thread, and what it starts, mounts that nobody else sees.

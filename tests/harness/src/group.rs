@@ -12,6 +12,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::{Process, workers};
+use crate::host_lock::HostShare;
 use crate::{Begun, Clocks, Hold, Network, Said, clock, hold, wait_for};
 
 /// How long a process may take to serve, and a group to find together.
@@ -31,6 +32,8 @@ pub struct Surroundings {
     pub network: Option<Network>,
     /// Variables of the agents. In their values `{node}` stands for the node's name.
     pub agents_env: BTreeMap<String, String>,
+    /// Environment variables of the coordinators.
+    pub coordinators_env: BTreeMap<String, String>,
     /// What the agents offer, as flags. If empty: one simulated GPU and two CPUs.
     pub offer: Vec<String>,
     /// The group's certificate authority and its key, as PEM files. Else it makes one.
@@ -50,6 +53,7 @@ pub struct Group {
     agents: Vec<String>,
     processes: BTreeMap<String, Process>,
     surroundings: Surroundings,
+    _share: HostShare,
 }
 
 impl Group {
@@ -77,6 +81,7 @@ impl Group {
             agents: Vec::new(),
             processes: BTreeMap::new(),
             surroundings,
+            _share: HostShare::acquire(),
         };
         let first = group.home("c1").display().to_string();
         let mut init =
@@ -212,6 +217,7 @@ impl Group {
         // That of a killed one.
         let _ = fs_err::remove_file(&announced);
         let mut command = self.daemon("server", &home);
+        command.envs(&self.surroundings.coordinators_env);
         command.arg("--listen").arg(listen).arg("--peer-listen").arg(peer_listen);
         if !self.surroundings.own_blobs {
             command.arg("--blobs").arg(blobs);

@@ -14,12 +14,12 @@ const HOSTS: &str = "/etc/hosts";
 ///
 /// # Panics
 /// When the test does.
-pub fn with_hosts(test: &str, lines: &[&str], body: impl FnOnce() + Send) {
+pub fn with_hosts(lines: &[&str], body: impl FnOnce() + Send) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let hosts = folder.path().join("hosts");
     fs_err::write(&hosts, lines.join("\n") + "\n").expect("written");
     let prepare = || put(&hosts).map_err(|errno| format!("a hosts file of its own: {errno}"));
-    apart(test, prepare, |()| body());
+    apart(prepare, |()| body());
 }
 
 fn put(hosts: &Path) -> nix::Result<()> {

@@ -21,6 +21,7 @@ mod disk;
 mod fleet;
 mod group;
 mod hold;
+mod host_lock;
 mod hosts;
 mod http;
 mod judged;
@@ -40,6 +41,7 @@ pub use disk::{Disk, Disks, with_disks};
 pub use fleet::{Fleet, unheard};
 pub use group::{Caller, Group, Surroundings};
 pub use hold::Hold;
+pub use host_lock::{ExclusiveHost, exclusive_host};
 pub use hosts::with_hosts;
 pub use http::{http_ask, http_get};
 pub use judged::{SERVED, judged, judged_rows};
@@ -47,7 +49,8 @@ pub use network::{Network, Way, with_network};
 pub use power::OnMains;
 pub use processes::{Begun, Sweep, processes_of, program_copy, wait_none_left};
 pub use running::Cluster;
-pub use wait::{patient, skipped, wait_for};
+pub use runyard_testkit::skip;
+pub use wait::{patient, wait_for};
 
 /// The coordinator's name among the processes.
 pub const COORDINATOR: &str = cluster::COORDINATOR;

@@ -17,8 +17,13 @@ const LOOK: Duration = Duration::from_millis(30);
 
 /// Number and command line of each process that belongs to a folder.
 fn of(folder: &Path) -> Vec<(i32, String)> {
-    let needle = folder.display().to_string();
-    let ours = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(&needle);
+    // The product resolves symlinks in the paths that it passes on, and `target` or TMPDIR may be one.
+    let resolved = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
+    let needles = [folder, &resolved].map(|path| path.display().to_string());
+    let ours = |bytes: &[u8]| {
+        let text = String::from_utf8_lossy(bytes);
+        needles.iter().any(|needle| text.contains(needle))
+    };
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let found = entries.filter_map(|entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;

@@ -11,6 +11,7 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::builder::chain;
+use crate::host_lock::HostShare;
 use crate::{Begun, Builder, Hold, Said, cluster, wait_for};
 
 /// How long nodes may take to reach a state, on a host that has other things to do.
@@ -24,6 +25,7 @@ pub struct Cluster {
     inner: cluster::Cluster,
     dir: Option<TempDir>,
     binary: PathBuf,
+    _share: HostShare,
 }
 
 impl Cluster {
@@ -33,7 +35,7 @@ impl Cluster {
     }
 
     pub(crate) fn new(inner: cluster::Cluster, dir: TempDir, binary: PathBuf) -> Self {
-        Self { inner, dir: Some(dir), binary }
+        Self { inner, dir: Some(dir), binary, _share: HostShare::acquire() }
     }
 
     pub(crate) fn start_all(&mut self) {

@@ -1,6 +1,5 @@
 //! Honest waiting: for a value, with the last status in the failure.
 
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 /// Between two looks at a condition, at first.
@@ -41,9 +40,4 @@ pub fn wait_for<T>(
             Err(_) => std::thread::sleep((begun.elapsed() / 20).clamp(LOOK, LOOK_MAX)),
         }
     }
-}
-
-/// Says, loudly, that a test did not test: past the capture of a test's output.
-pub fn skipped(test: &str, lacks: &str) {
-    let _ = writeln!(std::io::stderr(), "skipped: {test}: {lacks}");
 }

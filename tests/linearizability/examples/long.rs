@@ -1,10 +1,10 @@
 //! How long a check takes, and how much memory:
 //! `cargo run --release --example long -p runyard-linearizability -- [SECONDS [CALLS_PER_SECOND [CLIENTS]]]`.
 
-#[path = "../tests/dice/mod.rs"]
+#[path = "../tests/linearizability/dice/mod.rs"]
 #[expect(dead_code, reason = "tests use the rest")]
 mod dice;
-#[path = "../tests/workload/mod.rs"]
+#[path = "../tests/linearizability/workload/mod.rs"]
 mod workload;
 
 use std::time::Instant;

@@ -68,7 +68,7 @@ fn what_the_kernel_remembers_of_a_file_server_is_not_believed() {
     let looked = std::thread::spawn(move || {
         let size = Arc::new(AtomicU64::new(1));
         if let Err(error) = mount_for_this_thread(&root, Arc::clone(&size)) {
-            eprintln!("\n*** skipped: no file system can be mounted here: {error}\n");
+            runyard_testkit::skip(format!("no file system can be mounted here: {error}"));
             return;
         }
         let looked = || find(&root, false, &Seen::default(), &|| true).expect("it is read");

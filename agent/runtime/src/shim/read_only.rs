@@ -181,7 +181,7 @@ mod tests {
     fn apart(test: impl FnOnce() + Send + 'static) {
         let thread = std::thread::spawn(|| {
             if let Err(e) = unshare(CloneFlags::CLONE_NEWNS) {
-                return eprintln!("\n*** skipped: a mount namespace: {e}\n");
+                return runyard_testkit::skip(format!("a mount namespace: {e}"));
             }
             let flags = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
             mount(NOTHING, "/", NOTHING, flags, NOTHING).expect("private");

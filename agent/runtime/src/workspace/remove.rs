@@ -63,7 +63,7 @@ mod tests {
     fn a_plain_user_removes_what_his_stage_has_closed_and_nothing_that_a_link_leads_to() {
         let nobody = Account::find("nobody").expect("the list of users");
         let Some(nobody) = nobody.filter(|_| nix::unistd::Uid::effective().is_root()) else {
-            return eprintln!("*** skipped: it needs root, and a user `nobody`");
+            return runyard_testkit::skip("it needs root, and a user `nobody`");
         };
         let dir = tempfile::tempdir().expect("a folder");
         let (space, other) = (dir.path().join("space"), dir.path().join("other"));
@@ -113,7 +113,7 @@ mod tests {
         }
         let has = |program: &str| Path::new("/usr/bin").join(program).exists();
         if !nix::unistd::Uid::effective().is_root() || !has("podman") || !has("newuidmap") {
-            return eprintln!("*** skipped: it needs root, podman and newuidmap");
+            return runyard_testkit::skip("it needs root, podman and newuidmap");
         }
         let dir = tempfile::tempdir_in("/var/tmp").expect("a folder");
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).expect("set");
@@ -128,7 +128,7 @@ mod tests {
             .args(["--exact", TEST]);
         let done = host.output().expect("it runs");
         if matches!(done.status.code(), Some(126 | 127)) {
-            return eprintln!("*** skipped: nobody can't run this test here: {done:?}");
+            return runyard_testkit::skip(format!("nobody can't run this test here: {done:?}"));
         }
         let said = String::from_utf8_lossy(&done.stdout);
         assert!(done.status.success() && said.contains("1 passed"), "{done:?}");

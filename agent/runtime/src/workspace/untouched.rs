@@ -172,7 +172,7 @@ mod tests {
             .expect("python3 runs");
         if !set.status.success() {
             let why = String::from_utf8_lossy(&set.stderr).into_owned();
-            return eprintln!("*** skipped: no user attributes here: {why}");
+            return runyard_testkit::skip(format!("no user attributes here: {why}"));
         }
         assert_ne!(space.marks().expect("marks"), marks, "an attribute, set and removed");
     }

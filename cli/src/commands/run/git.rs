@@ -122,7 +122,7 @@ mod tests {
             status.is_ok_and(|status| status.success())
         };
         if !run(&["init", "-q", "-b", "main"]) {
-            eprintln!("skipped: there is no git here");
+            runyard_testkit::skip("there is no git here");
             return;
         }
         fs_err::write(dir.path().join("train.py"), "print(1)\n").expect("write");

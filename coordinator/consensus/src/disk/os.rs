@@ -92,7 +92,7 @@ impl Disk for OsDisk {
         if let Err(error) = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id())) {
             tracing::warn!(path = %path.display(), %error, "the pid could not be noted in the lock");
         }
-        Ok(Box::new(OsLock { _file: file }))
+        Ok(Box::new(OsLock { file }))
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
@@ -165,10 +165,17 @@ impl DiskFile for OsFile {
 /// The kernel frees the `flock` when the last descriptor goes, so also after kill -9.
 #[derive(Debug)]
 struct OsLock {
-    _file: File,
+    file: File,
 }
 
 impl DirLock for OsLock {}
+
+impl Drop for OsLock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread has just forked holds a copy of the descriptor until exec.
+        let _ = self.file.unlock();
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -180,7 +180,7 @@ async fn what_broke_off_is_begun_again_and_files_for_another_user_are_not_made()
     assert_eq!(state_in(&dir).1, again.generation);
 
     if !nix::unistd::Uid::effective().is_root() {
-        eprintln!("only root can make files that are another user's");
+        runyard_testkit::skip("only root can make files that are another user's");
         return;
     }
     let other = root.path().join("other");

@@ -20,7 +20,7 @@ const SPAN: Duration = Duration::from_secs(2);
 pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
     heading(&format!("changes while a follower's disk stands still, {CLIENTS} clients"));
     let mut outcome = Err("there were no disks".into());
-    with_disks("follower", |disks| outcome = on(disks, args));
+    with_disks(|disks| outcome = on(disks, args));
     outcome
 }
 

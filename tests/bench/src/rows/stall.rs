@@ -19,7 +19,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
     let n = args.losses;
     heading(&format!("write outage when the leader's disk stands still, {n} times, one client"));
     let mut outcome = Err("there were no disks".into());
-    with_disks("stall", |disks| outcome = on(disks, args));
+    with_disks(|disks| outcome = on(disks, args));
     outcome
 }
 

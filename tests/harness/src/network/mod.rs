@@ -42,8 +42,8 @@ struct Host {
 ///
 /// # Panics
 /// When the test does.
-pub fn with_network(test: &str, body: impl FnOnce(Network) + Send) {
-    apart(test, Network::begin, body);
+pub fn with_network(body: impl FnOnce(Network) + Send) {
+    apart(Network::begin, body);
 }
 
 impl Network {

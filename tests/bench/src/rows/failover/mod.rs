@@ -47,7 +47,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
     let n = args.losses;
     heading(&format!("write outage when the leader of three is lost, {n} times each, one client"));
     let mut outcome = Err("there was no network of its own".into());
-    with_network("failover", |network| outcome = on(network, args));
+    with_network(|network| outcome = on(network, args));
     outcome
 }
 

@@ -1,0 +1,450 @@
+//! What outlasts an agent, a session and a coordinator, and what ends a worker.
+
+use std::time::{Duration, Instant};
+
+use runyard_daemon::{AgentError, Config};
+use runyard_proto::agent::{Channel, Phase, Route, RouteReplica, RouteRevision, Tombstone};
+use runyard_transport::task;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::{output, reason, run_when_free, spec};
+use crate::common::{self, Group};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f24_a_killed_agent_adopts_the_living_and_finishes_the_dead() {
+    let group = Group::start().await;
+    let agent = group.agent("a");
+    let gate = group.folder.path().join("gate");
+    let mark = group.folder.path().join("mark");
+    let lines = |until: &std::path::Path, own: &std::path::Path| {
+        format!(
+            "echo start >>{m}; i=0; until [ -e {g} ]; do i=$((i+1)); echo line $i; sleep 0.02; done; \
+             echo last $i; mkdir out; echo $i >out/n",
+            g = until.display(),
+            m = own.display()
+        )
+    };
+    let early = group.folder.path().join("early");
+    let mut dies = group.worker("train[0]", &lines(&early, &mark));
+    let mut lives = group.worker("train[1]", &lines(&gate, &mark));
+    for one in [&mut dies, &mut lives] {
+        spec(one).outputs = vec![output("n", "out")];
+    }
+    group.heard.want(|set| set.workers = vec![dies.clone(), lives.clone()]).await;
+    group.phase(&dies.key, Phase::Running).await;
+    group.phase(&lives.key, Phase::Running).await;
+    agent.kill();
+    // One ends while no agent is there.
+    std::fs::write(&early, "").expect("written");
+    let dirs = runyard_runtime::WorkerDir::scan(&group.state_dir("a").join("workers"));
+    let dirs = dirs.expect("listed");
+    let ended = || dirs.iter().any(|dir| !dir.is_alive().expect("looked"));
+    group.wait("one to end", |_| ended().then_some(())).await;
+    group.heard.want(|set| set.workers.iter_mut().for_each(|one| one.started = true)).await;
+    let before = Instant::now();
+    let hellos = group.heard.hellos().len();
+    let _agent = group.agent("a");
+    let hello = group.wait("the second hello", |heard| heard.hellos().get(hellos).cloned()).await;
+    let took = before.elapsed();
+    eprintln!("adopted {} workers {took:?} after the start", hello.workers.len());
+    assert_eq!(hello.workers.len(), 2, "{hello:?}");
+    assert!(hello.session_counter > group.heard.hellos()[0].session_counter);
+    let dead = group.released(&dies.key).await;
+    assert!(dead.result.as_ref().expect("a result").succeeded, "{dead:?}");
+    assert_eq!(group.heard.report(&lives.key).expect("told").phase, Phase::Running as i32);
+    std::fs::write(&gate, "").expect("written");
+    for key in [&dies.key, &lives.key] {
+        let done = group.released(key).await;
+        assert!(done.result.as_ref().expect("a result").succeeded, "{done:?}");
+        let log = String::from_utf8(group.sealed(key, Channel::Log).await).expect("text");
+        let count = log.lines().count();
+        assert_eq!(log.lines().last(), Some(format!("last {}", count - 1).as_str()));
+        let numbered = log.lines().take(count - 1).enumerate();
+        for (n, line) in numbered {
+            assert_eq!(line, format!("line {}", n + 1), "a line was lost or doubled");
+        }
+        let files = group.files(&done.outputs[0].root);
+        assert_eq!(files[0].1, format!("{}\n", count - 1).into_bytes());
+    }
+    let starts = std::fs::read_to_string(&mark).expect("read");
+    assert_eq!(starts.lines().count(), 2, "a stage ran twice");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f24_workers_are_adopted_while_the_engine_of_containers_hangs() {
+    let group = Group::start().await;
+    let begun = Instant::now();
+    let agent = group.agent("a");
+    group.wait("the first hello", |heard| heard.hellos().first().map(drop)).await;
+    let usual = begun.elapsed();
+    let gate = group.folder.path().join("gate");
+    let until = format!("until [ -e {} ]; do sleep 0.02; done", gate.display());
+    let worker = group.worker("train", &until);
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    group.phase(&worker.key, Phase::Running).await;
+    agent.kill();
+
+    let engines = group.folder.path().join("engines");
+    std::fs::create_dir(&engines).expect("made");
+    std::fs::write(engines.join("podman"), "#!/bin/sh\nexec sleep 30\n").expect("written");
+    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    std::fs::set_permissions(engines.join("podman"), mode).expect("set");
+    let path = std::env::var("PATH").expect("a PATH");
+    let mut command = std::process::Command::new(common::AGENT);
+    command.env("PATH", format!("{}:{path}", engines.display()));
+    group.heard.want(|set| set.workers[0].started = true).await;
+    let begun = Instant::now();
+    let _agent = group.agent_by("a", command);
+    let hello = group.wait("the second hello", |heard| heard.hellos().get(1).cloned()).await;
+    let took = begun.elapsed();
+    assert_eq!(hello.workers.len(), 1, "{hello:?}");
+    // An agent without workers gives the engine five.
+    assert!(took < usual + Duration::from_secs(4), "{took:?}, and {usual:?} without workers");
+    std::fs::write(&gate, "").expect("written");
+    assert!(group.released(&worker.key).await.result.expect("a result").succeeded);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f24_a_shim_that_cannot_be_looked_at_is_not_taken_for_gone() {
+    let group = Group::start().await;
+    let agent = group.agent("a");
+    let (gate, mark) = (group.folder.path().join("gate"), group.folder.path().join("mark"));
+    let mut worker = group.worker(
+        "train",
+        &format!(
+            "echo start >>{}; until [ -e {} ]; do sleep 0.02; done; mkdir out; echo 1 >out/n",
+            mark.display(),
+            gate.display()
+        ),
+    );
+    spec(&mut worker).outputs = vec![output("n", "out")];
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    group.wait("the stage to run", |_| mark.exists().then_some(())).await;
+    group.phase(&worker.key, Phase::Running).await;
+    agent.kill();
+    // A loop of links: an error that no look gets past, and not "not found".
+    let workers = group.state_dir("a").join("workers");
+    let dirs = runyard_runtime::WorkerDir::scan(&workers).expect("listed");
+    let (spec_file, aside) = (dirs[0].path().join("spec"), dirs[0].path().join("spec.aside"));
+    std::fs::rename(&spec_file, &aside).expect("moved");
+    std::os::unix::fs::symlink(&spec_file, &spec_file).expect("linked");
+    group.heard.want(|set| set.workers[0].started = true).await;
+    let agents = group.heard.hellos().len();
+    let _agent = group.agent("a");
+    let hello = group.wait("the second hello", |heard| heard.hellos().get(agents).cloned()).await;
+    assert_eq!(hello.workers.len(), 1, "{hello:?}");
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let told = group.heard.report(&worker.key).expect("told");
+    assert_eq!(told.phase, Phase::Running as i32, "{told:?}");
+    assert!(group.heard.sealed(&worker.key, Channel::Log).is_none_or(|log| !log.complete));
+    std::fs::remove_file(&spec_file).expect("removed");
+    std::fs::rename(&aside, &spec_file).expect("moved back");
+    std::fs::write(&gate, "").expect("written");
+    let done = group.released(&worker.key).await;
+    assert!(done.result.as_ref().expect("a result").succeeded, "{done:?}");
+    assert_eq!(group.files(&done.outputs[0].root)[0].1, b"1\n");
+    assert_eq!(std::fs::read_to_string(&mark).expect("read"), "start\n", "it ran twice");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f25_a_worker_whose_shim_was_killed_is_an_error_and_nothing_is_left_of_it() {
+    let group = Group::start().await;
+    let _agent = group.agent("a");
+    let pid = group.folder.path().join("pid");
+    let worker =
+        group.worker("train", &format!("echo x; sleep 300 & echo > {}; wait", pid.display()));
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    group.wait("the stage to run", |_| pid.exists().then_some(())).await;
+    let workers = group.state_dir("a").join("workers");
+    let dirs = runyard_runtime::WorkerDir::scan(&workers).expect("listed");
+    // What the shim has not read from its pipe dies with it; what it has read must not.
+    let written = || dirs[0].output().poll_new(1 << 20).expect("readable");
+    group.wait("its output in the spool", |_| (!written().is_empty()).then_some(())).await;
+    let shim = dirs[0].shim_pid().expect("readable").expect("it began");
+    let shim = nix::unistd::Pid::from_raw(i32::try_from(shim).expect("a pid"));
+    nix::sys::signal::kill(shim, nix::sys::signal::Signal::SIGKILL).expect("killed");
+    let done = group.released(&worker.key).await;
+    let (cause, text) = reason(&done);
+    assert_eq!(cause, "error");
+    assert!(text.contains("shim lost"), "{text}");
+    assert!(dirs[0].remains().expect("looked").is_empty(), "processes are left");
+    assert_eq!(group.sealed(&worker.key, Channel::Log).await, b"x\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tombstone_stops_and_a_graceful_stop_of_the_agent_does_not() {
+    let group = Group::start().await;
+    let node = "a".parse().expect("a name");
+    let mut config = Config::new(group.state_dir("a"), vec![group.address.clone()], node);
+    config.join = Some(group.token.clone());
+    config.simulated_devices = Some(1);
+    config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
+    let worker = group.worker("train", "trap 'exit 0' TERM; echo up; while :; do sleep 0.02; done");
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    let run = |config: Config, stop: &CancellationToken| {
+        task::spawn("agent", run_when_free(config, stop.clone()))
+    };
+    let stop = CancellationToken::new();
+    let first = run(config.clone(), &stop);
+    group.phase(&worker.key, Phase::Running).await;
+    // A second one on the same folder is told so.
+    let second = runyard_daemon::run(config.clone(), stop.clone());
+    let second = task::spawn("agent", second).await.expect("no panic");
+    let second = second.expect_err("taken");
+    assert!(matches!(second, AgentError::Locked(_)), "{second}");
+    stop.cancel();
+    first.await.expect("no panic").expect("an orderly end");
+    let dirs = runyard_runtime::WorkerDir::scan(&group.state_dir("a").join("workers"));
+    assert!(dirs.expect("listed")[0].is_alive().expect("looked"), "the worker died with its agent");
+    let stop = CancellationToken::new();
+    let again = run(Config { join: None, ..config }, &stop);
+    let tombstone = Tombstone {
+        project: "default".into(),
+        key: worker.key.clone(),
+        reason: "cancelled by alice".into(),
+        grace_ms: 2_000,
+        save_ms: 0,
+        index: 0,
+    };
+    group.heard.want(|set| set.tombstones = vec![tombstone]).await;
+    let done = group.released(&worker.key).await;
+    assert_eq!(reason(&done), ("cancelled".into(), "cancelled by alice".into()));
+    stop.cancel();
+    again.await.expect("no panic").expect("an orderly end");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f34_an_agent_whose_disk_hangs_falls_silent_and_its_workers_run_on() {
+    let group = Group::start().await;
+    let _agent = group.agent("a");
+    let (gate, lines) = (group.folder.path().join("gate"), group.folder.path().join("lines"));
+    let command = format!(
+        "until [ -e {} ]; do echo x >>{}; sleep 0.05; done",
+        gate.display(),
+        lines.display()
+    );
+    let worker = group.worker("train", &command);
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    group.phase(&worker.key, Phase::Running).await;
+    // Whoever opens a pipe that nobody writes to waits, as he does for a disk that hangs.
+    let dirs = runyard_runtime::WorkerDir::scan(&group.state_dir("a").join("workers"));
+    let dir = dirs.expect("listed").remove(0);
+    let [lock, aside, pipe] = ["lock", "lock.aside", "pipe"].map(|name| dir.path().join(name));
+    nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("made");
+    std::fs::rename(&lock, &aside).expect("moved");
+    std::fs::rename(&pipe, &lock).expect("moved");
+    let silence = async {
+        let mut before = 0;
+        while before != group.heard.beats() {
+            before = group.heard.beats();
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+    };
+    tokio::time::timeout(common::LONG, silence).await.expect("it is taken for well for ever");
+    let written = || std::fs::metadata(&lines).expect("it is there").len();
+    let before = written();
+    group.wait("the worker to go on", |_| (written() > before).then_some(())).await;
+
+    std::fs::rename(&lock, &pipe).expect("moved");
+    std::fs::rename(&aside, &lock).expect("moved back");
+    let beats = group.heard.beats();
+    let _writer = std::fs::File::options().read(true).write(true).open(&pipe).expect("opened");
+    group.wait("heartbeats", |heard| (heard.beats() > beats).then_some(())).await;
+    std::fs::write(&gate, "").expect("written");
+    group.released(&worker.key).await;
+}
+
+/// A replica that begins each answer at once, and ends it when it may.
+async fn replica(may_end: watch::Receiver<bool>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address").to_string();
+    drop(task::spawn("replica", async move {
+        loop {
+            let (mut stream, _) = listener.accept().await.expect("a connection");
+            let mut may_end = may_end.clone();
+            drop(task::spawn("answer", async move {
+                let mut head = [0; 4_096];
+                let len = stream.read(&mut head).await.unwrap_or(0);
+                let begin =
+                    "HTTP/1.1 200 OK\r\ncontent-length: 10\r\nconnection: close\r\n\r\nbegun";
+                // Whoever leaves early has only asked whether it is ready.
+                let _ = stream.write_all(begin.as_bytes()).await;
+                if !head[..len].starts_with(b"GET /ready") {
+                    may_end.wait_for(|may| *may).await.expect("the test lives");
+                }
+                let _ = stream.write_all(b"ended").await;
+            }));
+        }
+    }));
+    address
+}
+
+/// Asks a gateway, and returns once the answer has begun; `None`: it has none yet.
+async fn ask(gateway: &str) -> Option<TcpStream> {
+    let mut stream = TcpStream::connect(gateway).await.expect("it listens");
+    let request = b"GET /digits/ HTTP/1.1\r\nhost: gateway\r\nconnection: close\r\n\r\n";
+    stream.write_all(request).await.expect("sent");
+    let mut said = Vec::new();
+    while !said.ends_with(b"begun") {
+        if stream.read_buf(&mut said).await.expect("an answer") == 0 {
+            return None;
+        }
+    }
+    Some(stream)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_answer_under_way_outlives_the_stop_of_its_gateways_agent() {
+    let group = Group::start().await;
+    let (end, may_end) = watch::channel(false);
+    let replica =
+        RouteReplica { task: "digits@1/replica[0]".into(), address: replica(may_end).await };
+    let revision = RouteRevision {
+        number: 1,
+        weight_permille: 1_000,
+        replicas: vec![replica],
+        ready_path: "/ready".into(),
+        ..RouteRevision::default()
+    };
+    let route = Route {
+        project: "default".into(),
+        deployment: "digits".into(),
+        revisions: vec![revision],
+        serving: 1,
+        ..Route::default()
+    };
+    group.heard.want(|set| set.routes = vec![route]).await;
+
+    let mut config = Config::new(
+        group.state_dir("a"),
+        vec![group.address.clone()],
+        "a".parse().expect("a name"),
+    );
+    config.join = Some(group.token.clone());
+    config.simulated_devices = Some(1);
+    config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
+    config.gateway = Some("127.0.0.1:0".parse().expect("an address"));
+    let stop = CancellationToken::new();
+    let agent = task::spawn("agent", run_when_free(config, stop.clone()));
+    let hello = group.wait("a hello", |heard| heard.hellos().pop()).await;
+    let gateway = hello.inventory.expect("it has one").gateway;
+    let begun = Instant::now();
+    let mut answer = loop {
+        match ask(&gateway).await {
+            Some(answer) => break answer,
+            None => assert!(begun.elapsed() < common::LONG, "the replica is not ready"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    };
+    stop.cancel();
+    while TcpStream::connect(&gateway).await.is_ok() {
+        assert!(!agent.is_finished(), "it ended while an answer was under way");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    end.send_replace(true);
+    let mut rest = String::new();
+    answer.read_to_string(&mut rest).await.expect("it comes to its end");
+    assert_eq!(rest, "ended");
+    agent.await.expect("no panic").expect("an orderly end");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_whose_host_goes_says_so_and_ends_when_the_group_has_all_that_was_there() {
+    let group = Group::start().await;
+    let node = "a".parse().expect("a name");
+    let mut config = Config::new(group.state_dir("a"), vec![group.address.clone()], node);
+    config.join = Some(group.token.clone());
+    config.simulated_devices = Some(1);
+    config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
+    let worker = group.worker("train", "echo up; while :; do sleep 0.02; done");
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    let leave = config.leave.clone();
+    let agent = run_when_free(config, CancellationToken::new());
+    let agent = task::spawn("agent", agent);
+    group.phase(&worker.key, Phase::Running).await;
+    leave.cancel();
+    group.wait("the host's end to be told", |heard| heard.is_leaving().then_some(())).await;
+    let tombstone = Tombstone {
+        project: "default".into(),
+        key: worker.key.clone(),
+        reason: "its host goes".into(),
+        grace_ms: 2_000,
+        save_ms: 0,
+        index: 0,
+    };
+    group.heard.want(|set| set.tombstones = vec![tombstone]).await;
+    group.released(&worker.key).await;
+    assert!(!agent.is_finished(), "the group has not let go of it yet");
+    group.heard.want(|set| (set.workers, set.tombstones) = Default::default()).await;
+    let ended = tokio::time::timeout(common::LONG, agent).await.expect("it ends by itself");
+    ended.expect("no panic").expect("an orderly end");
+    assert_eq!(group.sealed(&worker.key, Channel::Log).await, b"up\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broken_session_is_opened_anew_and_everything_is_told_again() {
+    let group = Group::start().await;
+    let _agent = group.agent("a");
+    let worker = group.worker("train", "echo x");
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    group.released(&worker.key).await;
+    // A new leader knows nothing, and has not heard of the end.
+    group.heard.forget();
+    group.wait("a second hello", |heard| heard.hellos().get(1).cloned()).await;
+    let done = group.released(&worker.key).await;
+    assert!(done.result.expect("a result").succeeded);
+    assert_eq!(done.exit.expect("an exit").code, Some(0));
+    let hellos = group.heard.hellos();
+    assert!(hellos[1].session_counter > hellos[0].session_counter);
+    assert_eq!(hellos[1].process_nonce, hellos[0].process_nonce);
+    assert_eq!(hellos[1].index, 1, "the position that was obeyed");
+    let early = hellos[1].workers.iter().find(|one| one.key == worker.key).expect("named");
+    assert!(early.result.is_none(), "a hello gives no result away");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f28_late_and_repeated_sets_change_nothing_and_absence_kills_nobody() {
+    let group = Group::start().await;
+    let _agent = group.agent("a");
+    let gate = group.folder.path().join("gate");
+    let mark = group.folder.path().join("mark");
+    let command = format!(
+        "echo x >>{}; until [ -e {} ]; do sleep 0.02; done",
+        mark.display(),
+        gate.display()
+    );
+    let worker = group.worker("train", &command);
+    group.heard.want(|set| (set.index, set.workers) = (50, vec![worker.clone()])).await;
+    group.phase(&worker.key, Phase::Running).await;
+    let tombstone = Tombstone {
+        project: "default".into(),
+        key: worker.key.clone(),
+        reason: "of an old leader".into(),
+        ..Tombstone::default()
+    };
+    // Late: it names the worker, and must not be obeyed.
+    group.heard.want(|set| (set.index, set.tombstones) = (40, vec![tombstone.clone()])).await;
+    group.heard.want(|set| (set.generation, set.index) = (0, 90)).await;
+    // In order, and the worker is not in it.
+    group
+        .heard
+        .want(|set| {
+            (set.index, set.workers, set.tombstones) = (60, Vec::new(), Vec::new());
+        })
+        .await;
+    group.wait("the orphan", |heard| heard.orphans().contains(&worker.key).then_some(())).await;
+    let (back, other) = (worker.clone(), group.worker("other", "true"));
+    let again = vec![back.clone(), back, other.clone()];
+    group.heard.want(|set| (set.index, set.workers) = (61, again)).await;
+    // Only once this set is obeyed: what ends as an orphan is forgotten, and would be started as if it were new.
+    group.released(&other.key).await;
+    std::fs::write(&gate, "").expect("written");
+    let done = group.released(&worker.key).await;
+    assert!(done.result.as_ref().expect("a result").succeeded, "{done:?}");
+    assert_eq!(std::fs::read_to_string(&mark).expect("read"), "x\n", "it ran twice");
+    let phases = group.heard.phases(&worker.key);
+    assert!(phases.is_sorted(), "{phases:?}");
+}

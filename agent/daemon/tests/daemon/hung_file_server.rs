@@ -1,0 +1,40 @@
+//! F33: a worker whose program lies on a file server that does not answer, and that is asked to stop.
+
+#[path = "../../../runtime/tests/runtime/common/hung_mount.rs"]
+mod hung_mount;
+
+use crate::common::Group;
+use hung_mount::Silent;
+use runyard_proto::agent::{Phase, Tombstone};
+use runyard_testkit::skip;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f33_a_worker_whose_file_server_is_gone_is_stopped_and_its_agent_says_how() {
+    let group = Group::start().await;
+    let silent = match Silent::mount(&group.folder.path().join("silent")) {
+        Ok(silent) => silent,
+        Err(e) => return skip(format!("a dead file server: no FUSE can be mounted here: {e}")),
+    };
+    let _agent = group.agent("a");
+    let worker = group.worker("train", &format!("{}/train", silent.path.display()));
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    group.phase(&worker.key, Phase::Running).await;
+    let tombstone = Tombstone {
+        project: "default".into(),
+        key: worker.key.clone(),
+        reason: "cancelled by alice".into(),
+        grace_ms: 500,
+        save_ms: 0,
+        index: 0,
+    };
+    group.heard.want(|set| set.tombstones = vec![tombstone]).await;
+    let done = group.released(&worker.key).await;
+    let result = done.result.clone().expect("a result");
+    assert_eq!(
+        (result.cause.as_str(), result.reason.as_str()),
+        ("cancelled", "cancelled by alice")
+    );
+    for part in ["did not answer for", "was killed", "file system"] {
+        assert!(done.warning.contains(part), "`{part}` is missing in {done:?}");
+    }
+}

@@ -1,0 +1,39 @@
+//! A18: a join token serves once, and all the same again for an agent that didn't hear that it was let in.
+
+use std::collections::BTreeSet;
+
+use crate::common::{Group, Heard};
+
+/// Waits until so many processes have opened a session.
+async fn sessions_of(group: &Group, processes: usize) {
+    let enough = |heard: &Heard| {
+        let all: BTreeSet<u64> = heard.hellos().iter().map(|hello| hello.process_nonce).collect();
+        (all.len() == processes).then_some(())
+    };
+    group.wait("a session", enough).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a18_an_agent_whose_answer_was_lost_joins_with_the_same_token_and_keeps_no_second_key() {
+    let group = Group::start().await;
+    let dir = group.state_dir("a");
+    let (joining, identity) = (dir.join("joining.pem"), dir.join("identity.pem"));
+    // It asks again by itself, for a second or two.
+    (0..5).for_each(|_| group.heard.lose_a_join());
+    let agent = group.agent("a");
+    let key = group.wait("its key", |heard| {
+        std::fs::read(&joining).ok().filter(|key| !key.is_empty() && heard.has_joined("a"))
+    });
+    let key = key.await;
+    assert!(!identity.exists(), "no answer has come");
+
+    sessions_of(&group, 1).await;
+    assert!(identity.exists() && !joining.exists());
+    agent.kill();
+
+    // As if it had ended between the two.
+    std::fs::write(&joining, key).expect("written");
+    let _agent = group.agent("a");
+    sessions_of(&group, 2).await;
+    assert!(!joining.exists(), "a key lies there for good");
+}

@@ -1,0 +1,10 @@
+//! Integration tests of the agent: real agent and shim processes against a scripted coordinator.
+
+mod agent;
+mod common;
+mod directory_reuse;
+mod exclusive;
+mod hung_file_server;
+mod joining;
+mod mount_fingerprints;
+mod renewal;

@@ -1,0 +1,200 @@
+//! The same on the GPUs of this host, where it has some: what the driver really answers, and what a program really computes.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use runyard_devices::{Config, DeviceInfo, Devices, Health};
+use runyard_testkit::{AllowedSkip, skip_allowed};
+
+const HELPER: &str = env!("CARGO_BIN_EXE_runyard-devices-test");
+/// Pairs of readings, of which the means are compared: each power is that of another second.
+const READINGS: usize = 20;
+/// By so much two readings of the same may differ, as a part of it.
+const APART: f64 = 0.02;
+
+/// The devices of this host, for one test at a time; `None`, and told, where it has none.
+fn devices() -> Option<(Devices, MutexGuard<'static, ()>)> {
+    static ONE: Mutex<()> = Mutex::new(());
+    if !Path::new("/dev/nvidiactl").exists() {
+        skip_allowed(AllowedSkip::RealGpu, "no GPU here");
+        return None;
+    }
+    let alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let config = Config { exe: HELPER.into(), ..Config::from_environment("a") };
+    let devices = Devices::open(&config).expect("opened");
+    assert!(!devices.inventory().is_empty(), "there is a driver, and it names no device");
+    Some((devices, alone))
+}
+
+fn is_free(info: &DeviceInfo) -> bool {
+    matches!(info.health, Health::Ok | Health::Warned(_))
+}
+
+/// What NVIDIA's own tool tells, a row for each thing; of one GPU, or of all.
+fn tool(query: &str, uuid: Option<&str>) -> Vec<Vec<String>> {
+    let mut tool = Command::new("nvidia-smi");
+    tool.args([query, "--format=csv,noheader,nounits"]);
+    tool.args(uuid.map(|uuid| format!("--id={uuid}")));
+    let output = tool.output().expect("nvidia-smi");
+    assert!(output.status.success(), "{query}: {output:?}");
+    let said = String::from_utf8(output.stdout).expect("text");
+    said.lines().map(|line| line.split(", ").map(|one| one.trim().to_owned()).collect()).collect()
+}
+
+#[test]
+fn a_gpu_is_read_as_nvidias_own_tool_reads_it() {
+    let Some((devices, _alone)) = devices() else {
+        return;
+    };
+    let told = tool("--query-gpu=uuid,name,memory.total", None);
+    let all = devices.inventory();
+    let whole: Vec<&DeviceInfo> = all.iter().filter(|info| info.slice_of.is_none()).collect();
+    assert_eq!(whole.len(), told.len(), "{told:?}");
+    for (info, told) in whole.into_iter().zip(told) {
+        assert_eq!([&info.uuid, &info.model], [&told[0], &told[1]]);
+        let mib: u64 = told[2].parse().expect("a number");
+        let memory = info.memory.expect("it tells how much it has").get();
+        assert!(memory.abs_diff(mib << 20) < 1 << 30, "{info:?}: {mib} MiB");
+    }
+    for sample in devices.samples().iter().filter(|sample| sample.power_watts.is_some()) {
+        assert!(sample.temperature_celsius.is_some_and(|degrees| degrees > 10.0), "{sample:?}");
+    }
+}
+
+#[test]
+fn a_gpu_computes_and_copies_right() {
+    let Some((devices, _alone)) = devices() else { return };
+    for info in devices.inventory().into_iter().filter(is_free) {
+        devices.check(&info.uuid);
+        let check = devices.checks().remove(&info.uuid).expect("it was checked");
+        assert_eq!(check.passed, Some(true), "{info:?}: {check:?}");
+        println!("{} {}: copies {:?} a second", info.index, info.model, check.copied);
+        assert!(check.copied.is_some_and(|bytes| bytes.get() > 1_000_000_000), "{check:?}");
+    }
+}
+
+/// A program that keeps a GPU busy; it ends with this.
+struct Load(Child);
+
+impl Load {
+    /// Starts it, and waits until it computes.
+    fn on(uuid: &str) -> Self {
+        let mut command = Command::new(HELPER);
+        command.arg("load").args(std::env::var_os("RUNYARD_CUDA_LIB"));
+        command.env("CUDA_VISIBLE_DEVICES", uuid);
+        let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut load = Self(started.expect("it starts"));
+        let mut said = String::new();
+        let stdout = load.0.stdout.take().expect("it can be heard");
+        BufReader::new(stdout).read_line(&mut said).expect("text");
+        assert_eq!(said, "it works\n");
+        load
+    }
+
+    fn kill(&mut self) {
+        self.0.kill().expect("it lives");
+        self.0.wait().expect("it ends");
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// What is compared: used memory in MiB, power in watts, temperature in degrees. Devices need not tell all.
+type Reading = [Option<f64>; 3];
+
+fn ours(devices: &Devices, uuid: &str) -> Reading {
+    devices.look();
+    let sample = devices.samples().into_iter().find(|one| one.uuid == uuid).expect("it is read");
+    let mib = sample.memory_used.map(|bytes| bytes.get() as f64 / f64::from(1 << 20));
+    [mib, sample.power_watts, sample.temperature_celsius]
+}
+
+fn theirs(uuid: &str) -> Reading {
+    let told = tool("--query-gpu=memory.used,power.draw,temperature.gpu", Some(uuid));
+    // What it does not know it says in words.
+    [0, 1, 2].map(|value| told[0][value].parse().ok())
+}
+
+/// The mean of one value; `None` where a reading lacks it.
+fn mean(readings: &[Reading], value: usize) -> Option<f64> {
+    let sum: Option<f64> = readings.iter().map(|reading| reading[value]).sum();
+    sum.map(|sum| sum / readings.len() as f64)
+}
+
+fn is_near(one: f64, other: f64) -> bool {
+    (one - other).abs() <= APART * one.max(other)
+}
+
+/// Waits until something is so, with a look each second.
+#[track_caller]
+fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
+        std::thread::sleep(Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn a_gpu_at_work_is_read_as_nvidias_own_tool_reads_it_and_is_empty_after_a_kill() {
+    let Some((devices, _alone)) = devices() else { return };
+    let all = devices.inventory();
+    let Some(info) = all.iter().find(|info| info.slice_of.is_none() && is_free(info)) else {
+        return skip_allowed(AllowedSkip::RealGpu, "no GPU is free");
+    };
+    let uuid = info.uuid.as_str();
+    let [idle_mib, ..] = ours(&devices, uuid);
+
+    let mut load = Load::on(uuid);
+    let mut last = 0.0;
+    until("its power to be steady", || {
+        let [_, watts, _] = ours(&devices, uuid);
+        let before = std::mem::replace(&mut last, watts.unwrap_or(0.0));
+        is_near(before, last)
+    });
+    let pairs: Vec<(Reading, Reading)> =
+        (0..READINGS).map(|_| (ours(&devices, uuid), theirs(uuid))).collect();
+    let (ours_all, theirs_all): (Vec<Reading>, Vec<Reading>) = pairs.into_iter().unzip();
+    for (value, name) in ["memory", "power", "temperature"].into_iter().enumerate() {
+        let (own, other) = (mean(&ours_all, value), mean(&theirs_all, value));
+        println!("{name}: {own:?}, by nvidia-smi {other:?}");
+        let is_same = match (own, other) {
+            (Some(own), Some(other)) => is_near(own, other),
+            (own, other) => own == other,
+        };
+        assert!(is_same, "{name}: {ours_all:?}\n{theirs_all:?}");
+    }
+
+    // In a container the driver may name none to either.
+    let sample = devices.samples().into_iter().find(|one| one.uuid == uuid).expect("it is read");
+    let mut named: Vec<(u32, u64)> = sample
+        .processes
+        .expect("it tells of processes")
+        .iter()
+        .map(|one| (one.pid, one.memory_used.map_or(0, |bytes| bytes.get() >> 20)))
+        .collect();
+    let told = tool("--query-compute-apps=pid,used_memory", Some(uuid));
+    let number = |text: &str| text.parse::<u64>().unwrap_or(0);
+    let mut others: Vec<(u32, u64)> =
+        told.iter().map(|row| (number(&row[0]) as u32, number(&row[1]))).collect();
+    named.sort_unstable();
+    others.sort_unstable();
+    assert_eq!(named, others, "processes, and their memory in MiB");
+
+    load.kill();
+    until("its memory to be free", || {
+        let [mib, ..] = ours(&devices, uuid);
+        devices.left_on(uuid).is_none() && mib <= idle_mib.map(|idle| idle + 64.0)
+    });
+    // It tells whole ones.
+    let [own, other] = [ours(&devices, uuid), theirs(uuid)].map(|[mib, ..]| mib.unwrap_or(0.0));
+    assert!((own - other).abs() <= 1.0, "{own} MiB, by nvidia-smi {other} MiB");
+}

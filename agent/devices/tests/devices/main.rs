@@ -1,0 +1,5 @@
+//! Integration tests of GPU discovery and health checks, against a fake driver and real GPUs.
+
+mod docs;
+mod driver;
+mod gpu;

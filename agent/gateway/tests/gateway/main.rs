@@ -1,0 +1,6 @@
+//! Integration tests of the gateway: readiness, traffic and rollback.
+
+mod common;
+mod readiness;
+mod rollback;
+mod traffic;

@@ -1,0 +1,90 @@
+//! Devices that a stage is not to use, by files that stand in for those of GPUs.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use crate::common::{Gate, Yard, await_output, ended, text};
+use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+use runyard_runtime::{Isolate, Isolation, User, WorkerSpec};
+use runyard_testkit::skip;
+
+/// Says of each file whether it can be opened, and how it is refused.
+const OPEN: &str =
+    "for one in $FILES; do if (: <$one) 2>/dev/null; then echo open; else echo closed; fi; done";
+
+/// Two devices that can be opened by anybody. `None`: this user can make none, or not here.
+fn devices(yard: &Yard) -> Option<[PathBuf; 2]> {
+    let made = ["nvidia0", "nvidia1"].map(|name| {
+        let path = yard.path().join(name);
+        // What `/dev/null` is.
+        let made = mknod(&path, SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(1, 3));
+        made.ok()?;
+        // The umask has removed some permissions.
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666)).expect("set");
+        std::fs::File::open(&path).ok().map(|_| path)
+    });
+    match made {
+        [Some(one), Some(other)] => Some([one, other]),
+        _ => {
+            skip("device files cannot be made here");
+            None
+        }
+    }
+}
+
+fn spec(yard: &Yard, files: &[PathBuf; 2], script: &str) -> WorkerSpec {
+    let mut spec = yard.script(script);
+    let names = files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>();
+    spec.env.push(("FILES".into(), names.join(" ").into()));
+    // One that has gone since is no error.
+    spec.closed = vec![files[1].clone(), yard.path().join("nvidia9")];
+    spec
+}
+
+#[test]
+fn a_stage_opens_its_own_devices_and_no_others() {
+    let yard = Yard::new();
+    let Some(files) = devices(&yard) else { return };
+    std::fs::set_permissions(yard.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
+        .expect("open to all");
+    let somebody = User { uid: 65_534, gid: 65_534, groups: Vec::new() };
+    for (isolation, user) in
+        [(Isolate::Auto, None), (Isolate::Auto, Some(somebody)), (Isolate::User, None)]
+    {
+        let who = format!("{isolation:?}, {user:?}");
+        let gate = Gate::new(&yard);
+        let script = format!("{OPEN}; echo looked; {}", gate.wait());
+        let worker = yard.start(&WorkerSpec { isolation, user, ..spec(&yard, &files, &script) });
+        await_output(&worker, "looked\n");
+        // Who enters is in the same place.
+        let argv = ["sh", "-c", OPEN].map(str::to_owned);
+        let visit = yard.launcher.enter(&worker, &argv, &BTreeMap::new(), false).output();
+        gate.open();
+        let status = ended(&worker);
+        if !status.isolation.contains("mount-namespace") {
+            skip(format!("device limits for {who}: {}", status.isolation));
+            continue;
+        }
+        assert!(
+            status.isolation.split(' ').any(|word| word == "device-limits"),
+            "{}",
+            status.isolation
+        );
+        assert_eq!(text(&worker), "open\nclosed\nlooked\n", "{who}");
+        let visit = visit.expect("it starts");
+        assert_eq!(String::from_utf8_lossy(&visit.stdout), "open\nclosed\n", "{who}: {visit:?}");
+        assert!(std::fs::File::open(&files[1]).is_ok(), "the host's own is as it was");
+    }
+}
+
+#[test]
+fn without_mounts_of_its_own_a_stage_opens_all_and_the_node_says_so() {
+    let yard = Yard::new();
+    let Some(files) = devices(&yard) else { return };
+    let worker = yard.run(&WorkerSpec { isolation: Isolate::None, ..spec(&yard, &files, OPEN) }).0;
+    assert_eq!(text(&worker), "open\nopen\n");
+    let got = Isolation::probe(&yard.launcher, Path::new("/var/tmp")).expect("probed");
+    let said = got.missing.iter().any(|one| one.starts_with("device limits: "));
+    assert_eq!(said, !got.device_limits, "{:?}", got.missing);
+}

@@ -1,0 +1,195 @@
+//! F32: processes that leave everything by which they could be found.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use crate::common::freezer::Freezer;
+use crate::common::{LONG, Yard, await_output, heard, keeper, kill9, until};
+use runyard_runtime::cgroup::Layout;
+use runyard_runtime::{Isolate, Reason, State, WorkerDir, WorkerSpec};
+use runyard_testkit::skip;
+
+/// The command lines with this word. A process of a stage that hides its environment is known by nothing else.
+fn with_word(word: &str) -> Vec<u32> {
+    let pids = std::fs::read_dir("/proc").expect("listed").flatten();
+    let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let has = |pid: &u32| {
+        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        line.split(|byte| *byte == 0).any(|one| one == word.as_bytes())
+    };
+    pids.filter(has).collect()
+}
+
+fn groups(pid: u32) -> String {
+    std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default()
+}
+
+/// A stage that is deaf to TERM, with a daemon of two forks and a session of its own, that has no mark in its
+/// environment, and goes into these cgroups. The daemon is known by the word.
+fn stage(yard: &Yard, into: &[PathBuf], word: &str) -> WorkerSpec {
+    let enter: String = into
+        .iter()
+        .map(|dir| format!("echo 0 >{}; ", dir.join("cgroup.procs").display()))
+        .collect();
+    let daemon = format!("trap \"\" TERM HUP; {enter} echo away; while :; do sleep 1; done");
+    yard.script(&format!(
+        "(env -i PATH=\"$PATH\" setsid sh -c '{daemon}' {word} &) ; trap '' TERM; while :; do sleep 1; done"
+    ))
+}
+
+/// Waits until nothing else has the daemon's command line, as what it starts does until its exec.
+fn daemon(word: &str) -> u32 {
+    let mut found = Vec::new();
+    until("the daemon alone", || {
+        found = with_word(word);
+        found.len() == 1
+    });
+    found[0]
+}
+
+/// Looks at the worker until it is over, and at the daemon right then.
+fn watch_end(worker: &WorkerDir, over: State, word: &str) {
+    let end = Instant::now() + LONG;
+    loop {
+        match worker.state().expect("a state") {
+            state if state == over => break,
+            State::Running | State::Finished => {}
+            other => panic!("{other:?}"),
+        }
+        assert!(
+            Instant::now() < end,
+            "never {over:?}: {:?} {:?}",
+            worker.remains(),
+            with_word(word)
+        );
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    assert_eq!(with_word(word), Vec::<u32>::new(), "{over:?}, and it lives");
+}
+
+/// Looks again and again whether the worker is as it was, since the daemon lives.
+fn watch_life(worker: &WorkerDir, state: State, word: &str) {
+    for _ in 0..20 {
+        assert_eq!(worker.state().expect("a state"), state);
+        assert!(!with_word(word).is_empty());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn f32_a_daemon_that_leaves_its_cgroup_and_hides_is_dead_before_its_worker_is_released() {
+    let layout = Layout::detect();
+    let roots: Vec<PathBuf> = layout.writable.values().cloned().collect();
+    if roots.is_empty() {
+        skip(format!("leaving a cgroup: none can be made here: {:?}", layout.refused));
+    }
+    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+        let yard = Yard::new();
+        let word = format!("daemon-{}-{isolate:?}", std::process::id());
+        let mut spec = stage(&yard, &roots, &word);
+        spec.isolation = isolate;
+        // One by which it could be killed, and which it leaves.
+        spec.cgroups = layout.plan(&spec.uid, &spec.limits, true);
+        let worker = yard.start(&spec);
+        await_output(&worker, "away");
+        let groups = groups(daemon(&word));
+        assert!(!groups.contains(&spec.uid), "{isolate:?}: it is where it was: {groups}");
+        heard(|| worker.stop(Duration::from_millis(300)));
+        watch_end(&worker, State::Released, &word);
+        let status = worker.status().expect("readable").expect("a status");
+        assert_eq!((status.signal, status.reason), (Some(9), Reason::Stopped), "{isolate:?}");
+    }
+}
+
+fn frozen(layout: &Layout, name: &str) -> Option<Freezer> {
+    Freezer::make(layout.writable.get("freezer")?, name)
+}
+
+#[test]
+fn f32_what_does_not_die_keeps_its_worker_from_being_released() {
+    let layout = Layout::detect();
+    let Some(freezer) = frozen(&layout, "stopped") else {
+        return skip("a process that does not die: no cgroup v1 freezer here");
+    };
+    for isolate in [Isolate::Auto, Isolate::None] {
+        let yard = Yard::new();
+        let word = format!("frozen-{}-{isolate:?}", std::process::id());
+        let mut spec = stage(&yard, std::slice::from_ref(&freezer.0), &word);
+        spec.isolation = isolate;
+        let worker = yard.start(&spec);
+        await_output(&worker, "away");
+        freezer.set("FROZEN");
+        heard(|| worker.stop(Duration::ZERO));
+        until("the result", || worker.state().expect("a state") != State::Running);
+        // It was killed more than once by now, and can't go.
+        watch_life(&worker, State::Finished, &word);
+        assert!(!worker.kill("wedged").expect("looked"), "its shim still has work");
+        freezer.set("THAWED");
+        watch_end(&worker, State::Released, &word);
+    }
+}
+
+#[test]
+fn f25_a_killed_shims_worker_is_not_over_before_what_hides_and_does_not_die() {
+    let layout = Layout::detect();
+    let Some(freezer) = frozen(&layout, "killed") else {
+        return skip("a process that does not die: no cgroup v1 freezer here");
+    };
+    for (isolate, has_result) in [
+        (Isolate::Auto, false),
+        (Isolate::Auto, true),
+        (Isolate::None, false),
+        (Isolate::None, true),
+    ] {
+        let yard = Yard::new();
+        let word = format!("left-{}-{isolate:?}-{has_result}", std::process::id());
+        let mut spec = stage(&yard, std::slice::from_ref(&freezer.0), &word);
+        spec.isolation = isolate;
+        let worker = yard.start(&spec);
+        await_output(&worker, "away");
+        freezer.set("FROZEN");
+        let (is, over) = match has_result {
+            false => (State::Running, State::Lost { rebooted: false }),
+            true => {
+                heard(|| worker.stop(Duration::ZERO));
+                until("the result", || worker.state().expect("a state") != State::Running);
+                (State::Finished, State::Released)
+            }
+        };
+        assert!(!worker.is_dying().expect("looked"));
+        kill9(worker.shim_pid().expect("readable").expect("a shim"));
+        watch_life(&worker, is, &word);
+        assert!(worker.is_dying().expect("looked"), "{isolate:?}: nobody would know why it stays");
+        freezer.set("THAWED");
+        watch_end(&worker, over, &word);
+    }
+}
+
+#[test]
+fn f25_a_shim_killed_with_its_keeper_is_waited_for_until_its_namespace_is_empty() {
+    let layout = Layout::detect();
+    let Some(freezer) = frozen(&layout, "orphaned") else {
+        return skip("a process that does not die: no cgroup v1 freezer here");
+    };
+    let yard = Yard::new();
+    let word = format!("orphaned-{}", std::process::id());
+    let worker = yard.start(&stage(&yard, std::slice::from_ref(&freezer.0), &word));
+    await_output(&worker, "away");
+    let shim = worker.shim_pid().expect("readable").expect("a shim");
+    let space = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/pid")).expect("it lives");
+    if space("self") == space(&shim.to_string()) {
+        heard(|| worker.stop(Duration::ZERO));
+        return skip("a namespace's last processes: no PID namespace can be had here");
+    }
+    freezer.set("FROZEN");
+    kill9(keeper(&worker));
+    kill9(shim);
+    until("the lock to fall", || !worker.is_alive().expect("looked"));
+    for _ in 0..20 {
+        let left = worker.clean_up(Duration::from_millis(10)).expect("looked");
+        assert!(!left.is_empty() && !with_word(&word).is_empty(), "{left:?}");
+    }
+    freezer.set("THAWED");
+    assert!(worker.clean_up(LONG).expect("cleaned").is_empty());
+    assert_eq!(with_word(&word), Vec::<u32>::new());
+}

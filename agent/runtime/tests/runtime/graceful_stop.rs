@@ -1,0 +1,52 @@
+//! Who is told to stop, and the time that he has for it.
+
+use std::time::Duration;
+
+use crate::common::{LONG, Yard, await_output, ended, heard, text, until};
+use runyard_runtime::{Isolate, Reason, WorkerSpec};
+
+/// A training that saves what it has when it is told to stop.
+const TRAINING: &str = "
+import signal, sys, time
+
+def save(*_):
+    time.sleep(1)
+    print('saved', flush=True)
+    sys.exit()
+
+signal.signal(signal.SIGTERM, save)
+print('ready', flush=True)
+while True:
+    time.sleep(60)
+";
+
+#[test]
+fn who_works_below_a_shell_has_the_grace_and_no_more_of_it_than_he_needs() {
+    let yard = Yard::new();
+    std::fs::write(yard.path().join("train.py"), TRAINING).expect("written");
+    for isolation in [Isolate::Auto, Isolate::User, Isolate::None] {
+        // TERM ends the shell at once.
+        let spec = yard.script("python3 train.py; echo went on");
+        let worker = yard.start(&WorkerSpec { isolation, ..spec });
+        await_output(&worker, "ready\n");
+        heard(|| worker.stop(LONG * 10));
+        let status = ended(&worker);
+        assert_eq!(text(&worker), "ready\nsaved\n", "{isolation:?}");
+        assert_eq!((status.signal, status.reason), (Some(15), Reason::Stopped), "{isolation:?}");
+    }
+}
+
+#[test]
+fn a_second_stop_shortens_the_grace_of_one_whose_shell_is_gone() {
+    let yard = Yard::new();
+    let deaf = "sh -c 'trap \"\" TERM; echo ready; while :; do sleep 0.05; done'; echo went on";
+    for isolation in [Isolate::Auto, Isolate::User, Isolate::None] {
+        let worker = yard.start(&WorkerSpec { isolation, ..yard.script(deaf) });
+        await_output(&worker, "ready\n");
+        heard(|| worker.stop(LONG * 10));
+        until("the shell to end", || heard(|| worker.ping()).ended);
+        heard(|| worker.stop(Duration::ZERO));
+        assert_eq!(ended(&worker).reason, Reason::Stopped, "{isolation:?}");
+        assert_eq!(text(&worker), "ready\n", "{isolation:?}");
+    }
+}

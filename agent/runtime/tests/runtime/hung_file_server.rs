@@ -1,0 +1,88 @@
+//! F33: a stage whose program lies on a file server that does not answer.
+
+use std::fs::File;
+use std::os::unix::net::UnixListener;
+use std::process::Command;
+use std::time::Duration;
+
+use crate::common::hung_mount::Silent;
+use crate::common::{LONG, Yard, until};
+use nix::fcntl::{Flock, FlockArg};
+use runyard_runtime::{Isolate, State, WorkerDir, WorkerError};
+use runyard_testkit::skip;
+
+#[test]
+fn f33_a_shim_that_waits_for_a_dead_file_server_can_be_killed_and_leaves_nothing() {
+    let yard = Yard::new();
+    let silent = match Silent::mount(&yard.path().join("silent")) {
+        Ok(silent) => silent,
+        Err(e) => return skip(format!("a dead file server: no FUSE can be mounted here: {e}")),
+    };
+    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+        let mut spec = yard.script("");
+        (spec.argv, spec.isolation) = (vec![silent.path.join("train").into()], isolate);
+        let worker = yard.start(&spec);
+        worker.stop(Duration::ZERO).expect_err("nobody listens");
+        assert_eq!(worker.state().expect("a state"), State::Running, "{isolate:?}");
+        assert!(worker.kill("it was deaf").expect("allowed"), "{isolate:?}");
+        until("the lock to fall", || !worker.is_alive().expect("looked"));
+        assert_eq!(worker.state().expect("a state"), State::Lost { rebooted: false });
+        assert_eq!(worker.killed().as_deref(), Some("it was deaf"));
+        assert!(worker.clean_up(LONG).expect("cleaned").is_empty(), "{isolate:?}");
+        assert!(!worker.kill("again").expect("looked"), "it is gone");
+        assert_eq!(worker.killed().as_deref(), Some("it was deaf"));
+        worker.remove().expect("removed");
+    }
+}
+
+#[test]
+fn f30_a_number_that_another_process_has_by_now_is_not_killed() {
+    let yard = Yard::new();
+    let worker = WorkerDir::create(yard.path(), &yard.script("true")).expect("a worker");
+    assert!(!worker.kill("never begun").expect("looked"));
+    let mut foreign = Command::new("sleep").arg("100").spawn().expect("a sleeper");
+    let boot = runyard_runtime::clock::boot_id();
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", foreign.id())).expect("it lives");
+    let began = stat.rsplit(") ").next().and_then(|rest| rest.split(' ').nth(19)).expect("a field");
+    let lock = hold(&worker);
+    // A shim of that number that began earlier, or in an earlier boot; and one that is too old to say when.
+    for claim in [format!("{boot} 1 1"), format!("11111111-2222 1 {began}"), format!("{boot} 1")] {
+        let text = format!("{} {claim}\n", foreign.id());
+        std::fs::write(worker.path().join("lock"), text).expect("written");
+        assert!(!worker.kill("deaf").expect("looked"), "{claim}");
+        assert_eq!(worker.killed(), None);
+        assert!(foreign.try_wait().expect("looked").is_none(), "a foreign process was killed");
+    }
+    // The very one, but dead by its lock.
+    let text = format!("{} {boot} 1 {began}\n", foreign.id());
+    std::fs::write(worker.path().join("lock"), text).expect("written");
+    drop(lock);
+    assert!(!worker.kill("deaf").expect("looked"));
+    assert!(foreign.try_wait().expect("looked").is_none(), "it was killed after its end");
+    let _lock = hold(&worker);
+    assert!(worker.kill("deaf").expect("allowed"));
+    assert!(!foreign.wait().expect("reaped").success());
+    assert_eq!(worker.killed().as_deref(), Some("deaf"));
+}
+
+/// Plays a shim that lives.
+fn hold(worker: &WorkerDir) -> Flock<File> {
+    let mut options = File::options();
+    let file = options.write(true).create(true).truncate(false).open(worker.path().join("lock"));
+    Flock::lock(file.expect("opened"), FlockArg::LockExclusive).expect("free")
+}
+
+#[test]
+fn f33_a_shim_without_a_socket_or_an_answer_is_silent_and_one_that_has_ended_is_stopped() {
+    let yard = Yard::new();
+    let worker = WorkerDir::create(yard.path(), &yard.script("true")).expect("a worker");
+    let lock = hold(&worker);
+    let is_silent = || matches!(worker.stop(Duration::ZERO), Err(WorkerError::Silent { .. }));
+    assert!(is_silent(), "without a socket");
+    let mute = UnixListener::bind(worker.path().join("sock")).expect("bound");
+    assert!(is_silent(), "it never answers");
+    drop(mute);
+    assert!(is_silent(), "nobody is behind its socket");
+    drop(lock);
+    worker.stop(Duration::ZERO).expect("it has ended");
+}

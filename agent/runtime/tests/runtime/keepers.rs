@@ -1,0 +1,190 @@
+//! Shims that live in the memory of those before them: when, and when not.
+
+use std::path::Path;
+
+use crate::common::{Gate, Yard, ended, keeper, kill9, text, until};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+use runyard_runtime::{Isolate, WorkerDir, WorkerSpec};
+use runyard_testkit::skip;
+
+fn is_there(pid: u32) -> bool {
+    Path::new(&format!("/proc/{pid}")).exists()
+}
+
+/// Whether a keeper has a shim that waits for the next worker. Only root sees it.
+fn waits(pid: u32) -> bool {
+    let receives = format!("{} ", nix::libc::SYS_recvmsg);
+    let shims = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+    shims.unwrap_or_default().split_whitespace().any(|shim| {
+        let call = std::fs::read_to_string(format!("/proc/{shim}/syscall"));
+        call.is_ok_and(|call| call.starts_with(&receives))
+    })
+}
+
+/// Starts workers until one has this keeper. The others run on meanwhile: a keeper that came back later than theirs would
+/// never be asked.
+fn start_with(yard: &Yard, spec: &WorkerSpec, wanted: u32) -> WorkerDir {
+    let (mut found, mut tries) = (None, 0);
+    until("the keeper to be used again", || {
+        tries += 1;
+        let worker =
+            yard.start(&WorkerSpec { uid: format!("{}-{tries}", spec.uid), ..spec.clone() });
+        found = Some(worker).filter(|worker| keeper(worker) == wanted);
+        found.is_some()
+    });
+    found.expect("it was found")
+}
+
+#[test]
+fn a_keeper_takes_one_worker_after_another_and_each_is_as_if_alone() {
+    let yard = Yard::new();
+    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+        let gate = Gate::new(&yard);
+        let mut spec = yard.script(&format!(
+            "echo $OWN $$; ls /proc/self/fd | wc -l; umask; {}; exit 3",
+            gate.wait()
+        ));
+        spec.isolation = isolate;
+        spec.env.push(("OWN".into(), "first".into()));
+        let first = yard.start(&spec);
+        let pid = keeper(&first);
+        gate.open();
+        let was = ended(&first);
+        let gate = Gate::new(&yard);
+        let mut spec = yard.script(&format!(
+            "echo $OWN $$; ls /proc/self/fd | wc -l; umask; {}; exit 3",
+            gate.wait()
+        ));
+        spec.isolation = isolate;
+        let second = start_with(&yard, &spec, pid);
+        gate.open();
+        let is = ended(&second);
+        assert_eq!((was.code, is.code), (Some(3), Some(3)), "{isolate:?}");
+        assert_eq!(was.isolation, is.isolation);
+        let lines = |worker: &WorkerDir| {
+            let text = text(worker);
+            let (first, rest) = text.split_once('\n').expect("lines");
+            (first.starts_with("first"), rest.to_owned())
+        };
+        let (mine, rest) = lines(&first);
+        assert!(mine, "{rest}");
+        assert_eq!(lines(&second), (false, rest), "{isolate:?}");
+    }
+}
+
+#[test]
+fn what_is_mounted_while_a_shim_waits_is_there_for_its_worker() {
+    if !nix::unistd::Uid::effective().is_root() {
+        return skip("mounts made while a shim waits: only root makes any");
+    }
+    // A thread and what it starts have mounts of their own, of which no other namespace hears, as in most containers.
+    let tried = std::thread::spawn(|| {
+        unshare(CloneFlags::CLONE_NEWNS).expect("a namespace");
+        let none = None::<&str>;
+        let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+        mount(none, "/", none, private, none).expect("private");
+        let yard = Yard::new();
+        let data = yard.path().join("data");
+        std::fs::create_dir(&data).expect("made");
+        let pid = {
+            let gate = Gate::new(&yard);
+            let worker = yard.start(&yard.script(&gate.wait()));
+            let pid = keeper(&worker);
+            gate.open();
+            ended(&worker);
+            pid
+        };
+        until("a shim to wait", || waits(pid));
+        mount(Some("data"), &data, Some("tmpfs"), MsFlags::empty(), none).expect("mounted");
+        std::fs::write(data.join("new"), "here").expect("written");
+        let (worker, status) = yard.run(&yard.script("cat data/new"));
+        nix::mount::umount(&data).expect("unmounted");
+        assert_eq!((status.code, text(&worker).as_str()), (Some(0), "here"));
+    });
+    tried.join().expect("it was there");
+}
+
+#[test]
+fn a_worker_leaves_no_descriptor_with_its_keeper() {
+    if !nix::unistd::Uid::effective().is_root() {
+        return skip("descriptors of keepers: only root sees them");
+    }
+    let yard = Yard::new();
+    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+        let gate = Gate::new(&yard);
+        let mut spec = yard.script(&format!("{}; sleep 1000 & echo left behind", gate.wait()));
+        spec.isolation = isolate;
+        let worker = yard.start(&spec);
+        let pid = keeper(&worker);
+        gate.open();
+        ended(&worker);
+        let count = || std::fs::read_dir(format!("/proc/{pid}/fd")).expect("it is there").count();
+        until("it to wait for work", || waits(pid));
+        let first = count();
+        let gate = Gate::new(&yard);
+        let mut spec = yard.script(&gate.wait());
+        spec.isolation = isolate;
+        let next = start_with(&yard, &spec, pid);
+        gate.open();
+        ended(&next);
+        until("it to wait for work", || waits(pid));
+        assert_eq!(count(), first, "{isolate:?}");
+    }
+}
+
+#[test]
+fn a29_nobody_follows_in_a_memory_that_held_secrets_or_was_left_half_changed() {
+    let yard = Yard::new();
+    let gate = Gate::new(&yard);
+    let worker = WorkerDir::create(yard.path(), &yard.script(&gate.wait())).expect("a worker");
+    yard.launcher.launch(worker.path(), &[("TOKEN".into(), "hunter22".into())]).expect("launched");
+    let pid = keeper(&worker);
+    gate.open();
+    ended(&worker);
+    until("the keeper of secrets to leave", || !is_there(pid));
+    let worker = yard.start(&yard.script("sleep 100"));
+    let pid = keeper(&worker);
+    kill9(worker.shim_pid().expect("readable").expect("a shim"));
+    until("the keeper of a killed shim to leave", || !is_there(pid));
+    assert_eq!(yard.run(&yard.script("exit 5")).1.code, Some(5));
+}
+
+#[test]
+fn keepers_that_have_left_are_not_waited_for() {
+    if !nix::unistd::Uid::effective().is_root() {
+        return skip("keepers that left: only root sees what a keeper waits for");
+    }
+    let yard = Yard::new();
+    let gate = Gate::new(&yard);
+    let workers: Vec<_> = (0..4).map(|_| yard.start(&yard.script(&gate.wait()))).collect();
+    let keepers: Vec<u32> = workers.iter().map(keeper).collect();
+    gate.open();
+    workers.iter().for_each(|worker| assert!(ended(worker).success()));
+    for pid in &keepers {
+        until("it to wait for work", || waits(*pid));
+    }
+    // All have said that they are free.
+    keepers.iter().for_each(|pid| kill9(*pid));
+    until("all to leave", || !keepers.iter().any(|pid| is_there(*pid)));
+    assert_eq!(yard.run(&yard.script("exit 6")).1.code, Some(6));
+}
+
+#[test]
+fn f24_a_keeper_stays_with_its_worker_and_leaves_after_its_agent() {
+    let yard = Yard::new();
+    let (first, second) = (Gate::new(&yard), Gate::new(&yard));
+    let idle = yard.start(&yard.script(&first.wait()));
+    let busy = yard.start(&yard.script(&format!("{}; exit 4", second.wait())));
+    let keepers = [keeper(&idle), keeper(&busy)];
+    first.open();
+    ended(&idle);
+    let Yard { root, launcher } = yard;
+    drop(launcher);
+    until("the idle one to leave", || !is_there(keepers[0]));
+    assert!(is_there(keepers[1]), "it left its worker");
+    second.open();
+    assert_eq!(ended(&busy).code, Some(4));
+    until("the other to leave", || !is_there(keepers[1]));
+    drop(root);
+}

@@ -1,0 +1,64 @@
+//! How output is taken from a stage.
+
+use std::io::Read as _;
+use std::time::{Duration, Instant};
+
+use crate::common::{Gate, Yard, bytes, ended, heard, records, until};
+use nix::sys::stat::Mode;
+use runyard_runtime::WorkerDir;
+use runyard_runtime::spool::{Body, Stream};
+
+#[test]
+fn a_stage_that_writes_line_by_line_makes_few_records_and_no_byte_less() {
+    const LINES: usize = 20_000;
+    let yard = Yard::new();
+    // `echo` is the shell's own: one write for each line.
+    let script = format!("i=0; while [ $i -lt {LINES} ]; do echo \"line $i\"; i=$((i+1)); done");
+    let begin = Instant::now();
+    let (worker, _) = yard.run(&yard.script(&script));
+    let took = begin.elapsed();
+    let all = records(&worker);
+    let full: String = (0..LINES).map(|i| format!("line {i}\n")).collect();
+    assert!(bytes(&all, Some(Stream::Stdout)) == full.as_bytes(), "other bytes");
+    let data = all.iter().filter(|r| matches!(r.body, Body::Data(_))).count();
+    // A millisecond is left between two of them.
+    let most = took.as_millis() as usize + 10;
+    assert!(data <= most, "{data} records for {LINES} lines in {took:?}");
+}
+
+#[test]
+fn a_line_after_silence_and_the_end_of_a_busy_stage_are_not_held_back() {
+    let yard = Yard::new();
+    let worker = yard.start(&yard.script("echo one; echo two; echo three; exec sleep 1000"));
+    // Written in a row, then silence: all of it comes, without another write to push it out.
+    until("three lines", || {
+        let mut reader = worker.output();
+        let all = reader.poll_new(1 << 20).expect("readable");
+        bytes(&all, None) == b"one\ntwo\nthree\n"
+    });
+    heard(|| worker.stop(Duration::ZERO));
+    ended(&worker);
+}
+
+#[test]
+fn what_is_left_to_read_when_a_stage_ends_is_kept_however_slow_the_disk_is() {
+    const BYTES: u64 = 1_040_000;
+    let yard = Yard::new();
+    let (gate, over) = (Gate::new(&yard), yard.path().join("over"));
+    let script = format!("echo; {}; head -c {BYTES} /dev/zero; : >{}", gate.wait(), over.display());
+    let worker = WorkerDir::create(yard.path(), &yard.script(&script)).expect("a worker");
+    // In the place of its log there is a pipe: it is written as fast as this test reads.
+    let log = worker.path().join("spool/00000000000000000000.seg");
+    nix::unistd::mkfifo(&log, Mode::S_IRUSR | Mode::S_IWUSR).expect("a pipe");
+    yard.launcher.launch(worker.path(), &[]).expect("launched");
+    let mut disk = std::fs::File::open(&log).expect("the shim writes");
+    let mut bytes = vec![0; 550_000];
+    disk.read_exact(&mut bytes[..1]).expect("its first line");
+    gate.open();
+    until("the stage to end", || over.exists());
+    disk.read_exact(&mut bytes).expect("half of it");
+    // Longer than a shim waits for who holds the pipes open.
+    std::thread::sleep(Duration::from_secs(3));
+    disk.read_to_end(&mut bytes).expect("the rest");
+    assert_eq!(ended(&worker).log_end, BYTES + 1);
+}

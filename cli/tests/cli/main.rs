@@ -1,0 +1,10 @@
+//! Integration tests of the command line: output formats, exit codes, prompts and permissions.
+
+mod cloned_agent;
+mod json;
+mod offline;
+mod operator;
+mod permissions;
+mod prompt;
+mod queries;
+mod roles;

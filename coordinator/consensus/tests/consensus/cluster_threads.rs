@@ -1,0 +1,306 @@
+//! Three peers with their threads, and a disk that gets slow.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Condvar, Mutex,
+        atomic::{AtomicU64, Ordering},
+        mpsc,
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use crate::common::{
+    Ledger, config, dir, entry, founding,
+    net::rot_snapshot,
+    wire::{HalfWay, Peers, Wire},
+};
+use runyard_consensus::{
+    Change, Config, DirLock, Disk, DiskFile, Founding, Handle, LockError, PeerId, ProposeError,
+    Role, enter, init, sim::SimDisk, start,
+};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const PEERS: [PeerId; 3] = [PeerId(1), PeerId(2), PeerId(3)];
+
+/// Syncs take so many milliseconds.
+#[derive(Debug, Clone)]
+struct SlowDisk {
+    inner: SimDisk,
+    sync_ms: Arc<AtomicU64>,
+}
+
+#[derive(Debug)]
+struct SlowFile {
+    inner: Box<dyn DiskFile>,
+    sync_ms: Arc<AtomicU64>,
+}
+
+impl SlowDisk {
+    fn slow(&self, file: io::Result<Box<dyn DiskFile>>) -> io::Result<Box<dyn DiskFile>> {
+        Ok(Box::new(SlowFile { inner: file?, sync_ms: self.sync_ms.clone() }))
+    }
+}
+
+impl Disk for SlowDisk {
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        self.inner.create_dir(dir)
+    }
+    fn lock(&self, dir: &Path) -> Result<Box<dyn DirLock>, LockError> {
+        self.inner.lock(dir)
+    }
+    fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        self.slow(self.inner.create(path))
+    }
+    fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        self.slow(self.inner.open(path))
+    }
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.inner.rename(from, to)
+    }
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.inner.remove(path)
+    }
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.inner.list(dir)
+    }
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.inner.sync_dir(dir)
+    }
+}
+
+impl DiskFile for SlowFile {
+    fn size(&self) -> io::Result<u64> {
+        self.inner.size()
+    }
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.inner.read_at(offset, buffer)
+    }
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.inner.write_at(offset, bytes)
+    }
+    fn sync(&self) -> io::Result<()> {
+        thread::sleep(Duration::from_millis(self.sync_ms.load(Ordering::Relaxed)));
+        self.inner.sync()
+    }
+    fn preallocate(&self, bytes: u64) -> io::Result<()> {
+        self.inner.preallocate(bytes)
+    }
+}
+
+/// Peers that run, each on its own disk.
+#[derive(Default)]
+struct Group {
+    peers: Peers,
+    disks: BTreeMap<PeerId, SlowDisk>,
+    half_way: Option<HalfWay>,
+}
+
+impl Group {
+    fn begin(&mut self, peer: PeerId, make: impl FnOnce(&Path, &SlowDisk)) {
+        let disk = SlowDisk { inner: SimDisk::new(), sync_ms: Arc::default() };
+        let dir: PathBuf = dir();
+        make(&dir, &disk);
+        let (peers, half_way) = (self.peers.clone(), self.half_way.clone());
+        let wire = Wire { own: peer, peers, half_way };
+        let config = Config {
+            tick: Duration::from_millis(20),
+            transport: Some(Arc::new(wire)),
+            ..config(&dir, peer)
+        };
+        let handle = start(config, Arc::new(disk.clone()), Ledger::default()).expect("started");
+        self.peers.lock().expect("no panic").insert(peer, Arc::new(handle));
+        self.disks.insert(peer, disk);
+    }
+
+    fn peer(&self, peer: PeerId) -> Arc<Handle<usize>> {
+        self.peers.lock().expect("no panic")[&peer].clone()
+    }
+
+    fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+        let give_up = Instant::now() + PATIENCE;
+        loop {
+            if let Some(found) = look() {
+                return found;
+            }
+            let all = || self.disks.keys().map(|id| self.peer(*id).status()).collect::<Vec<_>>();
+            assert!(Instant::now() < give_up, "never {what}: {:#?}", all());
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    fn leader(&self, other_than: Option<PeerId>) -> PeerId {
+        self.until("a leader", || {
+            let leads = |id: &&PeerId| self.peer(**id).status().role == Role::Leader;
+            self.disks.keys().filter(|id| Some(**id) != other_than).find(leads).copied()
+        })
+    }
+
+    /// Proposes to whoever leads until it is done; the leader, and how many entries there are then. On a busy machine
+    /// another may lead at any moment.
+    fn done(&self, number: usize, other_than: Option<PeerId>) -> (PeerId, usize) {
+        self.until("done by a leader", || {
+            let leader = self.leader(other_than);
+            Some((leader, self.propose(leader, number).ok()?))
+        })
+    }
+
+    fn propose(&self, to: PeerId, number: usize) -> Result<usize, ProposeError> {
+        let (send, receive) = mpsc::channel();
+        let done = Box::new(move |reply| send.send(reply).expect("waited for"));
+        self.peer(to).propose(entry(number), done);
+        receive.recv_timeout(PATIENCE).expect("an answer")
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        // The peers hold each other by their wires.
+        let peers = std::mem::take(&mut *self.peers.lock().expect("no panic"));
+        drop(peers);
+    }
+}
+
+#[test]
+fn f9_a_leader_whose_disk_gets_slow_lets_another_lead() {
+    let mut group = Group::default();
+    for peer in PEERS {
+        group.begin(peer, |dir, disk| init(dir, disk, &founding(peer, &PEERS)).expect("founded"));
+    }
+    let (slow, _) = group.done(0, None);
+    group.disks[&slow].sync_ms.store(2_000, Ordering::Relaxed);
+    // Its answer may come or not; it is what makes the disk's slowness seen.
+    group.peer(slow).propose(entry(1), Box::new(|_| {}));
+    group.done(2, Some(slow));
+    group.disks[&slow].sync_ms.store(0, Ordering::Relaxed);
+}
+
+#[test]
+fn f9_a_follower_whose_disk_gets_slow_holds_up_nobody() {
+    let mut group = Group::default();
+    for peer in PEERS {
+        group.begin(peer, |dir, disk| init(dir, disk, &founding(peer, &PEERS)).expect("founded"));
+    }
+    let (leader, _) = group.done(0, None);
+    let slow = PEERS.into_iter().find(|peer| *peer != leader).expect("three peers");
+    group.disks[&slow].sync_ms.store(3_000, Ordering::Relaxed);
+    let begun = Instant::now();
+    for number in 1..=20 {
+        group.done(number, Some(slow));
+    }
+    let took = begun.elapsed();
+    group.disks[&slow].sync_ms.store(0, Ordering::Relaxed);
+    assert!(took < Duration::from_secs(30), "{took:?}; a minute if each waits for the slow disk");
+}
+
+#[test]
+fn f9_a_group_whose_disks_are_slower_than_elections_finds_a_leader_and_keeps_it() {
+    let mut group = Group::default();
+    for peer in PEERS {
+        group.begin(peer, |dir, disk| init(dir, disk, &founding(peer, &PEERS)).expect("founded"));
+        // A vote takes two of these; the shortest timeout is 160 ms here.
+        group.disks[&peer].sync_ms.store(250, Ordering::Relaxed);
+    }
+    for number in 0..4 {
+        group.done(number, None);
+    }
+    for disk in group.disks.values() {
+        disk.sync_ms.store(0, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn f5_a_peer_gets_a_snapshot_though_the_newest_one_has_rotted_and_nothing_happens() {
+    let mut group = Group::default();
+    let found = |peer| move |dir: &Path, disk: &SlowDisk| init(dir, disk, &founding(peer, &PEERS));
+    for peer in [PEERS[0], PEERS[1]] {
+        group.begin(peer, |dir, disk| found(peer)(dir, disk).expect("founded"));
+    }
+    let mut entries = 0;
+    for number in 0..70 {
+        entries = group.done(number, None).1;
+    }
+    for disk in group.disks.values() {
+        rot_snapshot(&disk.inner);
+    }
+    let last = PEERS[2];
+    group.begin(last, |dir, disk| found(last)(dir, disk).expect("founded"));
+    group.until("all that the others have", || {
+        let newest = group.peer(group.leader(None)).status().commit;
+        (entries >= 70 && group.peer(last).status().applied >= newest).then_some(())
+    });
+}
+
+#[test]
+fn f19_of_two_snapshots_that_travel_at_once_one_is_cut_and_both_peers_catch_up() {
+    let all: Vec<PeerId> = (1..=5).map(PeerId).collect();
+    let (here, late) = all.split_at(3);
+    let mut group = Group::default();
+    let found = |peer| {
+        let founding = founding(peer, &all);
+        move |dir: &Path, disk: &SlowDisk| init(dir, disk, &founding).expect("founded")
+    };
+    for peer in here {
+        group.begin(*peer, found(*peer));
+    }
+    let mut entries = 0;
+    for number in 0..70 {
+        entries = group.done(number, None).1;
+    }
+    // Whoever has half of his waits for the other one; then the way of the last is cut, once.
+    let met = Arc::new((Mutex::new(BTreeSet::new()), Condvar::new()));
+    let (meeting, cut) = (met.clone(), late[1]);
+    group.half_way = Some(Arc::new(move |peer| {
+        let (there, news) = &*meeting;
+        let mut there = there.lock().expect("no panic");
+        let is_first = there.insert(peer);
+        news.notify_all();
+        let alone = |there: &mut BTreeSet<PeerId>| there.len() < 2;
+        drop(news.wait_timeout_while(there, PATIENCE, alone).expect("no panic"));
+        is_first && peer == cut
+    }));
+    for peer in late {
+        group.begin(*peer, found(*peer));
+    }
+    group.until("all that the others have", || {
+        let newest = group.peer(group.leader(None)).status().commit;
+        let has_all = |peer: &PeerId| group.peer(*peer).status().applied >= newest;
+        (entries >= 70 && late.iter().all(has_all)).then_some(())
+    });
+    assert_eq!(met.0.lock().expect("no panic").len(), 2, "both came as snapshots, at one time");
+    assert!(group.done(70, None).1 > entries);
+}
+
+#[test]
+fn a_peer_that_enters_fetches_a_snapshot_and_comes_to_vote() {
+    let mut group = Group::default();
+    let (first, second) = (PEERS[0], PEERS[1]);
+    group.begin(first, |dir, disk| init(dir, disk, &founding(first, &[first])).expect("founded"));
+    for number in 0..30 {
+        group.propose(first, number).expect("alone it leads");
+    }
+    group.begin(second, |dir, disk| {
+        enter(dir, disk, &Founding { peer: second, ..founding(second, &[first]) })
+            .expect("entered");
+    });
+    group.peer(first).allow_two(true);
+    let (send, receive) = mpsc::channel();
+    let done = Box::new(move |changed| send.send(changed).expect("waited for"));
+    group.peer(first).change_members(Change::Add(second), done);
+    let members = receive.recv_timeout(PATIENCE).expect("an answer").expect("changed");
+    assert_eq!((members.voters, members.learners), (vec![first.0], vec![second.0]));
+    group.until("its vote", || {
+        (group.peer(second).status().members.voters == [first.0, second.0]).then_some(())
+    });
+    // One that was given up in a change of leaders may be in the log all the same.
+    let (leader, entries) = group.done(30, None);
+    assert!(entries > 30, "{entries}");
+    group.until("another leader", || {
+        group.peer(leader).hand_over();
+        (group.peer(leader).status().role != Role::Leader).then_some(())
+    });
+    assert!(group.done(31, None).1 > entries);
+}

@@ -1,0 +1,153 @@
+//! How a lost leader is replaced.
+
+use crate::common::net::Net;
+use runyard_consensus::Input;
+
+/// A group of three that has a leader, all of whom have heard it.
+fn led() -> (Net, usize) {
+    let mut net = Net::new(1, 0);
+    net.rounds_until("an election", |net| net.leader().is_some());
+    net.settle();
+    let leader = net.leader().expect("one leads");
+    (net, leader)
+}
+
+#[test]
+fn f12_a_lost_leader_is_replaced_by_one_election() {
+    let (mut net, _) = led();
+    // Two that stood for election at the same moment would need another one.
+    for turn in 0..40 {
+        let dead = net.leader().expect("one leads");
+        let term = net.peer(dead).status().term;
+        net.kill(dead);
+        net.rounds_until("another leader", |net| net.leader().is_some());
+        let next = net.leader().expect("one leads");
+        assert_eq!(net.peer(next).status().term, term + 1, "loss {turn}");
+        net.restart(dead);
+        net.settle();
+    }
+}
+
+#[test]
+fn f12_a_leader_whose_process_has_ended_is_not_waited_for() {
+    let (mut net, dead) = led();
+    let id = net.members[dead].id;
+    net.kill(dead);
+    for who in (0..3).filter(|who| *who != dead) {
+        net.step(who, Input::Gone(id));
+    }
+    // An election takes four rounds. The leader's silence alone would tell after eight.
+    for _ in 0..7 {
+        net.round();
+    }
+    assert!(net.leader().is_some());
+}
+
+#[test]
+fn a_leader_that_lives_outlives_the_rumour_of_its_end() {
+    let (mut net, leader) = led();
+    let (id, term) = (net.members[leader].id, net.peer(leader).status().term);
+    for round in 0..100 {
+        for who in (0..3).filter(|who| *who != leader) {
+            if round % 10 == 0 {
+                net.step(who, Input::Gone(id));
+            }
+        }
+        net.round();
+    }
+    assert_eq!((net.leader(), net.peer(leader).status().term), (Some(leader), term));
+}
+
+#[test]
+fn followers_get_used_to_a_leader_that_pauses() {
+    let (mut net, leader) = led();
+    let term = net.peer(leader).status().term;
+    // Each silence is longer than the one before, as on a host that gets busier; none is the leader's end.
+    for silence in [5, 7, 10, 14, 18] {
+        for _ in 0..3 {
+            for _ in 0..silence {
+                for who in (0..3).filter(|who| *who != leader) {
+                    net.step(who, Input::Tick);
+                }
+            }
+            for _ in 0..5 {
+                net.round();
+            }
+        }
+    }
+    assert_eq!((net.leader(), net.peer(leader).status().term), (Some(leader), term));
+}
+
+#[test]
+fn a_leader_that_is_to_go_finds_its_successor_at_any_moment() {
+    // In one of these moments it has just begun to count anew who is there.
+    for ticks in 0..=6 {
+        let (mut net, leader) = led();
+        for _ in 0..ticks {
+            net.step(leader, Input::Tick);
+        }
+        net.step(leader, Input::HandOver);
+        net.rounds_until("another leader", |net| net.leader().is_some_and(|who| who != leader));
+    }
+}
+
+/// Asks the leader to hand over, again and again, as the server does.
+fn hand_over(net: &mut Net, leader: usize) {
+    for _ in 0..200 {
+        if net.leader() != Some(leader) {
+            break;
+        }
+        net.step(leader, Input::HandOver);
+        net.round();
+    }
+    net.rounds_until("another leader", |net| net.leader().is_some_and(|next| next != leader));
+}
+
+#[test]
+fn the_peer_that_is_named_takes_over_though_another_was_asked_just_before() {
+    for offset in [1, 2] {
+        let (mut net, leader) = led();
+        let (named, other) = ((leader + offset) % 3, (leader + 3 - offset) % 3);
+        let ids: Vec<_> = net.members.iter().map(|member| member.id).collect();
+        net.step(leader, Input::HandOverTo(ids[other]));
+        net.step(leader, Input::HandOverTo(ids[named]));
+        net.rounds_until("the named leader", |net| net.leader() == Some(named));
+        // To one that is away it is not handed over, nor to another in its place.
+        net.settle();
+        net.kill(other);
+        net.step(named, Input::HandOverTo(ids[other]));
+        for _ in 0..50 {
+            net.round();
+        }
+        assert_eq!(net.leader(), Some(named));
+    }
+}
+
+/// Its clock is wrong, as the server finds.
+#[test]
+fn f21_one_that_abstains_votes_and_neither_stands_nor_takes_over() {
+    let (mut net, mut leader) = led();
+    let odd = (leader + 1) % 3;
+    net.step(odd, Input::Abstain(true));
+    for turn in 0..10 {
+        if turn % 2 == 0 {
+            // It may be asked first, and is not asked for ever.
+            hand_over(&mut net, leader);
+        } else {
+            net.kill(leader);
+            // The vote of the one that abstains is needed.
+            net.rounds_until("another leader", |net| net.leader().is_some());
+            net.restart(leader);
+        }
+        net.settle();
+        leader = net.leader().expect("one leads");
+        assert_ne!(leader, odd, "turn {turn}");
+    }
+    // While it leads, it goes on until another one can.
+    net.step(leader, Input::Abstain(true));
+    for _ in 0..50 {
+        net.round();
+    }
+    assert_eq!(net.leader(), Some(leader));
+    hand_over(&mut net, leader);
+}

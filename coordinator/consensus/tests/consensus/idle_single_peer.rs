@@ -1,0 +1,31 @@
+//! A group of one that nobody asks anything does nothing. Alone in its process, so that all its
+//! threads are this peer's.
+
+use std::{sync::Arc, time::Duration};
+
+use crate::common::{Ledger, PEER, config, entry, founding, switches};
+use runyard_consensus::{OsDisk, init, start};
+
+#[test]
+fn a_group_of_one_sleeps_until_it_is_asked() {
+    if runyard_testkit::delegate_to_own_process() {
+        return;
+    }
+    let temp = tempfile::tempdir().expect("a directory");
+    let dir = temp.path().join("peer");
+    init(&dir, &OsDisk, &founding(PEER, &[PEER])).expect("founded");
+    let handle = start(config(&dir, PEER), Arc::new(OsDisk), Ledger::default()).expect("started");
+    assert!(handle.wait_ready(Duration::from_secs(60)));
+    let (answer, answered) = std::sync::mpsc::channel();
+    handle.propose(entry(0), Box::new(move |reply| answer.send(reply).expect("waited for")));
+    answered.recv().expect("answered").expect("accepted");
+    // Whatever follows from the last reply, on however slow a disk, is over some time. Then there is half a second
+    // without a wakeup; were there ticks, each would have five.
+    let quiet = (0..120).any(|_| {
+        let before = switches();
+        std::thread::sleep(Duration::from_millis(500));
+        switches() == before
+    });
+    assert!(quiet, "it never sleeps");
+    handle.shutdown();
+}

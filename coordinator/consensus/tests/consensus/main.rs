@@ -1,0 +1,15 @@
+//! Integration tests of the raft library, on simulated and real disks.
+
+mod background_io;
+mod cluster_threads;
+mod common;
+mod corruption;
+mod crash;
+mod elections;
+mod idle_cluster;
+mod idle_single_peer;
+mod kill;
+mod membership;
+mod recovery;
+mod replication;
+mod single_peer_threads;

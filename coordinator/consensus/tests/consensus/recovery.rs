@@ -1,0 +1,153 @@
+//! Groups that begin anew: from a saved state, or from what one peer has when all others are lost.
+
+use std::sync::Arc;
+
+use crate::common::net::{Net, PEERS};
+use crate::common::{GROUP, Ledger, PEER, config, dir, entry, found, founding, propose, start};
+use runyard_consensus::{
+    Change, Founding, Lockstep, Remains, Role, StartError, StateMachine as _, begin_from,
+    discard_unstarted, salvage,
+    sim::{Crash, Fault, SimDisk},
+};
+
+const LIFE: u64 = 1_797_500_000_000_000;
+
+fn remains(disk: &SimDisk, who: usize) -> Result<Remains<Ledger>, StartError> {
+    salvage(config(&dir(), PEERS[who]), Arc::new(disk.clone()), Ledger::default())
+}
+
+/// A group of three, all of which is lost but the last one's disk; and what was acknowledged.
+fn lost(seed: u64) -> (Net, usize, usize) {
+    let mut net = Net::new(seed, 0);
+    net.propose(0..70);
+    net.settle();
+    let last = (0..3).find(|who| net.leader() != Some(*who)).expect("two follow");
+    let acked = net.acked.len();
+    assert!(acked > 50, "{acked}");
+    (0..3).for_each(|who| net.kill(who));
+    (net, last, acked)
+}
+
+#[test]
+fn the_last_of_three_goes_on_alone_with_all_that_was_acknowledged_and_others_enter_again() {
+    let (mut net, last, acked) = lost(5);
+    let disk = net.members[last].disk.clone();
+    let found = remains(&disk, last).expect("it is whole");
+    assert_eq!(found.machine.entries.len(), acked);
+    assert_eq!(found.identity.generation, 1);
+    assert!(found.commit > 1 && found.commit <= found.last_index, "{found:?}");
+    assert!(
+        matches!(remains(&disk, last), Err(StartError::Locked { .. })),
+        "nobody else may have it open"
+    );
+    let low = found.last_index;
+    assert!(matches!(found.begin_anew(low), Err(StartError::Config { name: "generation", .. })));
+
+    remains(&disk, last).expect("nothing was changed").begin_anew(LIFE).expect("begun");
+    net.restart(last);
+    let peer = net.peer(last);
+    assert_eq!((peer.status().role, peer.identity().generation), (Role::Leader, LIFE));
+    assert!(peer.status().members.is_only(PEERS[last]) && peer.status().term > LIFE);
+    assert_eq!(peer.machine().entries.len(), acked);
+    net.propose(1_000..1_030);
+    assert!((1_000..1_030).all(|id| net.acked.contains(&id)), "alone it goes on");
+
+    net.enter(PEERS[3], &PEERS[..3]);
+    net.change(2_000, Change::Add(PEERS[3]));
+    net.propose(3_000..3_100);
+    net.settle();
+    assert_eq!(net.entries(3), net.entries(last));
+}
+
+#[test]
+fn f1_a_power_cut_while_it_begins_anew_leaves_the_old_life_or_the_new_one() {
+    let (net, last, acked) = lost(6);
+    let disk = &net.members[last].disk;
+    let begin = |disk: &SimDisk| remains(disk, last)?.begin_anew(LIFE);
+    let whole = disk.crash(&Crash::KeepAll);
+    let before = whole.operations();
+    begin(&whole).expect("nothing fails");
+    let (mut old, mut new) = (0, 0);
+    for operation in before..whole.operations() {
+        let cut = disk.crash(&Crash::KeepAll);
+        cut.fail(operation, Fault::PowerCut);
+        assert!(begin(&cut).is_err(), "operation {operation} was reached");
+        for plan in [Crash::KeepNothing, Crash::KeepAll, Crash::Seeded(operation)] {
+            let what = format!("cut at operation {operation}, {plan:?}");
+            let left = cut.crash(&plan);
+            let found = remains(&left, last).unwrap_or_else(|error| panic!("{what}: {error}"));
+            assert_eq!(found.machine.entries.len(), acked, "{what}");
+            match found.identity.generation {
+                1 => old += 1,
+                LIFE => new += 1,
+                other => panic!("{what}: generation {other}"),
+            }
+            drop(found);
+            let config = config(&dir(), PEERS[last]);
+            let peer = Lockstep::start(config, Arc::new(left), Ledger::default());
+            let peer = peer.unwrap_or_else(|error| panic!("{what}: {error}"));
+            let is_alone = peer.status().members.is_only(PEERS[last]);
+            assert_eq!(is_alone, peer.identity().generation == LIFE, "{what}");
+        }
+    }
+    assert!(old > 0 && new > 0, "{old} old, {new} new");
+}
+
+#[test]
+fn f1_what_a_power_cut_broke_off_can_be_begun_again() {
+    let founding = Founding { generation: LIFE, ..founding(PEER, &[PEER]) };
+    let begin = |disk: &SimDisk| begin_from(&dir(), disk, &founding, &[]);
+    let whole = SimDisk::new();
+    begin(&whole).expect("nothing fails");
+    let mut made = 0;
+    for operation in 0..whole.operations() {
+        let cut = SimDisk::new();
+        cut.fail(operation, Fault::PowerCut);
+        assert!(begin(&cut).is_err(), "operation {operation} was reached");
+        for plan in [Crash::KeepNothing, Crash::KeepAll, Crash::Seeded(operation)] {
+            let what = format!("cut at operation {operation}, {plan:?}");
+            let left = cut.crash(&plan);
+            // Its log may be whole, and whoever wanted it not know that.
+            made += usize::from(matches!(begin(&left), Err(StartError::NotEmpty { .. })));
+            discard_unstarted(&dir(), &left).unwrap_or_else(|error| panic!("{what}: {error}"));
+            begin(&left).unwrap_or_else(|error| panic!("{what}: {error}"));
+            let peer = start(&left).unwrap_or_else(|error| panic!("{what}: {error}"));
+            assert_eq!(peer.identity().generation, LIFE, "{what}");
+            drop(peer);
+            discard_unstarted(&dir(), &left).expect("it has nothing to do");
+            start(&left).expect("one that was started stays");
+        }
+    }
+    assert!(made > 0, "no cut came after the log was made");
+}
+
+#[test]
+fn a_saved_state_is_the_beginning_of_a_group_of_one() {
+    let before = SimDisk::new();
+    found(&before).expect("founded");
+    let mut peer = start(&before).expect("started");
+    propose(&mut peer, 0..30).expect("works");
+    let state = (peer.machine().snapshot())();
+
+    let disk = SimDisk::new();
+    let anew = Founding { generation: LIFE, ..founding(PEER, &[PEER]) };
+    let several = Founding { voters: PEERS.to_vec(), peer: PEERS[0], ..anew };
+    assert!(matches!(
+        begin_from(&dir(), &disk, &several, &state),
+        Err(StartError::Config { name: "voters", .. })
+    ));
+    begin_from(&dir(), &disk, &anew, &state).expect("begun");
+    let again = begin_from(&dir(), &disk, &anew, &state);
+    assert!(matches!(again, Err(StartError::NotEmpty { .. })), "{again:?}");
+    let after = start(&disk.crash(&Crash::KeepNothing)).expect("all of it is durable");
+    assert_eq!((after.identity().group, after.machine().entries.len()), (GROUP, 30));
+    // Through snapshots and segments of its own.
+    for next in (30..150).step_by(10) {
+        let mut peer = start(&disk).expect("started");
+        propose(&mut peer, next..next + 10).expect("works");
+    }
+    let peer = start(&disk).expect("started");
+    assert_eq!(peer.identity().generation, LIFE);
+    let entries = &peer.machine().entries;
+    assert!((0..150).all(|number| entries[number] == entry(number)));
+}

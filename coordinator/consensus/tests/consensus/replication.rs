@@ -1,0 +1,275 @@
+//! Three peers on one thread, with a network that loses messages.
+
+use crate::common::{dir, net::Net};
+use runyard_consensus::{Input, ProposeError, Role, sim::Crash};
+
+#[test]
+fn three_peers_elect_and_replicate_although_messages_are_lost() {
+    for seed in 0..10 {
+        let mut net = Net::new(seed, 20);
+        net.rounds_until("an election", |net| net.leader().is_some());
+        net.propose(0..60);
+        net.settle();
+        assert!(net.acked.len() > 30, "seed {seed}: {} acknowledged", net.acked.len());
+    }
+}
+
+#[test]
+fn f12_leaders_die_and_come_back_and_nothing_acknowledged_is_lost() {
+    for seed in 0..6 {
+        let mut net = Net::new(seed, 5);
+        for round in 0..6 {
+            net.rounds_until("an election", |net| net.leader().is_some());
+            net.propose(round * 100..round * 100 + 30);
+            let dead = net.leader().unwrap_or(0);
+            net.kill(dead);
+            net.rounds_until("another election", |net| net.leader().is_some());
+            net.propose(round * 100 + 50..round * 100 + 70);
+            net.restart(dead);
+        }
+        net.settle();
+        assert!(net.acked.len() > 100, "seed {seed}: {} acknowledged", net.acked.len());
+    }
+}
+
+/// A peer that is back, and whom the others can help by a snapshot only.
+fn one_behind() -> (Net, usize) {
+    let mut net = Net::new(3, 0);
+    net.rounds_until("an election", |net| net.leader().is_some());
+    let away = (0..3).find(|who| Some(*who) != net.leader()).expect("three");
+    net.kill(away);
+    // More than two snapshots' worth: the leader has forgotten the entries in between.
+    net.propose(0..100);
+    net.restart(away);
+    (net, away)
+}
+
+#[test]
+fn a_peer_that_was_away_for_long_gets_a_snapshot() {
+    let (mut net, away) = one_behind();
+    net.settle();
+    assert!(net.trace.iter().any(|line| line.contains("took snapshot")));
+    net.propose(100..110);
+    net.settle();
+    assert_eq!(net.acked.len(), 110);
+    // And it can start from what it received.
+    net.kill(away);
+    net.restart(away);
+    net.settle();
+}
+
+#[test]
+fn f19_a_power_cut_at_every_disk_operation_of_who_receives_a_snapshot() {
+    let (mut whole, away) = one_behind();
+    let first = whole.members[away].disk.operations();
+    let took = |net: &Net| net.trace.iter().any(|line| line.contains("took snapshot"));
+    whole.rounds_until("a snapshot", took);
+    let last = whole.members[away].disk.operations();
+    assert!(last > first + 3, "it writes a file, syncs and renames it: {first} to {last}");
+    for operation in first..last {
+        for left in [Crash::KeepNothing, Crash::KeepAll] {
+            println!("operation {operation}, {left:?}");
+            let (mut net, _) = one_behind();
+            net.cut_power_at(away, operation);
+            net.rounds_until("the cut", |net| net.members[away].peer.is_none());
+            net.kill_with(away, &left);
+            net.restart(away);
+            net.settle();
+            assert_eq!(net.acked.len(), 100);
+        }
+    }
+}
+
+#[test]
+fn f5_a_snapshot_that_has_rotted_is_taken_anew_for_whoever_needs_it() {
+    let mut net = Net::new(3, 0);
+    net.rounds_until("an election", |net| net.leader().is_some());
+    let away = (0..3).find(|who| Some(*who) != net.leader()).expect("three");
+    net.kill(away);
+    net.propose(0..100);
+    for who in (0..3).filter(|who| *who != away) {
+        net.rot_snapshot(who);
+    }
+    net.restart(away);
+    // Nothing more is proposed, so no other snapshot is due.
+    net.settle();
+    assert!(net.trace.iter().any(|line| line.contains("took snapshot")));
+    // What was saved anew is good to start from.
+    let leader = net.leader().expect("one leads");
+    net.kill(leader);
+    net.restart(leader);
+    assert_eq!(net.peer(leader).notes(), [""; 0]);
+    net.settle();
+}
+
+#[test]
+fn a_peer_that_once_received_a_snapshot_starts_after_many_of_its_own() {
+    let mut met = 0;
+    // So many entries before it is away: the segment ends so much sooner after the snapshot.
+    for before in [10, 20, 30, 40, 50] {
+        let mut net = Net::new(5, 0);
+        net.rounds_until("an election", |net| net.leader().is_some());
+        net.propose(0..before);
+        let away = (0..3).find(|who| Some(*who) != net.leader()).expect("three");
+        net.kill(away);
+        net.propose(1_000..1_100);
+        net.restart(away);
+        net.settle();
+        let received = net.received.expect("it took a snapshot");
+        let (_, last) = net.segments(away);
+        // Segments repeat the mark of what was received. At some time the first one that is left does,
+        // and its entries begin long behind it.
+        let mut is_repeated = false;
+        for round in 2_000..2_030 {
+            net.propose(round * 10..round * 10 + 4);
+            net.settle();
+            let (first, _) = net.segments(away);
+            let bytes = net.members[away].disk.bytes(&dir().join(&first)).expect("it is there");
+            // Of each sector the first byte is no payload.
+            let bytes: Vec<u8> = bytes.chunks(512).flat_map(|s| s[1..].to_vec()).collect();
+            is_repeated |= first > last && bytes.windows(32).any(|found| found == received);
+            net.kill(away);
+            net.restart(away);
+        }
+        net.settle();
+        met += u32::from(is_repeated);
+    }
+    assert!(met > 0, "no segment began with the mark of the received snapshot");
+}
+
+#[test]
+fn a_peer_stands_for_election_right_after_it_received_a_snapshot() {
+    let mut net = Net::new(6, 0);
+    net.rounds_until("an election", |net| net.leader().is_some());
+    let away = (0..3).find(|who| Some(*who) != net.leader()).expect("three");
+    net.kill(away);
+    net.propose(0..100);
+    net.restart(away);
+    let took = |net: &Net| net.trace.iter().any(|line| line.contains("took snapshot"));
+    net.rounds_until("a snapshot", took);
+    // The leader dies at that moment: before one more entry.
+    let dead = net.leader().expect("it sent it");
+    net.kill(dead);
+    net.in_flight.clear();
+    for _ in 0..50 {
+        net.step(away, Input::Tick);
+    }
+    assert_ne!(net.peer(away).status().role, Role::Follower);
+    net.rounds_until("another election", |net| net.leader().is_some());
+    net.restart(dead);
+    net.settle();
+    assert_eq!(net.acked.len(), 100);
+}
+
+#[test]
+fn others_hear_of_a_change_by_the_next_one_or_when_the_leader_is_to_tell() {
+    /// Lets all that is said arrive, but no time pass.
+    fn talk(net: &mut Net) {
+        while !net.in_flight.is_empty() {
+            for (_, envelope) in std::mem::take(&mut net.in_flight) {
+                let to = net.members.iter().position(|member| member.id == envelope.to);
+                net.step(to.expect("a member"), Input::Message(envelope.bytes));
+            }
+        }
+    }
+    let mut net = Net::new(1, 0);
+    net.rounds_until("an election", |net| net.leader().is_some());
+    net.propose(0..3);
+    net.settle();
+    let leader = net.leader().expect("one leads");
+    let applied =
+        |net: &mut Net| -> Vec<u64> { (0..3).map(|who| net.peer(who).status().applied).collect() };
+    let before = applied(&mut net)[leader];
+    let behind = |by: [u64; 2]| -> Vec<u64> {
+        (0..3).map(|who| before + by[usize::from(who != leader)]).collect()
+    };
+    net.step(leader, Input::Propose { id: 10, data: b"one".to_vec() });
+    talk(&mut net);
+    assert_eq!(applied(&mut net), behind([1, 0]), "half of all messages would say only this");
+    net.step(leader, Input::Propose { id: 11, data: b"another".to_vec() });
+    talk(&mut net);
+    assert_eq!(applied(&mut net), behind([2, 1]));
+    assert!(net.peer(leader).has_to_tell());
+    net.step(leader, Input::Tell);
+    assert!(!net.peer(leader).has_to_tell(), "once is enough");
+    talk(&mut net);
+    assert_eq!(applied(&mut net), behind([2, 2]));
+    net.step(leader, Input::Tell);
+    assert_eq!(net.in_flight.len(), 0);
+}
+
+#[test]
+fn reads_on_any_peer_see_what_was_acknowledged() {
+    let mut net = Net::new(4, 0);
+    net.rounds_until("an election", |net| net.leader().is_some());
+    net.propose(0..10);
+    let leader = net.leader().expect("elected");
+    let committed = net.peer(leader).status().commit;
+    for who in 0..3 {
+        let id = 70 + who as u64;
+        net.step(who, Input::Read { id });
+        net.rounds_until("a read", |net| net.reads.contains_key(&id));
+        let (by, index) = &net.reads[&id];
+        assert_eq!(*by, who);
+        assert!(*index.as_ref().expect("confirmed") >= committed);
+    }
+}
+
+#[test]
+fn one_seed_gives_one_history() {
+    let run = || {
+        let mut net = Net::new(11, 15);
+        net.rounds_until("an election", |net| net.leader().is_some());
+        net.propose(0..30);
+        let dead = net.leader().unwrap_or(0);
+        net.kill(dead);
+        net.propose(30..50);
+        net.restart(dead);
+        net.propose(50..60);
+        net.trace
+    };
+    let (first, second) = (run(), run());
+    assert!(first.len() > 200, "{}", first.len());
+    assert!(first == second, "the two histories differ");
+}
+
+#[test]
+fn a_follower_refuses_proposals_and_names_the_leader() {
+    let mut net = Net::new(2, 0);
+    net.rounds_until("an election", |net| net.leader().is_some());
+    for _ in 0..5 {
+        net.round();
+    }
+    let leader = net.leader().expect("elected");
+    let follower = (leader + 1) % 3;
+    net.step(follower, Input::Propose { id: 5, data: b"x".to_vec() });
+    let hint = Some(net.members[leader].id);
+    assert_eq!(net.refused, [(5, ProposeError::NotLeader { hint })]);
+}
+
+#[test]
+fn a37_garbled_large_and_foreign_messages_are_dropped() {
+    let mut net = Net::new(2, 0);
+    let peer = net.peer(0);
+    let before = peer.status();
+    let mut nested = Vec::new();
+    // A message field nested in itself far deeper than any real message.
+    for _ in 0..2_000 {
+        let mut outer = vec![0x4a];
+        let mut length = nested.len();
+        while length >= 0x80 {
+            outer.push((length & 0x7f) as u8 | 0x80);
+            length >>= 7;
+        }
+        outer.push(length as u8);
+        outer.extend_from_slice(&nested);
+        nested = outer;
+    }
+    // Groups (wire types 3 and 4), nested.
+    let groups = vec![0x0b; 100_000];
+    for bytes in [vec![], vec![0xff; 100], vec![0; 5 << 20], nested, groups] {
+        let effects = peer.step([Input::Message(bytes)]).expect("works");
+        assert!(effects.messages.is_empty());
+    }
+    assert_eq!(peer.status(), before);
+}

@@ -1,0 +1,23 @@
+//! Integration tests of a running coordinator, with agents that the tests script.
+
+mod cloned_agents;
+mod common;
+mod coordinator;
+mod floods;
+mod gangs;
+mod grants;
+mod health;
+mod idempotency;
+mod join_tokens;
+mod lost_logs;
+mod newer_log;
+mod other_version;
+mod read_model;
+mod renewal;
+mod revocation;
+mod roles;
+mod size_limits;
+mod superseded;
+mod unknown_agents;
+mod unreachable_blobs;
+mod unreadable_store;

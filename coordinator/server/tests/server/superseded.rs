@@ -1,0 +1,80 @@
+//! What an attempt measures after another one has its place counts for nothing.
+
+use runyard_blobs::Remote;
+use runyard_blobs::segment::{Record, SegmentWriter};
+use runyard_proto::agent::{Channel, Phase, Result as WorkerResult, SealRequest, WorkerReport};
+use runyard_proto::v1::{MetricsRequest, SubmitRequest};
+use runyard_transport::{AgentIdentity, Target};
+use runyard_types::ProjectName;
+
+use crate::common::{Group, Session, hello, report};
+
+const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: sleep 60, cache: false }\n";
+
+/// Seals a line of metrics that a worker wrote at `from`; answers with where the next one begins.
+async fn measure(
+    group: &Group,
+    identity: &AgentIdentity,
+    worker: &str,
+    from: u64,
+    line: &str,
+) -> u64 {
+    let mut writer = SegmentWriter::new(from).expect("a segment");
+    let data = line.as_bytes().to_vec().into();
+    let record = Record { offset: from, at_ms: 1, stderr: false, data, cut_bytes: 0 };
+    writer.push(&record).expect("it follows");
+    let channel = Target::agent(&group.addresses(), identity).expect("a target").lazy();
+    let remote = Remote::new(channel, ProjectName::default_project());
+    let segment = remote.put_blob(writer.finish().expect("a segment")).await.expect("stored");
+    let to = from + line.len() as u64;
+    let request = SealRequest {
+        project: "default".into(),
+        worker: worker.into(),
+        channel: Channel::Metrics as i32,
+        from,
+        to,
+        segment: segment.as_bytes().to_vec().into(),
+        lines: 1,
+        ..SealRequest::default()
+    };
+    group.agent(identity).seal(request).await.expect("its node may seal it however old it is");
+    to
+}
+
+async fn losses(group: &Group) -> Vec<(i64, f64)> {
+    let request = MetricsRequest { target: "one-1".into(), ..MetricsRequest::default() };
+    let answer = group.runs(&group.admin).metrics(request).await.expect("metrics").into_inner();
+    assert!(answer.series.iter().all(|series| series.name == "loss"), "{answer:?}");
+    let points = answer.series.iter().flat_map(|series| &series.points);
+    points.map(|point| (point.step, point.value)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a16_no_metric_of_a_task_comes_from_an_attempt_that_was_superseded() {
+    let group = Group::start().await;
+    let identity = group.join("node-1").await;
+    let greeting = hello("node-1", 1, 1);
+    let mut session = Session::open(group.agent(&identity), greeting).await.expect("open");
+    let submission = SubmitRequest {
+        idempotency_key: ulid::Ulid::generate().to_string(),
+        pipeline: PIPELINE.into(),
+        ..SubmitRequest::default()
+    };
+    group.runs(&group.admin).submit(submission).await.expect("submitted");
+    let (old, new) = ("one-1/a.1:0", "one-1/a.2:0");
+    session.desired(|set| set.workers.iter().any(|worker| worker.key == old)).await;
+    session.report(report(old, Phase::Running)).await;
+    session.desired(|set| set.workers.iter().any(|worker| worker.started)).await;
+    let end = measure(&group, &identity, old, 0, "{\"step\":1,\"loss\":9}\n").await;
+    assert_eq!(losses(&group).await, [(1, 9.0)]);
+
+    let reason = "its device is gone".into();
+    let broken = WorkerResult { succeeded: false, cause: "error".into(), reason };
+    session.report(WorkerReport { result: Some(broken), ..report(old, Phase::Released) }).await;
+    session.desired(|set| set.workers.iter().any(|worker| worker.key == new)).await;
+    assert_eq!(losses(&group).await, [], "the next one has measured nothing yet");
+    measure(&group, &identity, new, 0, "{\"step\":1,\"loss\":0.5}\n").await;
+    measure(&group, &identity, old, end, "{\"step\":2,\"loss\":8}\n").await;
+    assert_eq!(losses(&group).await, [(1, 0.5)]);
+    group.stop().await;
+}

@@ -1,0 +1,87 @@
+//! F12: a coordinator that lost the folder of blobs leads nobody for long, though raft sees nothing wrong with it.
+
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use runyard_proto::v1::fleet_client::FleetClient;
+use runyard_proto::v1::{AddPeerRequest, StatusRequest, StatusResponse, TransferLeaderRequest};
+use runyard_server::{ServerConfig, enter, start};
+use runyard_transport::{AuthInterceptor, Target, Trust};
+use tokio_util::sync::CancellationToken;
+
+use crate::common::{Authed, Group, wait_for};
+
+async fn status(fleet: &FleetClient<Authed>) -> Result<StatusResponse, String> {
+    let answer = fleet.clone().status(StatusRequest {}).await;
+    answer.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+}
+
+/// Waits until a coordinator leads, in this term or a later one, and answers as the leader.
+async fn leads(fleet: &FleetClient<Authed>, peer: u64, term: u64) -> StatusResponse {
+    wait_for("another leader", async || match status(fleet).await? {
+        status if status.peer == peer && status.term >= term => Ok(status),
+        status => Err(format!("{status:?}")),
+    })
+    .await
+}
+
+/// A link that is put in the place of another one leads elsewhere at once.
+fn point(link: &Path, to: &Path) {
+    let aside = link.with_extension("new");
+    symlink(to, &aside).expect("links");
+    std::fs::rename(aside, link).expect("renames");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f12_a_coordinator_without_the_blobs_lets_another_one_lead() {
+    let first = Group::start_first().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let (home, blobs) = (dir.path().join("home"), dir.path().join("blobs"));
+    let (shared, moved) = (first.dir().join("shared"), first.dir().join("moved"));
+    point(&blobs, &shared);
+    let fleet = first.fleet(&first.admin);
+    wait_for("the first one to lead", async || status(&fleet).await).await;
+    // Two that vote, so that it is certain who leads next.
+    let add = AddPeerRequest { host: "b".into(), two: true };
+    let made = fleet.clone().add_peer(add).await.expect("a way in").into_inner();
+    let token = made.token.parse().expect("a join token");
+    let entered = enter(&home, &token, &first.addresses()).await.expect("enters");
+    let config = ServerConfig {
+        dir: home,
+        listen: "127.0.0.1:0".parse().expect("an address"),
+        hosts: vec!["127.0.0.1".into()],
+        program: "/bin/false".into(),
+        memory_bytes: None,
+        blobs: Some(blobs.clone()),
+        peer_listen: "127.0.0.1:0".parse().expect("an address"),
+        node_timeouts: Default::default(),
+    };
+    let stop = CancellationToken::new();
+    let second = start(config, stop.clone()).await.expect("starts");
+    let trust = Trust::Ca(first.ca.certificate().clone());
+    let target = Target::user(&[second.address.to_string()], trust).expect("a target");
+    wait_for("the second one to vote", async || {
+        let status = status(&fleet).await?;
+        let votes = status.peers.iter().filter(|peer| peer.role == "voter").count() == 1;
+        if votes { Ok(()) } else { Err(format!("{:?}", status.peers)) }
+    })
+    .await;
+
+    let mut fleet =
+        FleetClient::with_interceptor(target.lazy(), AuthInterceptor::new(&first.admin));
+
+    // The first one loses the folder while it leads.
+    std::fs::rename(&shared, &moved).expect("renames");
+    point(&blobs, &moved);
+    let now = leads(&fleet, entered.peer, 0).await;
+
+    // And is elected without it.
+    let request =
+        TransferLeaderRequest { from: format!("{:016x}", entered.peer), to: String::new() };
+    fleet.transfer_leader(request).await.expect("hands over");
+    leads(&fleet, entered.peer, now.term + 2).await;
+
+    stop.cancel();
+    second.wait().await.expect("stops");
+    first.stop().await;
+}

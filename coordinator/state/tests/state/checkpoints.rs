@@ -1,0 +1,244 @@
+//! Checkpoints: who may add one, how many are kept, and what the next attempt begins from.
+
+use runyard_state::entity::{Attempt, Progress};
+use runyard_state::{
+    Command, EvictAttempt, LoseCheckpoint, Refusal, Resolution, SaveCheckpoint, WorkerStep,
+};
+use runyard_types::{Digest, DurationMs, TimestampMs};
+
+use super::common::{TestEnv, attempt, error, failure, queue, worker};
+use super::pipelines::LONG;
+
+const GANG: &str = r"
+version: 1
+name: gang
+stages:
+  train: { run: 'true', nodes: 2, checkpoint: ckpt }
+";
+
+fn running() -> TestEnv {
+    let mut env = TestEnv::with_nodes(3, 0);
+    env.finalize();
+    env.submit(LONG);
+    env.resolve();
+    env.place("long-1/train", &["n1"]);
+    env.run_worker("long-1/train.1:0");
+    env
+}
+
+/// A gang of two that runs.
+fn gang(text: &str) -> TestEnv {
+    let mut env = TestEnv::with_nodes(3, 0);
+    env.finalize();
+    env.submit(text);
+    env.resolve();
+    env.place("gang-1/train", &["n1", "n2"]);
+    for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
+        for rank in 0..2 {
+            env.step(&format!("gang-1/train.1:{rank}"), step.clone()).expect("ok");
+        }
+    }
+    env
+}
+
+/// A checkpoint that is complete now.
+fn save(env: &TestEnv, by: &str, step: &str) -> Command {
+    Command::SaveCheckpoint(SaveCheckpoint {
+        worker: worker(by),
+        step: step.to_owned(),
+        saved_at: TimestampMs(env.wall),
+        root: Digest::of(format!("{by} {step} {}", env.wall).as_bytes()),
+        bytes: 1,
+    })
+}
+
+fn saves(env: &mut TestEnv, by: &str, step: &str) {
+    let command = save(env, by, step);
+    env.ok(command);
+}
+
+fn evict(key: &str) -> Command {
+    let reason = "its node is drained".to_owned();
+    Command::EvictAttempt(EvictAttempt { attempt: attempt(key), reason })
+}
+
+fn attempt_of<'a>(env: &'a TestEnv, key: &str) -> &'a Attempt {
+    env.state.attempt(&attempt(key)).expect("an attempt").1
+}
+
+fn progress(env: &TestEnv, key: &str) -> Progress {
+    attempt_of(env, key).progress.as_deref().cloned().unwrap_or_default()
+}
+
+/// The steps that are kept of an attempt.
+fn kept(env: &TestEnv, key: &str) -> Vec<String> {
+    progress(env, key).saved.into_iter().map(|one| one.step).collect()
+}
+
+/// What an attempt begins from.
+fn begins(env: &TestEnv, key: &str) -> Option<String> {
+    progress(env, key).from.map(|from| format!("{}.{}", from.attempt, from.step))
+}
+
+#[test]
+fn the_next_attempt_begins_from_the_newest_checkpoint_and_what_was_lost_is_noted() {
+    let mut env = running();
+    for step in ["a", "b", "c"] {
+        saves(&mut env, "long-1/train.1:0", step);
+    }
+    assert_eq!(kept(&env, "long-1/train.1"), ["b", "c"], "two are kept");
+    env.pass(5_000);
+    env.finish("long-1/train.1", failure());
+    assert_eq!(progress(&env, "long-1/train.1").lost, Some(DurationMs(5_020)));
+    env.release("long-1/train.1");
+    env.pass(10_000);
+    env.place("long-1/train", &["n2"]);
+    assert_eq!(begins(&env, "long-1/train.2").as_deref(), Some("1.c"));
+    env.run_worker("long-1/train.2:0");
+    saves(&mut env, "long-1/train.2:0", "d");
+    assert_eq!(kept(&env, "long-1/train.1"), ["c"], "two of the task");
+    env.work_goes_on("long-1/train.2");
+    assert_eq!(progress(&env, "long-1/train.2").lost, None, "it succeeded");
+    env.restart();
+    env.check_replay();
+}
+
+#[test]
+fn a16_only_the_current_attempt_adds_a_checkpoint_and_none_twice() {
+    let mut env = running();
+    saves(&mut env, "long-1/train.1:0", "a");
+    let once = save(&env, "long-1/train.1:0", "b");
+    env.ok(once.clone());
+    assert!(env.refused(once).contains("is known"));
+    // What is replaced under its name is another one.
+    saves(&mut env, "long-1/train.1:0", "b");
+    assert_eq!(kept(&env, "long-1/train.1"), ["b", "b"]);
+    let late = save(&env, "long-1/train.1:0", "late");
+    env.lose_node("n1");
+    env.lose("long-1/train.1");
+    env.pass(10_000);
+    env.place("long-1/train", &["n2"]);
+    assert!(matches!(env.refusal(late), Refusal::Stale { .. }));
+    assert_eq!(begins(&env, "long-1/train.2").as_deref(), Some("1.b"));
+    let lost = progress(&env, "long-1/train.1").lost.expect("it did not end well");
+    assert!(lost.0 < 1_000, "its node was silent since: {lost}");
+    for by in ["long-1/train.2:1", "long-1/train.3:0"] {
+        let forged = save(&env, by, "x");
+        env.refused(forged);
+    }
+}
+
+#[test]
+fn a_checkpoint_that_cannot_be_had_gives_way_to_the_one_before_and_that_is_no_retry() {
+    let mut env = running();
+    saves(&mut env, "long-1/train.1:0", "a");
+    saves(&mut env, "long-1/train.1:0", "b");
+    env.finish("long-1/train.1", error());
+    env.release("long-1/train.1");
+    env.pass(10_000);
+    for (number, from) in [(2, Some("1.b")), (3, Some("1.a")), (4, None)] {
+        let key = format!("long-1/train.{number}");
+        env.place("long-1/train", &["n1"]);
+        assert_eq!(begins(&env, &key).as_deref(), from);
+        let lose = LoseCheckpoint { attempt: attempt(&key), reason: "it is rotten".into() };
+        if from.is_none() {
+            assert!(env.refused(Command::LoseCheckpoint(lose)).contains("from no checkpoint"));
+            return;
+        }
+        env.ok(Command::LoseCheckpoint(lose));
+        env.finish(&key, error());
+        env.release(&key);
+        assert_eq!((env.state_of("long-1/train"), env.task("long-1/train").errors), ("queued", 1));
+    }
+}
+
+#[test]
+fn who_leaves_its_place_is_no_retry_and_goes_on_at_once() {
+    let mut env = running();
+    for number in 1..=5 {
+        let key = format!("long-1/train.{number}");
+        env.ok(evict(&key));
+        saves(&mut env, &format!("{key}:0"), &format!("step-{number}"));
+        env.finish(&key, error());
+        env.release(&key);
+        assert_eq!(env.task("long-1/train").errors, 0);
+        env.place("long-1/train", &["n2"]);
+        let next = format!("long-1/train.{}", number + 1);
+        assert_eq!(begins(&env, &next), Some(format!("{number}.step-{number}")));
+        env.run_worker(&format!("{next}:0"));
+    }
+    // That nobody wants it any more outweighs it.
+    env.ok(evict("long-1/train.6"));
+    env.cancel("long-1");
+    env.finish("long-1/train.6", error());
+    assert_eq!(env.state_of("long-1/train"), "cancelled");
+}
+
+#[test]
+fn f43_a_gang_goes_on_from_a_step_that_all_its_workers_have() {
+    let mut env = gang(GANG);
+    saves(&mut env, "gang-1/train.1:0", "a");
+    saves(&mut env, "gang-1/train.1:0", "b");
+    saves(&mut env, "gang-1/train.1:1", "a");
+    saves(&mut env, "gang-1/train.1:0", "c");
+    // Under one name there is one step: another part of it would be of another time.
+    let again = save(&env, "gang-1/train.1:0", "b");
+    assert!(env.refused(again).contains("is known"));
+    assert_eq!(progress(&env, "gang-1/train.1").last.expect("one is whole").step, "a");
+    env.finish("gang-1/train.1", error());
+    env.release("gang-1/train.1");
+    env.pass(10_000);
+    env.place("gang-1/train", &["n2", "n3"]);
+    assert_eq!(begins(&env, "gang-1/train.2").as_deref(), Some("1.a"));
+    assert_eq!(kept(&env, "gang-1/train.1"), ["a"], "nobody completes the others");
+}
+
+#[test]
+fn of_checkpoints_that_wait_for_parts_the_newest_are_kept() {
+    let mut env = gang(GANG);
+    let late = save(&env, "gang-1/train.1:1", "late");
+    for step in 0..21 {
+        saves(&mut env, "gang-1/train.1:0", &format!("step-{step}"));
+    }
+    let names = kept(&env, "gang-1/train.1");
+    assert_eq!((names.len(), names[0].as_str()), (20, "step-1"));
+    assert!(env.refused(late).contains("older than all"));
+    saves(&mut env, "gang-1/train.1:1", "step-20");
+    assert_eq!(progress(&env, "gang-1/train.1").last.expect("one is whole").step, "step-20");
+}
+
+#[test]
+fn f43_of_a_gang_whose_first_worker_saves_alone_each_checkpoint_counts_whatever_its_name() {
+    let mut env = gang(&GANG.replace("ckpt", "{ keep: 1, from: first }"));
+    saves(&mut env, "gang-1/train.1:0", "last.pt");
+    let first = progress(&env, "gang-1/train.1");
+    saves(&mut env, "gang-1/train.1:0", "last.pt");
+    let second = progress(&env, "gang-1/train.1");
+    assert_eq!(second.saved.len(), 1);
+    assert_ne!(second.saved, first.saved);
+    assert_ne!(second.last, first.last);
+    let other = save(&env, "gang-1/train.1:1", "last.pt");
+    assert!(env.refused(other).contains("from: first"));
+}
+
+#[test]
+fn what_is_done_with_other_inputs_begins_from_the_beginning() {
+    for (changed, from) in [(false, Some("1.a")), (true, None)] {
+        let mut env = running();
+        saves(&mut env, "long-1/train.1:0", "a");
+        env.cancel("long-1");
+        env.finish("long-1/train.1", error());
+        env.release("long-1/train.1");
+        env.retry("long-1", None);
+        let key = env.task("long-1/train").key.clone();
+        let Resolution::Queue { content_key, inputs, env: mut variables, reason } = queue() else {
+            unreachable!("it is one")
+        };
+        if changed {
+            variables.insert("SEED".into(), "2".into());
+        }
+        env.resolve_one(&key, Resolution::Queue { content_key, inputs, env: variables, reason });
+        env.place("long-1/train", &["n1"]);
+        assert_eq!(begins(&env, "long-1/train.2").as_deref(), from);
+    }
+}

@@ -1,0 +1,115 @@
+//! Exclusive stages: never two attempts of a task that may live (RELIABILITY F22).
+
+use runyard_state::entity::Liveness;
+use runyard_state::{Command, LoseAttempt, RemoveNode, WorkerStep};
+use runyard_types::{Cause, Outcome};
+
+use super::common::{TestEnv, attempt, node};
+
+const MIGRATE: &str = r"
+version: 1
+name: db
+stages:
+  migrate: { run: 'true', exclusive: true, lease: 5m, retry: { max: 3, on: [error, failure] } }
+";
+
+fn running() -> TestEnv {
+    let mut env = TestEnv::with_nodes(2, 1);
+    env.finalize();
+    env.submit(MIGRATE);
+    env.resolve();
+    env.place("db-1/migrate", &["n1"]);
+    env.run_worker("db-1/migrate.1:0");
+    env
+}
+
+fn lose() -> Command {
+    let attempt = attempt("db-1/migrate.1");
+    Command::LoseAttempt(LoseAttempt { attempt, reason: "its node is lost".into() })
+}
+
+fn remove(name: &str) -> Command {
+    Command::RemoveNode(RemoveNode { node: node(name), force: true, principal: "ada".into() })
+}
+
+#[test]
+fn a_group_that_goes_by_an_older_version_takes_no_exclusive_stage() {
+    let mut env = TestEnv::with_nodes(1, 1);
+    let submission = env.submission(MIGRATE);
+    let refused = env.refused(Command::SubmitRun(Box::new(submission)));
+    assert!(refused.contains("runyard cluster finalize"), "{refused}");
+}
+
+#[test]
+fn f22_another_attempt_begins_only_when_the_lease_is_over() {
+    let mut env = running();
+    env.lose_node("n1");
+    let refused = env.refused(lose());
+    assert!(refused.contains("a lease of 5m") && refused.contains("not heard for 2m"), "{refused}");
+    assert!(env.try_place("db-1/migrate", &["n2"]).is_err(), "it may live");
+    env.pass(180_000);
+    env.ok(lose());
+    env.place("db-1/migrate", &["n2"]);
+    assert_eq!(env.task("db-1/migrate").attempts.len(), 2);
+    env.restart();
+    env.check_replay();
+}
+
+#[test]
+fn f22_a_node_that_returns_keeps_its_attempt_and_the_lease_begins_anew() {
+    let mut env = running();
+    env.lose_node("n1");
+    env.pass(180_000);
+    env.ok(lose());
+    env.hello("n1", 2, 1);
+    assert!(env.try_place("db-1/migrate", &["n2"]).is_err(), "it was kept");
+    env.lose_node("n1");
+    assert!(env.refused(lose()).contains("not heard for 2m"));
+    assert!(env.try_place("db-1/migrate", &["n2"]).is_err(), "it may live");
+}
+
+#[test]
+fn f22_an_attempt_that_has_ended_and_left_something_alive_is_waited_for() {
+    let mut env = running();
+    env.finish("db-1/migrate.1", Outcome::Ended { cause: Cause::Failure, reason: "1".into() });
+    env.pass(600_000);
+    let wedged = WorkerStep::Wedged { reason: "in the kernel".into() };
+    env.step("db-1/migrate.1:0", wedged).expect("said");
+    let refused = env.try_place("db-1/migrate", &["n2"]).unwrap_err().to_string();
+    assert_eq!(refused, "attempt db-1/migrate.1 is not released");
+    env.lose_node("n1");
+    assert!(env.try_place("db-1/migrate", &["n2"]).is_err(), "lost is not dead");
+    env.refused(lose());
+    env.pass(180_000);
+    env.ok(lose());
+    env.place("db-1/migrate", &["n2"]);
+}
+
+#[test]
+fn f22_a_node_on_which_an_exclusive_stage_may_live_is_not_removed_by_force() {
+    let mut env = running();
+    assert!(env.refused(remove("n1")).contains("may live on node n1"));
+    env.lose_node("n1");
+    assert!(env.refused(remove("n1")).contains("its lease of 5m"));
+    env.pass(180_000);
+    env.ok(lose());
+    env.ok(remove("n1"));
+    env.pass(60_000);
+    env.place("db-1/migrate", &["n2"]);
+}
+
+#[test]
+fn f22_a_group_that_begins_anew_waits_for_the_leases_of_what_it_has_forgotten() {
+    let mut env = running();
+    env.state.begin_anew(None);
+    env.hello("n1", 2, 1);
+    env.hello("n2", 2, 1);
+    // Another attempt may have been placed after the backup, and run on.
+    env.finish("db-1/migrate.1", Outcome::Ended { cause: Cause::Error, reason: "lost".into() });
+    env.release("db-1/migrate.1");
+    env.pass(200_000);
+    assert!(env.try_place("db-1/migrate", &["n2"]).is_err(), "that one may live");
+    env.pass(100_000);
+    env.place("db-1/migrate", &["n2"]);
+    assert_eq!(env.state.nodes[&node("n1")].liveness, Liveness::Ready);
+}

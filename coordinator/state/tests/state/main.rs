@@ -1,0 +1,31 @@
+//! Integration tests of the state machine: commands in; responses, events and state out.
+
+mod alias_tracking;
+mod aliases;
+mod archive;
+mod attempts;
+mod cancels;
+mod checkpoints;
+mod clocks;
+mod common;
+mod deployments;
+mod events;
+mod exclusive;
+mod gangs;
+mod gates;
+mod idempotency;
+mod invariants;
+mod lost_nodes;
+mod nodes;
+mod peers;
+mod pipelines;
+mod placement;
+mod prefetched_attempts;
+mod properties;
+mod restore;
+mod retries;
+mod rollbacks;
+mod runs;
+mod seals;
+mod upgrades;
+mod users;

@@ -1,0 +1,424 @@
+//! Where work may go: taints, maintenance, and who gives way to whom.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_state::entity::{Binding, Eligibility, Node, Whom};
+use runyard_state::{
+    CancelMaintenance, Command, LabelNode, NodeHello, PlanMaintenance, Preempt, RemoveNode, Reply,
+    SetEligibility, TaintNode, WorkerStep,
+};
+use runyard_types::{DurationMs, Outcome, TimestampMs};
+
+use super::common::{TestEnv, attempt, hello, node, stage, task};
+use super::pipelines::{GANG, LONG, TWO};
+
+fn of<'a>(env: &'a TestEnv, name: &str) -> &'a Node {
+    env.state.nodes.get(&node(name)).expect("a node")
+}
+
+fn taint(add: &[&str], remove: &[&str]) -> Command {
+    Command::TaintNode(TaintNode {
+        node: node("n1"),
+        add: add.iter().map(|text| text.parse().expect("a taint")).collect(),
+        remove: remove.iter().map(ToString::to_string).collect(),
+        principal: "ops".into(),
+    })
+}
+
+fn taints(env: &TestEnv) -> Vec<&str> {
+    of(env, "n1").all_taints().into_iter().map(|taint| taint.as_str()).collect()
+}
+
+#[test]
+fn operators_take_off_what_operators_have_put_on() {
+    let mut env = TestEnv::with_nodes(1, 0);
+    assert!(env.refused(taint(&["a"], &[])).contains("cluster finalize"));
+    env.finalize();
+    env.ok(taint(&["team=vision", "spot"], &[]));
+    env.ok(taint(&["team=speech"], &["spot"]));
+    assert_eq!(taints(&env), ["team=speech"], "one value a key");
+    env.ok(taint(&[], &["spot"]));
+    let told = hello("n1", 2, 0);
+    let taints_of_agent = BTreeSet::from(["own".parse().expect("a taint")]);
+    env.ok(Command::NodeHello(Box::new(NodeHello { taints: taints_of_agent, ..told })));
+    assert_eq!(taints(&env), ["own", "team=speech"]);
+    assert!(env.refused(taint(&[], &["own"])).contains("without `--taint own`"));
+    env.hello("n1", 3, 0);
+    assert_eq!(taints(&env), ["team=speech"], "its agent says so no more");
+}
+
+#[test]
+fn a17_what_a_join_token_puts_on_a_node_nobody_takes_off() {
+    let mut env = TestEnv::new();
+    env.finalize();
+    let binding =
+        Binding { taints: ["team=vision".parse().expect("a taint")].into(), ..Binding::default() };
+    env.join_bound("n1", binding);
+    assert_eq!(taints(&env), ["team=vision"]);
+    assert!(env.refused(taint(&[], &["team"])).contains("the token that it joined with"));
+}
+
+fn label(add: &[(&str, &str)], remove: &[&str]) -> Command {
+    Command::LabelNode(LabelNode {
+        node: node("n1"),
+        add: add.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect(),
+        remove: remove.iter().map(ToString::to_string).collect(),
+        principal: "ops".into(),
+    })
+}
+
+fn labels(env: &TestEnv) -> Vec<String> {
+    let all = of(env, "n1").all_labels().into_iter();
+    all.map(|(key, value)| format!("{key}={value}")).collect()
+}
+
+#[test]
+fn what_operators_say_of_a_node_goes_before_its_agent_and_stays_when_that_begins_anew() {
+    let mut env = TestEnv::with_nodes(1, 0);
+    assert!(env.refused(label(&[("disk", "ssd")], &[])).contains("cluster finalize"));
+    env.finalize();
+    let told = |session| {
+        let labels = [("disk", "hdd"), ("rack", "a")].map(|(k, v)| (k.into(), v.into())).into();
+        Command::NodeHello(Box::new(NodeHello { labels, ..hello("n1", session, 0) }))
+    };
+    env.ok(told(2));
+    env.ok(label(&[("disk", "ssd"), ("site", "lab")], &[]));
+    assert_eq!(labels(&env), ["disk=ssd", "rack=a", "site=lab"]);
+    env.ok(told(3));
+    assert_eq!(labels(&env), ["disk=ssd", "rack=a", "site=lab"]);
+    let whom = Whom::Label("disk".into(), "ssd".into());
+    assert!(whom.is(of(&env, "n1")), "all who mean nodes by their labels mean these");
+    env.ok(label(&[], &["disk", "site"]));
+    assert_eq!(labels(&env), ["disk=hdd", "rack=a"], "the agent's own is back");
+    assert!(env.refused(label(&[], &["rack"])).contains("without `--label rack=…`"));
+    env.check_replay();
+}
+
+#[test]
+fn a17_nobody_gives_a_node_another_label_than_its_join_token() {
+    let mut env = TestEnv::new();
+    env.finalize();
+    let bound = Binding { labels: [("site".into(), "lab".into())].into(), ..Binding::default() };
+    env.join_bound("n1", bound);
+    env.hello("n1", 1, 0);
+    for command in [label(&[("site", "hq")], &[]), label(&[], &["site"])] {
+        assert!(env.refused(command).contains("the token that it joined with"));
+    }
+    assert_eq!(labels(&env), ["site=lab"]);
+}
+
+#[test]
+fn what_devices_cost_is_kept_as_it_was_when_they_were_given() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut env = TestEnv::with_nodes(2, 2);
+    let labels = [("gpu-hour".into(), "2.50EUR".into())].into();
+    env.ok(Command::NodeHello(Box::new(NodeHello { labels, ..hello("n1", 2, 2) })));
+    env.submit(TWO);
+    env.resolve();
+    let early = env.place("two-1/train", &["n1"]);
+    let (_, early) = env.state.attempt(&early).expect("it was placed");
+    assert!(early.hour_costs.is_empty(), "an older program would know nothing of it");
+    env.work_goes_on_from("two-1/train.1");
+
+    env.finalize();
+    env.submit(GANG);
+    env.resolve();
+    // Two devices of a node that says what they cost, and two of one that does not.
+    let gang = env.place("gang-1/train", &["n1", "n2"]).to_string();
+    env.ok(label(&[("gpu-hour", "100EUR")], &[]));
+    for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
+        for rank in 0..2 {
+            env.step(&format!("{gang}:{rank}"), step.clone()).expect("a step");
+        }
+    }
+    env.pass(HOUR_MS);
+    env.finish(&gang, Outcome::Succeeded);
+    env.release(&gang);
+    let spent = &env.run("gang-1").stages[&stage("train")].spent;
+    let ran_ms = spent.device_ms / 4;
+    assert!((HOUR_MS..HOUR_MS + 1_000).contains(&ran_ms), "{spent:?}");
+    assert_eq!(spent.cost, BTreeMap::from([("EUR".into(), 5_000_000 * ran_ms / HOUR_MS)]));
+    env.check_replay();
+}
+
+fn plan(whom: Whom, ahead: u64, lasts: u64, lead: u64, env: &TestEnv) -> Command {
+    Command::PlanMaintenance(PlanMaintenance {
+        whom,
+        from: TimestampMs(env.wall + ahead),
+        lasts: DurationMs(lasts),
+        lead: DurationMs(lead),
+        reason: "new fan".into(),
+        principal: "ops".into(),
+        every: None,
+    })
+}
+
+fn open(name: &str) -> Command {
+    Command::SetEligibility(SetEligibility {
+        node: node(name),
+        eligibility: Eligibility::Open,
+        reason: String::new(),
+        principal: "ops".into(),
+    })
+}
+
+#[test]
+fn nodes_are_drained_before_their_maintenance_and_opened_after_it() {
+    let mut env = TestEnv::with_nodes(2, 0);
+    env.finalize();
+    let planned = plan(Whom::Node(node("n1")), 60_000, 30_000, 20_000, &env);
+    assert_eq!(env.ok(planned), Reply::Maintenance(1));
+    let at = env.state.closes_at(of(&env, "n1"));
+    assert_eq!(at, Some(TimestampMs(env.wall - 10 + 60_000)));
+    assert_eq!(env.state.closes_at(of(&env, "n2")), None);
+    assert!(env.refused(Command::BeginMaintenance(1)).contains("not due yet"));
+    env.pass(40_000);
+    env.ok(Command::BeginMaintenance(1));
+    let closed = of(&env, "n1");
+    assert_eq!(
+        (closed.eligibility, closed.reason.as_str()),
+        (Eligibility::Draining, "maintenance: new fan")
+    );
+    let whole = at.map(|from| (from, TimestampMs(from.0 + 30_000)));
+    assert_eq!(env.state.maintained(closed), whole, "it tells of it until it is over");
+    let left = closed.empty_by.expect("all leave at its beginning").0 - env.state.clock.elapsed.0;
+    assert!((19_000..=20_000).contains(&left), "{left}");
+    assert_eq!(of(&env, "n2").eligibility, Eligibility::Open);
+    assert!(env.refused(Command::EndMaintenance(1)).contains("not over yet"));
+    env.pass(50_000);
+    env.ok(Command::EndMaintenance(1));
+    assert_eq!(of(&env, "n1").eligibility, Eligibility::Open);
+    assert!(env.state.maintenance.is_empty());
+    let next = plan(Whom::Node(node("n1")), 1, 1_000, 0, &env);
+    assert_eq!(env.ok(next), Reply::Maintenance(2), "no number comes twice");
+}
+
+#[test]
+fn whoever_opens_or_closes_a_node_by_hand_has_the_last_word() {
+    let mut env = TestEnv::with_nodes(2, 0);
+    env.finalize();
+    for name in ["n1", "n2"] {
+        let command = plan(Whom::Node(node(name)), 0, 60_000, 0, &env);
+        env.ok(command);
+    }
+    env.ok(Command::BeginMaintenance(1));
+    env.ok(Command::BeginMaintenance(2));
+    assert!(env.state.maintained(of(&env, "n1")).is_some());
+    env.ok(open("n1"));
+    assert_eq!(env.state.maintained(of(&env, "n1")), None);
+    let planned = env.state.maintenance.get(&1).cloned().expect("it is planned");
+    assert!(!env.state.is_due(&planned, TimestampMs(env.wall)), "it is not closed again");
+    env.ok(Command::SetEligibility(SetEligibility {
+        node: node("n2"),
+        eligibility: Eligibility::Cordoned,
+        reason: "smoke".into(),
+        principal: "ops".into(),
+    }));
+    let cancel =
+        |number| Command::CancelMaintenance(CancelMaintenance { number, principal: "ops".into() });
+    env.ok(cancel(1));
+    env.ok(cancel(2));
+    assert_eq!(of(&env, "n2").eligibility, Eligibility::Cordoned);
+    assert!(env.refused(cancel(2)).contains("no planned maintenance `2`"));
+}
+
+/// Plans maintenance of n1 under these words.
+fn plan_n1(env: &mut TestEnv, ahead: u64, lasts: u64, lead: u64, words: &str) {
+    let mut planned = plan(Whom::Node(node("n1")), ahead, lasts, lead, env);
+    if let Command::PlanMaintenance(plan) = &mut planned {
+        plan.reason = words.into();
+    }
+    env.ok(planned);
+}
+
+/// How n1 is, why, and how long what runs there may go on.
+fn how(env: &TestEnv) -> (Eligibility, &str, Option<u64>) {
+    let node = of(env, "n1");
+    let left = node.empty_by.map(|by| by.0.saturating_sub(env.state.clock.elapsed.0));
+    (node.eligibility, node.reason.as_str(), left.map(|ms| ms.div_ceil(1_000)))
+}
+
+#[test]
+fn between_two_times_of_maintenance_that_touch_no_node_is_open_for_a_moment() {
+    for begins_itself in [true, false] {
+        let mut env = TestEnv::with_nodes(1, 0);
+        env.finalize();
+        plan_n1(&mut env, 0, 60_000, 0, "fan");
+        plan_n1(&mut env, 50_000, 60_000, 0, "disk");
+        env.ok(Command::BeginMaintenance(1));
+        env.pass(61_000);
+        // The leader may come late with the second.
+        if begins_itself {
+            env.ok(Command::BeginMaintenance(2));
+        }
+        env.ok(Command::EndMaintenance(1));
+        assert_eq!(how(&env), (Eligibility::Draining, "maintenance: disk", Some(0)));
+        env.pass(50_000);
+        env.ok(Command::EndMaintenance(2));
+        assert_eq!(how(&env), (Eligibility::Open, "", None));
+    }
+}
+
+#[test]
+fn of_two_times_of_maintenance_the_first_says_until_when_a_node_is_to_be_empty() {
+    let mut env = TestEnv::with_nodes(1, 0);
+    env.finalize();
+    plan_n1(&mut env, 100_000, 60_000, 100_000, "fan");
+    env.ok(Command::BeginMaintenance(1));
+    assert_eq!(how(&env), (Eligibility::Draining, "maintenance: fan", Some(100)));
+    plan_n1(&mut env, 20_000, 10_000, 20_000, "disk");
+    env.ok(Command::BeginMaintenance(2));
+    assert_eq!(how(&env), (Eligibility::Draining, "maintenance: disk", Some(20)));
+    let cancel = CancelMaintenance { number: 2, principal: "ops".into() };
+    env.ok(Command::CancelMaintenance(cancel));
+    assert_eq!(how(&env), (Eligibility::Draining, "maintenance: fan", Some(100)));
+    // Whoever closes it by hand keeps it closed.
+    env.ok(Command::SetEligibility(SetEligibility {
+        node: node("n1"),
+        eligibility: Eligibility::Cordoned,
+        reason: "smoke".into(),
+        principal: "ops".into(),
+    }));
+    env.pass(161_000);
+    env.ok(Command::EndMaintenance(1));
+    assert_eq!(how(&env), (Eligibility::Cordoned, "smoke", None));
+}
+
+#[test]
+fn maintenance_whose_node_was_opened_by_hand_has_no_say_in_it_any_more() {
+    let mut env = TestEnv::with_nodes(1, 0);
+    env.finalize();
+    plan_n1(&mut env, 0, 500_000, 0, "fan");
+    env.ok(Command::BeginMaintenance(1));
+    env.ok(open("n1"));
+    plan_n1(&mut env, 100_000, 60_000, 100_000, "disk");
+    env.ok(Command::BeginMaintenance(2));
+    assert_eq!(how(&env), (Eligibility::Draining, "maintenance: disk", Some(100)));
+    env.ok(Command::CancelMaintenance(CancelMaintenance { number: 2, principal: "ops".into() }));
+    assert_eq!(how(&env), (Eligibility::Open, "", None));
+}
+
+#[test]
+fn a_node_that_joins_anew_during_its_maintenance_is_closed_like_any_that_comes() {
+    let mut env = TestEnv::with_nodes(1, 0);
+    env.finalize();
+    plan_n1(&mut env, 0, 500_000, 0, "fan");
+    env.ok(Command::BeginMaintenance(1));
+    env.ok(Command::RemoveNode(RemoveNode {
+        node: node("n1"),
+        force: true,
+        principal: "ops".into(),
+    }));
+    env.join("n1", 0);
+    assert_eq!(how(&env).0, Eligibility::Open);
+    env.ok(Command::BeginMaintenance(1));
+    assert_eq!(how(&env).0, Eligibility::Draining);
+}
+
+#[test]
+fn maintenance_that_comes_again_is_planned_anew_when_it_is_over() {
+    const WEEK: u64 = 7 * 86_400_000;
+    let mut env = TestEnv::with_nodes(1, 0);
+    env.finalize();
+    let weekly = |env: &TestEnv, from: u64, every: u64| {
+        let mut planned = plan(Whom::Node(node("n1")), 0, 7_200_000, 60_000, env);
+        if let Command::PlanMaintenance(plan) = &mut planned {
+            (plan.from, plan.every) = (TimestampMs(from), Some(DurationMs(every)));
+        }
+        planned
+    };
+    for every in [0, 7_260_000, 400 * 86_400_000] {
+        let command = weekly(&env, env.wall, every);
+        assert!(env.refused(command).contains("can't be"), "{every}");
+    }
+    // It began two weeks and an hour ago, so it is under way.
+    let from = env.wall - 3_600_000;
+    let command = weekly(&env, from - 2 * WEEK, WEEK);
+    env.ok(command);
+    env.ok(Command::BeginMaintenance(1));
+    assert_eq!(how(&env).0, Eligibility::Draining);
+    assert_eq!(env.state.closes_at(of(&env, "n1")), Some(TimestampMs(from + WEEK)));
+    env.pass(3_700_000);
+    env.ok(Command::EndMaintenance(1));
+    assert_eq!(how(&env).0, Eligibility::Open);
+    assert_eq!(env.state.closes_at(of(&env, "n1")), Some(TimestampMs(from + WEEK)));
+    assert!(env.refused(Command::BeginMaintenance(1)).contains("not due yet"));
+    // A group that was away for a month goes on with the next one.
+    env.pass(5 * WEEK);
+    env.ok(Command::EndMaintenance(1));
+    assert_eq!(env.state.closes_at(of(&env, "n1")), Some(TimestampMs(from + 6 * WEEK)));
+}
+
+#[test]
+fn maintenance_of_nobody_or_of_the_past_is_refused() {
+    let mut env = TestEnv::with_nodes(1, 0);
+    env.finalize();
+    let label = Whom::Label("rack".into(), "7".into());
+    let command = plan(label, 1_000, 1_000, 0, &env);
+    assert!(env.refused(command).contains("no node with the label `rack=7`"));
+    let n1 = || Whom::Node(node("n1"));
+    for (lasts, part) in [(0, "lasts up to"), (u64::MAX, "lasts up to")] {
+        let command = plan(n1(), 1_000, lasts, 0, &env);
+        assert!(env.refused(command).contains(part));
+    }
+    let mut past = plan(n1(), 0, 1_000, 0, &env);
+    if let Command::PlanMaintenance(plan) = &mut past {
+        plan.from = TimestampMs(1);
+    }
+    assert!(env.refused(past).contains("over already"));
+}
+
+/// A training that runs on n1, and an urgent run that waits.
+fn contended() -> TestEnv {
+    let mut env = TestEnv::with_nodes(2, 1);
+    env.finalize();
+    env.submit(LONG);
+    env.resolve();
+    env.place("long-1/train", &["n1"]);
+    env.run_worker("long-1/train.1:0");
+    let mut urgent = env.submission(TWO);
+    urgent.priority = 1_000_000;
+    env.ok(Command::SubmitRun(Box::new(urgent)));
+    env.resolve();
+    env
+}
+
+fn preempt(by: &str, victims: &[&str]) -> Command {
+    Command::Preempt(Preempt {
+        task: task(by),
+        nodes: [node("n1")].into(),
+        victims: victims.iter().map(|key| attempt(key)).collect(),
+    })
+}
+
+#[test]
+fn who_gives_way_has_not_failed_and_its_node_is_kept_for_the_other() {
+    let mut env = contended();
+    let by = task("two-1/train");
+    env.ok(preempt("two-1/train", &["long-1/train.1"]));
+    let (_, leaving) = env.state.attempt(&attempt("long-1/train.1")).expect("an attempt");
+    let stop = leaving.stop.as_ref().expect("it was asked");
+    assert!(stop.given_back && stop.preempted);
+    assert_eq!(stop.reason, "gives its place to two-1/train, which goes first");
+    let room = env.state.rooms.get(&by).cloned().expect("it is made");
+    assert!(room.nodes.contains(&node("n1")) && env.state.is_being_made(&room));
+    assert!(env.refused(preempt("two-1/train", &["long-1/train.1"])).contains("leaves already"));
+    env.finish("long-1/train.1", super::common::error());
+    assert_eq!(env.state_of("long-1/train"), "queued");
+    assert_eq!(env.task("long-1/train").errors, 0, "that was no try");
+    env.release("long-1/train.1");
+    assert!(!env.state.is_being_made(&room), "it can have the room now");
+    env.place("two-1/train", &["n1"]);
+    assert!(env.state.rooms.is_empty());
+}
+
+#[test]
+fn nobody_gives_way_to_work_of_its_own_class_or_to_what_does_not_wait() {
+    let mut env = contended();
+    env.submit(TWO);
+    env.resolve();
+    assert!(env.refused(preempt("two-2/train", &["long-1/train.1"])).contains("class is as high"));
+    assert!(env.refused(preempt("two-1/report", &["long-1/train.1"])).contains("no queued task"));
+    env.place("two-1/train", &["n2"]);
+    assert!(env.refused(preempt("two-1/train", &["long-1/train.1"])).contains("no queued task"));
+}

@@ -1,0 +1,163 @@
+//! A group that begins anew from a saved state.
+
+use runyard_state::entity::TokenKind;
+use runyard_state::{
+    Command, CreateToken, NodeHello, RemovePeer, RevisionStep, Seal, SealChannel, SetOrphans,
+    SetPeer, Shape, check_invariants,
+};
+use runyard_types::{Digest, DurationMs, Outcome};
+
+use super::common::{TestEnv, attempt, hello, leaving, model_root, node, project, worker};
+use super::deployments::{advance, cluster, deploy, remove, serve};
+use super::pipelines::TWO;
+
+fn set(peer: u64) -> Command {
+    let (address, addresses) = (format!("10.0.0.{peer}:7444"), Vec::new());
+    Command::SetPeer(SetPeer {
+        peer,
+        address,
+        addresses,
+        version: "0.1.0".into(),
+        state_version: 1,
+    })
+}
+
+fn join_token(id: &str) -> Command {
+    Command::CreateToken(CreateToken {
+        id: id.into(),
+        kind: TokenKind::PeerJoin,
+        name: String::new(),
+        hash: Digest::of(id.as_bytes()),
+        ttl: Some(DurationMs(60_000)),
+        principal: "ada".into(),
+    })
+}
+
+#[test]
+fn a44_no_coordinator_token_or_run_from_before_can_be_taken_for_one_of_now() {
+    let mut env = TestEnv::with_nodes(2, 1);
+    env.ok(set(1));
+    env.ok(set(2));
+    env.ok(join_token("open"));
+    env.submit(TWO);
+    env.resolve();
+    env.place("two-1/train", &["n1"]);
+    env.run_worker("two-1/train.1:0");
+
+    // The last thing that it knows is its own removal, and yet it is the one that is left.
+    env.ok(Command::RemovePeer(RemovePeer { peer: 2, principal: "ada".into() }));
+    env.state.begin_anew(Some(2));
+    assert_eq!(check_invariants(&env.state), []);
+    let removed = |peer| env.state.peers.get(&peer).expect("it is remembered").removed;
+    assert!(removed(1) && !removed(2));
+    assert!(env.refused(set(1)).contains("removed for ever"));
+    env.ok(set(2));
+    assert!(env.state.tokens.get("open").expect("it is there").revoked);
+    // What works goes on; what is submitted has a name that nobody gave while this state was not the newest.
+    env.finish("two-1/train.1", Outcome::Succeeded);
+    assert!(env.submit(TWO).number > 1_000, "of a pipeline that was known");
+    let other = TWO.replace("name: two", "name: other");
+    assert!(env.submit(&other).number > 1_000, "of one that was not");
+    env.restart();
+}
+
+/// The lost group had placed an attempt after the backup, and its node has the worker's folder yet, with a log that nobody
+/// sealed. A new attempt of that name would get that log and that result.
+#[test]
+fn a44_an_attempt_that_the_group_has_forgotten_keeps_its_name_for_itself() {
+    let mut env = TestEnv::with_nodes(2, 1);
+    env.finalize();
+    env.submit(TWO);
+    env.resolve();
+    env.state.begin_anew(None);
+    let early = env.try_place("two-1/train", &["n1"]).expect_err("who knows what is there");
+    assert!(early.to_string().contains("n1 is unreachable"), "{early}");
+
+    let old = worker("two-1/train.1:0");
+    let workers = vec![old.clone()];
+    env.ok(Command::NodeHello(Box::new(NodeHello { workers, ..hello("n1", 2, 1) })));
+    let next = env.place("two-1/train", &["n1"]);
+    assert_eq!(next, attempt("two-1/train.2"));
+    // What comes of the old one's log fits nothing.
+    let end = Seal {
+        node: node("n1"),
+        worker: old.clone(),
+        channel: SealChannel::Log,
+        from: 0,
+        to: 1_000,
+        manifest: Some(Digest::of(b"log")),
+        complete: true,
+    };
+    assert!(env.refused(Command::Seal(end)).contains("two-1/train.1:0"));
+    // If it lives, it could end nothing any more, and holds the device.
+    env.ok(Command::SetOrphans(SetOrphans { node: node("n1"), orphans: vec![old.clone()] }));
+    let stop = env.state.nodes[&node("n1")].orphans[&old].clone().expect("it is to stop");
+    assert!(stop.reason.contains("has forgotten this attempt"), "{}", stop.reason);
+
+    env.run_worker("two-1/train.2:0");
+    env.finish("two-1/train.2", Outcome::Succeeded);
+    env.release("two-1/train.2");
+    assert_eq!(env.state.unsettled.size(), 0, "its log has its own end");
+    assert_eq!(check_invariants(&env.state), []);
+    env.restart();
+}
+
+/// Gateways have in their latches what they rolled back, and say of each revision how it is: both by its number.
+#[test]
+fn a44_a_revision_of_now_has_no_number_that_a_gateway_knows_from_before() {
+    let mut env = cluster();
+    env.finalize();
+    serve(&mut env);
+    env.state.begin_anew(None);
+    env.ok(deploy(1, None));
+    let numbers = |env: &TestEnv| -> Vec<u32> {
+        env.deployment().current().iter().map(|revision| revision.number).collect()
+    };
+    assert_eq!(numbers(&env), [1, 10_002]);
+    env.ok(advance(10_002, RevisionStep::Serving));
+    assert_eq!(env.deployment().serving, Some(10_002));
+
+    env.ok(remove());
+    env.state.begin_anew(None);
+    env.ok(deploy(1, None));
+    assert_eq!(numbers(&env), [20_003]);
+    // One of another name may have been there as well.
+    let Command::Deploy(mut other) = deploy(1, None) else { panic!("it deploys") };
+    other.deployment = "other".parse().expect("a name");
+    env.ok(Command::Deploy(other));
+    let other = env.state.deployment(&project(), &"other".parse().expect("a name"));
+    assert_eq!(other.expect("it is there").newest(), 20_003);
+    env.restart();
+}
+
+#[test]
+fn a_state_names_all_that_it_stands_on_in_the_blob_store() {
+    let mut env = TestEnv::with_nodes(1, 1);
+    let code = Digest::of(b"code");
+    let submission = env.submission(TWO);
+    let submission = runyard_state::SubmitRun { code_root: Some(code), ..submission };
+    env.ok(Command::SubmitRun(Box::new(submission)));
+    env.resolve();
+    env.place("two-1/train", &["n1"]);
+    env.run_worker("two-1/train.1:0");
+    let log = Digest::of(b"log");
+    env.ok(Command::Seal(Seal {
+        node: node("n1"),
+        worker: worker("two-1/train.1:0"),
+        channel: SealChannel::Log,
+        from: 0,
+        to: 10,
+        manifest: Some(log),
+        complete: false,
+    }));
+    env.finish_with("two-1/train.1", Outcome::Succeeded, leaving("two-1/train"));
+    let mut held = Vec::new();
+    env.state.each_held(|one| {
+        assert_eq!(*one.project, project());
+        held.push((one.digest, one.shape, one.owner.to_string()));
+    });
+    let has = |digest, shape, owner: &str| held.contains(&(digest, shape, owner.to_owned()));
+    assert!(has(code, Shape::Tree, "run two-1"), "{held:?}");
+    assert!(has(log, Shape::Manifest, "task two-1/train"), "{held:?}");
+    assert!(has(model_root("two-1/train"), Shape::Tree, "task two-1/train"), "{held:?}");
+}

@@ -1,0 +1,325 @@
+//! Ways back where what served before is gone: it is started anew, and nothing is stopped for want of it.
+
+use proptest::prelude::*;
+use runyard_state::entity::VersionStatus::{RolledBack, Served};
+use runyard_state::{Command, Reply, RevisionFate, RevisionStep};
+
+use super::alias_tracking::set_alias;
+use super::common::{TestEnv, cancel, failure};
+use super::deployments::{
+    advance, back, bad, cluster, deploy, model, promoted, report, rollout, serve, states, status,
+    stop_replicas,
+};
+use super::properties::{Draw, deployment};
+
+fn failed(revision: u32) -> Command {
+    report(revision, RevisionFate::Failed { reason: "not ready".into() })
+}
+
+/// The second revision serves, and the first is warm no more.
+fn nothing_warm() -> TestEnv {
+    let mut env = cluster();
+    serve(&mut env);
+    serve(&mut env);
+    env.ok(advance(1, RevisionStep::Retire));
+    stop_replicas(&mut env);
+    env
+}
+
+/// The first revision was stopped for the second, which failed: it is started anew as the third.
+fn brought_back() -> TestEnv {
+    let mut env = cluster();
+    serve(&mut env);
+    rollout(&mut env);
+    env.ok(advance(2, RevisionStep::MakeRoom));
+    stop_replicas(&mut env);
+    env.ok(failed(2));
+    stop_replicas(&mut env);
+    env
+}
+
+#[test]
+fn what_comes_back_serves_however_often_its_replicas_end() {
+    let mut env = brought_back();
+    for number in 1..=8 {
+        let attempt = env.place("digits@3/replica[0]", &["n1"]).to_string();
+        env.finish(&attempt, failure());
+        env.release(&attempt);
+        assert_eq!(env.state_of("digits@3/replica[0]"), "queued", "after {number} failures");
+        env.pass(120_000);
+    }
+    assert_eq!(
+        (states(&env), env.deployment().serving),
+        (vec!["retired", "failed", "serving"], Some(3))
+    );
+    // Whoever has something better need not wait for it.
+    assert_eq!(env.ok(deploy(1, None)), Reply::Revision(4));
+}
+
+/// It is called serving before anything of it runs, and may never run.
+#[test]
+fn what_comes_back_is_there_already_only_once_it_runs() {
+    let again = |env: &mut TestEnv| {
+        let stage = format!("{}/serve", promoted(env));
+        let Command::Deploy(mut command) = deploy(1, Some(&stage)) else {
+            unreachable!("it is a deploy")
+        };
+        command.spec = env.deployment().revisions[2].spec.clone();
+        (env.ok(Command::Deploy(command)), env.state_of(&stage))
+    };
+    assert_eq!(again(&mut brought_back()), (Reply::Revision(4), "running"));
+    let mut env = brought_back();
+    env.place("digits@3/replica[0]", &["n1"]);
+    env.run_worker("digits@3/replica[0].1:0");
+    assert_eq!(again(&mut env), (Reply::Revision(3), "succeeded"));
+}
+
+#[test]
+fn a_gateway_that_was_cut_off_stops_nothing_when_what_it_went_back_to_is_gone() {
+    let mut env = nothing_warm();
+    env.ok(report(2, bad()));
+    assert_eq!(states(&env), ["retired", "serving", "starting"]);
+    assert_eq!((env.deployment().serving, env.champion()), (Some(2), Some(1)));
+    assert_eq!(env.state_of("digits@2/replica[0]"), "running", "a bad one is better than none");
+    env.ok(advance(3, RevisionStep::Serving));
+    assert_eq!(states(&env), ["retired", "rolled_back", "serving"]);
+}
+
+#[test]
+fn a_gateways_way_back_waits_for_the_revision_that_is_on_its_way() {
+    let mut env = nothing_warm();
+    rollout(&mut env);
+    env.ok(report(2, bad()));
+    assert_eq!((states(&env), env.champion()), (vec!["retired", "serving", "starting"], Some(3)));
+    env.ok(advance(3, RevisionStep::Canary));
+    env.ok(advance(3, RevisionStep::Serving));
+    assert_eq!(states(&env), ["retired", "rolled_back", "serving"]);
+}
+
+#[test]
+fn a_way_back_that_needed_room_never_leads_to_the_bad_one_again() {
+    let mut env = nothing_warm();
+    env.ok(back(None));
+    env.ok(advance(3, RevisionStep::MakeRoom));
+    stop_replicas(&mut env);
+    env.ok(advance(3, RevisionStep::Serving));
+    assert_eq!(states(&env), ["retired", "rolled_back", "serving"]);
+    assert_eq!(env.deployment().latch, 2);
+    let refused = env.refused(back(None));
+    assert!(refused.contains("no earlier revision of digits has served"), "{refused}");
+}
+
+#[test]
+fn a_rollback_that_was_taken_back_leaves_no_mark_on_what_serves() {
+    let mut env = nothing_warm();
+    env.ok(back(None));
+    assert_eq!((status(&env, 1), status(&env, 2)), (Served, RolledBack));
+    env.ok(back(None));
+    assert_eq!(states(&env), ["retired", "serving", "failed"]);
+    assert_eq!((status(&env, 1), status(&env, 2)), (Served, Served), "neither was bad");
+    assert_eq!((env.deployment().leaving, env.champion()), (None, Some(2)));
+    serve(&mut env);
+    assert_eq!(states(&env), ["retired", "warm", "failed", "serving"]);
+}
+
+#[test]
+fn a_rollback_that_was_taken_back_after_it_had_made_room_starts_anew_what_it_had_stopped() {
+    let mut env = nothing_warm();
+    env.ok(back(None));
+    env.ok(advance(3, RevisionStep::MakeRoom));
+    stop_replicas(&mut env);
+    let refused = env.refused(back(Some(1)));
+    assert!(refused.contains("revision 2 can be rolled back to"), "{refused}");
+    env.ok(back(None));
+    assert_eq!(states(&env), ["retired", "retired", "failed", "serving"]);
+    assert_eq!((env.deployment().leaving, env.champion()), (None, Some(2)));
+    assert_eq!((status(&env, 1), status(&env, 2)), (Served, Served));
+}
+
+#[test]
+fn a_way_back_that_fails_leaves_the_verdict_on_what_it_was_to_replace() {
+    let mut env = nothing_warm();
+    env.ok(report(2, bad()));
+    env.ok(failed(3));
+    assert_eq!(states(&env), ["retired", "serving", "failed"], "a bad one is better than none");
+    assert_eq!((env.champion(), status(&env, 2)), (Some(1), RolledBack), "it is no measure");
+    serve(&mut env);
+    assert_eq!(states(&env), ["retired", "rolled_back", "failed", "serving"]);
+    assert_eq!(env.deployment().fallback(), Some(4), "gateways never go back to the bad one");
+}
+
+#[test]
+fn a_way_back_that_made_room_and_fails_leaves_the_verdict_on_what_comes_back() {
+    let mut env = nothing_warm();
+    env.ok(report(2, bad()));
+    env.ok(advance(3, RevisionStep::MakeRoom));
+    stop_replicas(&mut env);
+    env.ok(failed(3));
+    assert_eq!(states(&env), ["retired", "rolled_back", "failed", "serving"]);
+    let now = env.deployment();
+    assert_eq!(now.revisions[3].spec.model_version, 2, "there is nothing better");
+    assert_eq!((now.leaving, now.latch, env.champion()), (Some(4), 4, Some(1)));
+    serve(&mut env);
+    assert_eq!(states(&env)[3..], ["rolled_back", "serving"]);
+}
+
+#[test]
+fn when_the_revision_fails_that_a_way_back_waited_for_an_earlier_one_is_started() {
+    let mut env = nothing_warm();
+    rollout(&mut env);
+    env.ok(report(2, bad()));
+    env.ok(failed(3));
+    assert_eq!(states(&env), ["retired", "serving", "failed", "starting"]);
+    assert_eq!((env.champion(), status(&env, 2)), (Some(1), RolledBack));
+    assert_eq!(env.deployment().revisions[3].spec.model_version, 1);
+    env.ok(advance(4, RevisionStep::Serving));
+    assert_eq!(states(&env), ["retired", "rolled_back", "failed", "serving"]);
+}
+
+/// Of two that are no good, the one serves that answers.
+#[test]
+fn what_cannot_start_never_serves_in_place_of_what_was_stopped_for_it() {
+    for what in ["by hand", "by a stage", "another version"] {
+        let mut env = nothing_warm();
+        env.ok(report(2, bad()));
+        env.ok(failed(3));
+        // The first version, once more; or another, and the first has failed to start before.
+        if what == "another version" {
+            rollout(&mut env);
+        } else {
+            let stage = (what == "by a stage").then(|| format!("{}/serve", promoted(&mut env)));
+            env.ok(deploy(1, stage.as_deref()));
+        }
+        env.ok(advance(4, RevisionStep::MakeRoom));
+        stop_replicas(&mut env);
+        env.ok(failed(4));
+        let expected = ["retired", "rolled_back", "failed", "failed", "serving"];
+        assert_eq!(states(&env), expected, "{what}");
+        let now = env.deployment();
+        assert_eq!((now.revisions[4].spec.model_version, now.leaving), (2, Some(5)), "{what}");
+    }
+}
+
+#[test]
+fn a_cancelled_rollout_that_had_stopped_a_bad_revision_brings_back_the_one_before_that() {
+    let mut env = nothing_warm();
+    rollout(&mut env);
+    env.ok(report(2, bad()));
+    env.ok(advance(3, RevisionStep::MakeRoom));
+    stop_replicas(&mut env);
+    env.cancel("digits-3");
+    assert_eq!(states(&env), ["retired", "rolled_back", "failed", "serving"]);
+    let now = env.deployment();
+    assert_eq!((now.revisions[3].spec.model_version, now.leaving), (1, None));
+    assert_eq!((env.champion(), status(&env, 1), status(&env, 2)), (Some(1), Served, RolledBack));
+}
+
+#[test]
+fn a_bad_canary_beside_a_bad_revision_gives_way_to_an_earlier_one() {
+    let mut env = nothing_warm();
+    rollout(&mut env);
+    env.ok(advance(3, RevisionStep::Canary));
+    env.ok(report(2, bad()));
+    env.ok(report(3, bad()));
+    assert_eq!(states(&env), ["retired", "serving", "rolled_back", "starting"]);
+    assert_eq!(env.champion(), Some(1));
+    assert_eq!((status(&env, 2), status(&env, 3)), (RolledBack, RolledBack));
+    env.ok(advance(4, RevisionStep::Serving));
+    assert_eq!(states(&env), ["retired", "rolled_back", "rolled_back", "serving"]);
+}
+
+/// It was held against the one beside it, and was worse.
+#[test]
+fn a_bad_canary_has_its_verdict_also_where_there_is_nothing_good() {
+    let mut env = cluster();
+    serve(&mut env);
+    env.ok(report(1, bad()));
+    rollout(&mut env);
+    env.ok(advance(2, RevisionStep::Canary));
+    env.ok(report(2, bad()));
+    assert_eq!((states(&env), env.champion()), (vec!["serving", "rolled_back"], Some(1)));
+    assert_eq!((status(&env, 1), status(&env, 2)), (Served, RolledBack));
+}
+
+#[test]
+fn an_alias_stays_where_all_that_it_could_name_was_rolled_back_from() {
+    let mut env = nothing_warm();
+    env.ok(report(2, bad()));
+    env.ok(failed(3));
+    env.ok(deploy(1, None));
+    env.ok(advance(4, RevisionStep::Canary));
+    env.ok(report(4, bad()));
+    assert_eq!((status(&env, 1), status(&env, 2)), (RolledBack, RolledBack));
+    rollout(&mut env);
+    env.ok(advance(5, RevisionStep::Canary));
+    env.ok(report(5, bad()));
+    assert_eq!(states(&env)[1..], ["serving", "failed", "rolled_back", "rolled_back"]);
+    assert_eq!((env.champion(), status(&env, 3)), (Some(3), RolledBack));
+}
+
+#[test]
+fn a_way_back_that_fails_gives_way_to_what_is_warm() {
+    let mut env = nothing_warm();
+    serve(&mut env);
+    assert_eq!(states(&env), ["retired", "warm", "serving"]);
+    env.ok(back(Some(1)));
+    env.ok(failed(4));
+    assert_eq!(states(&env), ["retired", "serving", "rolled_back", "failed"]);
+    assert_eq!((env.champion(), env.deployment().leaving), (Some(2), None));
+}
+
+#[test]
+fn nothing_is_kept_warm_of_a_model_that_was_rolled_back() {
+    let mut env = nothing_warm();
+    serve(&mut env);
+    env.ok(deploy(2, None));
+    env.ok(advance(4, RevisionStep::Serving));
+    assert_eq!(states(&env), ["retired", "warm", "warm", "serving"]);
+    env.ok(report(4, bad()));
+    assert_eq!(states(&env), ["retired", "retired", "serving", "rolled_back"]);
+}
+
+/// Version 2 of one model says nothing about version 2 of another.
+#[test]
+fn an_alias_never_moves_to_the_version_of_another_model() {
+    let mut env = nothing_warm();
+    let digits = env.state.models.first().expect("a model").1.clone();
+    let mut letters = runyard_state::entity::Model::clone(&digits);
+    letters.name = "letters".parse().expect("a name");
+    letters.versions.truncate(1);
+    letters.aliases.get_mut("champion").expect("promoted").version = 1;
+    let key = (letters.project.clone(), letters.name.clone());
+    env.state.models.insert_mut(key.clone(), std::sync::Arc::new(letters));
+    let Command::Deploy(mut command) = deploy(1, None) else { unreachable!("it is a deploy") };
+    command.spec.model = key.1.clone();
+    env.ok(Command::Deploy(command));
+    env.ok(failed(3));
+    assert_eq!(env.state.models[&key].aliases["champion"].version, 1);
+    assert_eq!((env.deployment().serving, env.champion()), (Some(2), Some(2)));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 48, max_shrink_iters: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// Rollouts, rollbacks and moves of the alias, in any order: what must hold of verdicts and aliases holds after each.
+    #[test]
+    fn what_was_said_of_a_revision_outlives_whatever_follows(draws in prop::collection::vec(any::<Draw>(), 40)) {
+        let mut env = nothing_warm();
+        for (kind, a, b) in draws {
+            match kind % 8 {
+                0 => drop(promoted(&mut env)),
+                1 if a.is_multiple_of(4) => {
+                    let runs: Vec<_> = env.state.runs.keys().map(|(_, run)| run.to_string()).collect();
+                    let run = &runs[usize::from(b) % runs.len()];
+                    env.apply(Command::CancelRun(cancel(run)));
+                }
+                2 if a.is_multiple_of(4) => {
+                    let versions = model(&env).versions.len() as u64;
+                    env.apply(set_alias(u64::from(b) % versions + 1));
+                }
+                _ => drop(deployment(&env, kind, a, b).map(|command| env.apply(command))),
+            }
+            stop_replicas(&mut env);
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Another program for the agents, node by node.
+
+use std::collections::BTreeMap;
+
+use runyard_state::entity::{NodeUpgrade, Program, Upgrade, UpgradeState};
+use runyard_state::{
+    BeginUpgrade, Command, State, SteerUpgrade, StepUpgrade, UpgradeStep, UpgradeWish,
+};
+use runyard_types::{Digest, DurationMs};
+
+use super::common::{TestEnv, hello, node};
+
+fn begin(nodes: &[&str], batch: u32, program: &str) -> Command {
+    let program = Program { root: Digest::of(program.as_bytes()), bytes: 7 };
+    Command::BeginUpgrade(BeginUpgrade {
+        version: "2.0.0".into(),
+        programs: BTreeMap::from([("linux".to_owned(), program)]),
+        nodes: nodes.iter().map(|name| node(name)).collect(),
+        batch,
+        settle: DurationMs(30_000),
+        within: DurationMs(60_000),
+        principal: "ops".into(),
+    })
+}
+
+fn step(name: &str, step: UpgradeStep) -> Command {
+    Command::StepUpgrade(StepUpgrade { node: node(name), step })
+}
+
+fn steer(to: UpgradeWish) -> Command {
+    let (reason, principal) = (String::new(), "ops".into());
+    Command::SteerUpgrade(SteerUpgrade { to, reason, principal })
+}
+
+fn upgrade(env: &TestEnv) -> &Upgrade {
+    env.state.upgrade.as_deref().expect("one was begun")
+}
+
+fn order(env: &TestEnv, name: &str) -> u64 {
+    upgrade(env).nodes[&node(name)].order().expect("it is on its way").number
+}
+
+fn three() -> TestEnv {
+    let mut env = TestEnv::with_nodes(3, 1);
+    let refused = env.refused(begin(&["n1"], 1, "new"));
+    assert!(
+        refused.contains("cluster finalize"),
+        "an older coordinator could not follow: {refused}"
+    );
+    env.finalize();
+    env
+}
+
+/// Asks a node, and lets it come back well.
+fn bring(env: &mut TestEnv, name: &str) {
+    env.ok(step(name, UpgradeStep::Ask));
+    let order = order(env, name);
+    env.ok(step(name, UpgradeStep::Settle { order }));
+    env.ok(step(name, UpgradeStep::Finish { order }));
+}
+
+#[test]
+fn nodes_go_in_batches_and_each_order_is_told_from_any_other() {
+    let mut env = three();
+    env.ok(begin(&["n1", "n2", "n3"], 2, "new"));
+    let taken = env.refused(begin(&["n1"], 1, "newer"));
+    assert!(taken.contains("upgrade cancel"), "{taken}");
+    env.ok(step("n1", UpgradeStep::Ask));
+    env.ok(step("n2", UpgradeStep::Ask));
+    env.refused(step("n3", UpgradeStep::Ask));
+    let (one, two) = (order(&env, "n1"), order(&env, "n2"));
+    assert_ne!(one, two);
+    // What is said of another order, or too early, counts for nothing.
+    env.refused(step("n1", UpgradeStep::Settle { order: two }));
+    env.refused(step("n1", UpgradeStep::Finish { order: one }));
+    env.ok(step("n1", UpgradeStep::Settle { order: one }));
+    env.refused(step("n3", UpgradeStep::Ask));
+    env.ok(step("n1", UpgradeStep::Finish { order: one }));
+    env.restart();
+    bring(&mut env, "n3");
+    assert_eq!(upgrade(&env).state, UpgradeState::Running);
+    env.ok(step("n2", UpgradeStep::Settle { order: two }));
+    env.ok(step("n2", UpgradeStep::Finish { order: two }));
+    assert_eq!(upgrade(&env).state, UpgradeState::Done);
+    env.refused(steer(UpgradeWish::Resume));
+    env.check_replay();
+}
+
+#[test]
+fn one_that_fails_halts_it_and_going_on_asks_that_one_again() {
+    let mut env = three();
+    env.ok(begin(&["n1", "n2", "n3"], 1, "new"));
+    env.ok(step("n1", UpgradeStep::Ask));
+    let first = order(&env, "n1");
+    env.ok(step("n1", UpgradeStep::Fail { order: first, reason: "it does not start".into() }));
+    assert_eq!(upgrade(&env).state, UpgradeState::Halted);
+    assert_eq!(upgrade(&env).reason, "node n1: it does not start");
+    env.refused(step("n2", UpgradeStep::Ask));
+    env.ok(steer(UpgradeWish::Resume));
+    env.ok(step("n1", UpgradeStep::Ask));
+    assert_ne!(order(&env, "n1"), first, "its agent has answered the first one");
+    env.ok(steer(UpgradeWish::Pause));
+    env.refused(step("n2", UpgradeStep::Ask));
+    env.ok(steer(UpgradeWish::Cancel));
+    assert!(matches!(upgrade(&env).nodes[&node("n2")], NodeUpgrade::Left { .. }));
+    let moving = env.refused(begin(&["n1"], 1, "newer"));
+    assert!(moving.contains("n1 is on its way"), "{moving}");
+    // Whoever was asked goes on all the same.
+    let order = order(&env, "n1");
+    env.ok(step("n1", UpgradeStep::Settle { order }));
+    env.ok(step("n1", UpgradeStep::Finish { order }));
+    assert_eq!(upgrade(&env).state, UpgradeState::Cancelled);
+    env.ok(begin(&["n1"], 1, "newer"));
+}
+
+#[test]
+fn who_has_the_program_or_can_run_none_of_them_is_not_asked() {
+    let mut env = three();
+    env.ok(begin(&["n1"], 1, "new"));
+    bring(&mut env, "n1");
+    let again = |env: &mut TestEnv, program: &str| {
+        env.ok(begin(&["n1", "n2"], 1, program));
+        let steps = upgrade(env).nodes.values().map(NodeUpgrade::as_str).collect::<Vec<_>>();
+        let steps = steps.join(" ");
+        env.ok(steer(UpgradeWish::Cancel));
+        steps
+    };
+    let mut said = hello("n1", 2, 1);
+    said.version = "2.0.0".into();
+    env.ok(Command::NodeHello(Box::new(said)));
+    assert_eq!(again(&mut env, "new"), "done waiting");
+    assert_eq!(again(&mut env, "newer"), "waiting waiting", "the same version may be built anew");
+    let mut other = begin(&["n1", "n2", "n3"], 1, "new");
+    if let Command::BeginUpgrade(begin) = &mut other {
+        let program = begin.programs.remove("linux").expect("it is there");
+        begin.programs.insert("linux-riscv64".into(), program);
+    }
+    env.ok(other);
+    assert_eq!(upgrade(&env).state, UpgradeState::Done, "nobody is left to ask");
+    let reason = upgrade(&env).nodes[&node("n1")].reason();
+    assert!(reason.contains("there is no program for"), "{reason}");
+}
+
+#[test]
+fn a_program_is_for_a_system_and_a_machine_whatever_python_there_is() {
+    let mut env = three();
+    env.ok(begin(&["n1"], 1, "new"));
+    let mut upgrade = Upgrade::clone(upgrade(&env));
+    let program = upgrade.programs["linux"].clone();
+    upgrade.programs = BTreeMap::from([("linux-x86_64".to_owned(), program)]);
+    for (platform, has_one) in [
+        ("linux-x86_64", true),
+        ("linux-x86_64-cpython-3.11", true),
+        ("linux-x86_64v3", false),
+        ("linux-aarch64", false),
+        ("", false),
+    ] {
+        assert_eq!(upgrade.program(platform).is_some(), has_one, "{platform}");
+    }
+}
+
+#[test]
+fn a_state_without_an_upgrade_is_written_as_before() {
+    let old = runyard_types::encode(&State::default());
+    assert!(!old.windows(7).any(|part| part == b"upgrade"), "an older program reads it");
+}

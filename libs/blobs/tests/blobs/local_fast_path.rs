@@ -1,0 +1,141 @@
+//! Client and store on one machine: bytes move through the store's own files, as safely as over the wire.
+
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+
+use crate::common::{Served, contents, noise, path, project, serve, write};
+use runyard_blobs::{Cache, Downloader, Uploader};
+
+/// A server that offers its files, and a folder with a file of each kind.
+async fn beside() -> (Served, PathBuf) {
+    let served = serve().await;
+    served.faults.beside.store(true, Ordering::SeqCst);
+    let from = served.dir.path().join("from");
+    write(&from, "large", noise(1, 40 << 20));
+    write(&from, "dull/zeros", vec![0; 3 << 20]);
+    write(&from, "dull/text", "one line\n".repeat(200_000));
+    write(&from, "small", "x");
+    write(&from, "empty", "");
+    (served, from)
+}
+
+fn files(served: &Served, folder: &str) -> Vec<PathBuf> {
+    let dir = served.dir.path().join("store/projects/default").join(folder);
+    fs_err::read_dir(dir).expect("lists").map(|entry| entry.expect("lists").path()).collect()
+}
+
+fn damage(path: &PathBuf, at: usize) {
+    let mut bytes = fs_err::read(path).expect("reads");
+    bytes[at] ^= 1;
+    fs_err::write(path, bytes).expect("writes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bytes_move_through_the_stores_files_and_come_back() {
+    let (served, from) = beside().await;
+    let published = Uploader::new(served.remote.clone()).publish_dir(&from, &path("")).await;
+    let published = published.expect("publishes");
+    assert!(published.uploaded_bytes > 40 << 20, "{published:?}");
+    assert!(served.store.has_tree(&project(), published.root).expect("answers"));
+    assert!(files(&served, "uploads").is_empty());
+    // Nothing but the tree's nodes comes over the wire, where it would be damaged.
+    let download = Downloader::new(served.remote.clone());
+    let tree = download.tree(published.root).await.expect("reads");
+    served.faults.flips.store(usize::MAX, Ordering::SeqCst);
+    let to = served.dir.path().join("to");
+    let fetched = download.fetch_tree(&tree, &path(""), &to).await.expect("fetches");
+    assert_eq!(contents(&to), contents(&from));
+    assert_eq!((fetched.files, fetched.bytes), (published.files, published.bytes));
+    // The same over the wire alone.
+    served.faults.flips.store(0, Ordering::SeqCst);
+    let to = served.dir.path().join("wire");
+    let download = Downloader::new(served.remote.clone().over_wire());
+    download.fetch_tree(&tree, &path(""), &to).await.expect("fetches");
+    assert_eq!(contents(&to), contents(&from));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f41_what_is_damaged_in_the_stores_files_never_arrives() {
+    let (served, from) = beside().await;
+    let upload = Uploader::new(served.remote.clone());
+    let root = upload.publish_dir(&from, &path("")).await.expect("publishes").root;
+    let packs = files(&served, "packs");
+    let pack = packs.iter().max_by_key(|path| path.metadata().expect("stats").len());
+    damage(pack.expect("a pack"), 5 << 20);
+    let to = served.dir.path().join("bad");
+    let error = Downloader::new(served.remote.clone()).fetch(root, &to).await;
+    let error = error.expect_err("is damaged").to_string();
+    assert!(error.contains("corrupt in the store; publish its source again"), "{error}");
+    assert_eq!(upload.publish_dir(&from, &path("")).await.expect("publishes").root, root);
+    let to = served.dir.path().join("healed");
+    Downloader::new(served.remote.clone()).fetch(root, &to).await.expect("fetches");
+    assert_eq!(contents(&to), contents(&from));
+}
+
+/// What a writer left who died in the middle, and what another put there.
+#[tokio::test(flavor = "multi_thread")]
+async fn f40_a_pack_that_was_written_in_part_or_wrongly_is_sent_all_the_same() {
+    let (served, from) = beside().await;
+    let upload = Uploader::new(served.remote.clone());
+    // The packs' names are found out by another store.
+    let (other, _) = beside().await;
+    let root = Uploader::new(other.remote.clone()).publish_dir(&from, &path("")).await;
+    let root = root.expect("publishes").root;
+    served.store.put_blob(&project(), "so that the project is there").expect("puts");
+    for (n, pack) in files(&other, "packs").iter().enumerate() {
+        let mut bytes = fs_err::read(pack).expect("reads");
+        bytes.truncate(bytes.len() / 2);
+        if n % 2 == 0 {
+            bytes[100] ^= 1;
+        }
+        let name = pack.with_extension("part");
+        let name = name.file_name().expect("a name");
+        write(
+            &served.dir.path().join("store/projects/default/uploads"),
+            &name.to_string_lossy(),
+            bytes,
+        );
+    }
+    assert_eq!(upload.publish_dir(&from, &path("")).await.expect("publishes").root, root);
+    assert!(served.store.has_tree(&project(), root).expect("answers"));
+    let to = served.dir.path().join("to");
+    Downloader::new(served.remote.clone()).fetch(root, &to).await.expect("fetches");
+    assert_eq!(contents(&to), contents(&from));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_whose_files_cannot_be_used_is_spoken_to_over_the_wire() {
+    let (served, from) = beside().await;
+    let upload = Uploader::new(served.remote.clone());
+    let root = upload.publish_dir(&from, &path("")).await.expect("publishes").root;
+    // Links in the place of packs are not followed: the name might lead anywhere.
+    let packs: Vec<PathBuf> = files(&served, "packs");
+    for pack in packs.iter().filter(|path| path.extension().is_some_and(|e| e == "pack")) {
+        let aside = pack.with_extension("aside");
+        fs_err::rename(pack, &aside).expect("renames");
+        fs_err::os::unix::fs::symlink(&aside, pack).expect("links");
+    }
+    let cache = Cache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens");
+    let download = Downloader::new(served.remote.clone()).with_cache(cache.clone());
+    let to = served.dir.path().join("to");
+    download.fetch(root, &to).await.expect("fetches");
+    assert_eq!(contents(&to), contents(&from));
+    assert!(cache.bytes() > 40 << 20, "what came over the wire is kept");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn beside_the_store_no_file_is_kept_twice() {
+    let (served, from) = beside().await;
+    let upload = Uploader::new(served.remote.clone());
+    let root = upload.publish_dir(&from, &path("")).await.expect("publishes").root;
+    // A file system that cannot share blocks: where it can, a second copy costs nothing and is kept.
+    let memory = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
+    let cache = Cache::open(memory.path(), 1 << 30).expect("opens");
+    let download = Downloader::new(served.remote.clone()).with_cache(cache.clone());
+    for n in 0..2 {
+        let to = served.dir.path().join(format!("to{n}"));
+        download.fetch(root, &to).await.expect("fetches");
+        assert_eq!(contents(&to), contents(&from));
+        assert!(cache.bytes() < 1 << 20, "{} bytes beside the tree", cache.bytes());
+    }
+}

@@ -1,0 +1,8 @@
+//! Integration tests of the blob store and its client.
+
+mod common;
+mod corruption;
+mod local_fast_path;
+mod shared_store;
+mod store;
+mod transfer;

@@ -1,0 +1,421 @@
+//! One store that several have open: whoever writes last has all that was ever acknowledged.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::common::{noise, project};
+use proptest::prelude::*;
+use runyard_blobs::pack::{Pack, PackBuilder};
+use runyard_blobs::store::PackUpload;
+use runyard_blobs::{Chunk, LocalStore, StoreError};
+use runyard_types::{Digest, ProjectName};
+
+fn share(dir: &Path, peer: u64) -> LocalStore {
+    LocalStore::share(dir, peer).expect("the store opens")
+}
+
+fn chunk(seed: u64, len: usize) -> Chunk {
+    Chunk::new(noise(seed, len).into())
+}
+
+fn pack_of(chunks: &[Chunk]) -> Pack {
+    let mut builder = PackBuilder::new().expect("zstd has memory");
+    assert!(chunks.iter().all(|chunk| builder.push(chunk)));
+    builder.finish()
+}
+
+fn begin(store: &LocalStore, pack: &Pack) -> Result<PackUpload, StoreError> {
+    let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size)?;
+    upload.append(0, &pack.parts.concat())?;
+    Ok(upload)
+}
+
+fn assert_has<'a>(store: &LocalStore, chunks: impl IntoIterator<Item = &'a Chunk>) {
+    for chunk in chunks {
+        let read = store.read_chunk(&project(), &chunk.id).expect("the chunk is there");
+        assert_eq!(read, chunk.data);
+    }
+}
+
+fn is_fenced<T>(answer: Result<T, impl std::borrow::Borrow<StoreError>>) -> bool {
+    answer.is_err_and(|error| matches!(error.borrow(), StoreError::Fenced { .. }))
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs_err::read_dir(dir) else { return Vec::new() };
+    let paths = entries.map(|entry| entry.expect("lists").path());
+    paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn others_find_small_chunks_once_they_are_settled() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (writes, reads) = (share(dir.path(), 1), share(dir.path(), 2));
+    writes.take_over(1).expect("takes over");
+    let (small, later) = (chunk(1, 900), chunk(2, 800));
+    writes.put_chunks(&project(), vec![small.clone()]).expect("is durable");
+    reads.look().expect("looks");
+    let unseen = reads.read_chunk(&project(), &small.id);
+    assert!(matches!(unseen, Err(StoreError::NotFound(_))), "it waits for others: {unseen:?}");
+    writes.settle(&project()).expect("makes a pack of it");
+    writes.settle(&project()).expect("there is nothing left to do");
+    reads.look().expect("looks");
+    assert_has(&reads, [&small]);
+    writes.put_chunks(&project(), vec![later.clone()]).expect("is durable");
+    assert_has(&writes, [&small, &later]);
+    assert!(is_fenced(reads.settle(&project())), "it does not write");
+}
+
+#[test]
+fn f12_a_writer_that_was_overtaken_acknowledges_nothing_and_its_successor_has_all() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (old, new) = (share(dir.path(), 1), share(dir.path(), 2));
+    let (small, packed, late) = (chunk(1, 900), chunk(2, 40_000), chunk(3, 500));
+    assert!(is_fenced(old.put_chunks(&project(), vec![small.clone()])), "nobody leads yet");
+    old.take_over(3).expect("takes over");
+    old.put_chunks(&project(), vec![small.clone()]).expect("is durable");
+    begin(&old, &pack_of(std::slice::from_ref(&packed)))
+        .and_then(|it| it.finish())
+        .expect("is whole");
+    old.ac_put(&project(), &Digest::of(b"key"), b"old").expect("puts");
+    let half = pack_of(&[chunk(4, 70_000)]);
+    let half_sent = begin(&old, &half).expect("takes the bytes");
+    // It stands still now, and another one goes on.
+    new.take_over(4).expect("takes over");
+    assert_has(&new, [&small, &packed]);
+    assert_eq!(new.ac_get(&project(), &Digest::of(b"key")), Some(b"old".to_vec()));
+    assert_eq!(new.pack_status(&project(), half.id).expect("answers").received_bytes, 0);
+    new.put_chunks(&project(), vec![late.clone()]).expect("is durable");
+    // And wakes up.
+    assert!(is_fenced(half_sent.finish()));
+    for chunk in [&small, &packed, &chunk(5, 300)] {
+        assert!(is_fenced(old.put_chunks(&project(), vec![chunk.clone()])), "new or known");
+    }
+    assert!(is_fenced(begin(&old, &half).and_then(|it| it.finish())));
+    assert!(is_fenced(old.part_file(&project(), half.id)));
+    assert!(is_fenced(old.ac_put(&project(), &Digest::of(b"key"), b"stale")));
+    assert!(is_fenced(
+        old.put_chunks(&ProjectName::new("other").expect("a name"), vec![late.clone()])
+    ));
+    // What it began under its old term stays refused when it leads again.
+    let begun = begin(&new, &half).expect("takes the bytes");
+    old.resign(3);
+    old.take_over(6).expect("takes over");
+    assert!(is_fenced(half_sent.finish()) && is_fenced(begun.finish()));
+    assert_has(&old, [&small, &packed, &late]);
+    begin(&old, &half).and_then(|it| it.finish()).expect("is whole");
+    drop((half_sent, begun));
+    let left = files(&dir.path().join("writers"));
+    assert!(left.iter().all(|path| path.to_string_lossy().contains("/writers/6-")), "{left:?}");
+}
+
+#[test]
+fn a_follower_sees_what_the_leader_packs_and_a_writer_that_resigned_writes_no_more() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (leader, follower) = (share(dir.path(), 1), share(dir.path(), 2));
+    leader.take_over(1).expect("takes over");
+    for seed in 0..5 {
+        let chunks = [chunk(seed, 3_000), chunk(100 + seed, 10)];
+        let upload = begin(&leader, &pack_of(&chunks)).expect("takes the bytes");
+        upload.finish().expect("is whole");
+        follower.look().expect("looks");
+        assert_has(&follower, &chunks);
+    }
+    assert!(follower.find_missing(&project(), &[chunk(3, 3_000).id]).is_empty());
+    leader.resign(1);
+    assert!(is_fenced(leader.put_chunks(&project(), vec![chunk(9, 9)])));
+    // A take-over that ends when its term is over leads nobody astray.
+    leader.resign(4);
+    assert!(is_fenced(leader.take_over(4)));
+    assert!(is_fenced(leader.put_chunks(&project(), vec![chunk(9, 9)])));
+    leader.take_over(5).expect("takes over");
+    leader.put_chunks(&project(), vec![chunk(9, 9)]).expect("is durable");
+}
+
+#[test]
+fn a_store_goes_from_one_to_several_and_back_with_all_it_has() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (first, second, third) = (chunk(1, 900), chunk(2, 800), chunk(3, 700));
+    let alone = LocalStore::open(dir.path()).expect("opens");
+    alone.put_chunks(&project(), vec![first.clone()]).expect("is durable");
+    // Who follows reads, whoever writes: a leader of a version that kept the store to itself, too.
+    let (one, two) = (share(dir.path(), 1), share(dir.path(), 2));
+    assert!(matches!(one.take_over(8), Err(StoreError::InUse(_))));
+    drop(alone);
+    one.take_over(8).expect("takes over");
+    assert!(matches!(LocalStore::open(dir.path()), Err(StoreError::InUse(_))));
+    assert_has(&one, [&first]);
+    one.put_chunks(&project(), vec![second.clone()]).expect("is durable");
+    // A version that does not know of several would not see that.
+    let format = fs_err::read_to_string(dir.path().join("format")).expect("reads");
+    assert_eq!(format, "runyard blobs 2\n");
+    drop((one, two));
+    let alone = LocalStore::open(dir.path()).expect("opens");
+    assert_has(&alone, [&first, &second]);
+    alone.put_chunks(&project(), vec![third.clone()]).expect("is durable");
+    assert!(files(&dir.path().join("writers")).is_empty());
+    drop(alone);
+    let one = share(dir.path(), 1);
+    one.take_over(9).expect("takes over");
+    assert_has(&one, [&first, &second, &third]);
+}
+
+/// One that is alone holds the store's lock, one that leads has a fence: who only looks needs neither.
+#[test]
+fn a_store_that_is_written_to_can_be_looked_into_and_nothing_changes_there() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut all = Vec::new();
+    for term in [0, 4] {
+        let writer = match term {
+            0 => LocalStore::open(dir.path()).expect("opens"),
+            term => share(dir.path(), 7 + term),
+        };
+        writer.take_over(term).expect("takes over");
+        let (small, packed) = (chunk(10 + term, 900), chunk(20 + term, 40_000));
+        writer.put_chunks(&project(), vec![small.clone()]).expect("is durable");
+        begin(&writer, &pack_of(std::slice::from_ref(&packed)))
+            .and_then(|it| it.finish())
+            .expect("is whole");
+        all.extend([small, packed]);
+
+        let before = files(dir.path());
+        let seen = LocalStore::view(dir.path()).expect("it can be seen");
+        assert_has(&seen, &all);
+        assert!(is_fenced(seen.put_chunks(&project(), vec![chunk(9, 9)])));
+        drop(seen);
+        assert_eq!(files(dir.path()), before);
+        let more = chunk(30 + term, 700);
+        writer.put_chunks(&project(), vec![more.clone()]).expect("nobody took it away");
+        all.push(more);
+    }
+    let nowhere = dir.path().join("nowhere");
+    assert!(LocalStore::view(&nowhere).is_err() && !nowhere.exists());
+}
+
+#[test]
+fn a_damaged_pack_of_a_shared_store_stays_until_it_is_sent_anew() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (one, two) = (share(dir.path(), 1), share(dir.path(), 2));
+    let chunks = [chunk(1, 3_000)];
+    let pack = pack_of(&chunks);
+    one.take_over(1).expect("takes over");
+    begin(&one, &pack).and_then(|it| it.finish()).expect("is whole");
+    let path = dir.path().join(format!("projects/default/packs/{}.pack", pack.id));
+    let whole = fs_err::read(&path).expect("reads");
+    fs_err::write(&path, &whole[..2_000]).expect("writes");
+    two.look().expect("looks");
+    two.look().expect("looks again");
+    assert_eq!(two.chunk_count(&project()), 0);
+    // The one that writes takes it again, while the other one knows it as damaged.
+    fs_err::write(&path, &whole).expect("writes");
+    two.take_over(2).expect("takes over");
+    assert_has(&two, &chunks);
+    fs_err::write(&path, &whole[..2_000]).expect("writes");
+    one.resign(1);
+    let three = share(dir.path(), 3);
+    three.take_over(3).expect("takes over");
+    assert_eq!(three.find_missing(&project(), &[chunks[0].id]), [chunks[0].id]);
+    begin(&three, &pack).and_then(|it| it.finish()).expect("is taken again");
+    assert_has(&three, &chunks);
+}
+
+#[test]
+fn f12_an_empty_folder_in_the_place_of_the_shared_one_is_no_new_store() {
+    let root = tempfile::tempdir().expect("a directory");
+    let [dir, aside] = ["shared", "aside"].map(|name| root.path().join(name));
+    let (one, two) = (share(&dir, 1), share(&dir, 2));
+    one.reach().expect("nobody has written yet");
+    one.take_over(1).expect("takes over");
+    one.put_chunks(&project(), vec![chunk(1, 900)]).expect("is durable");
+    for store in [&one, &two] {
+        store.reach().expect("it is there");
+    }
+    // As where it was mounted and is no more.
+    fs_err::rename(&dir, &aside).expect("renames");
+    fs_err::create_dir(&dir).expect("creates");
+    one.resign(1);
+    for store in [&one, &two] {
+        store.reach().expect_err("it is gone");
+        store.take_over(2).expect_err("nothing can be taken over");
+    }
+    assert!(files(&dir).is_empty(), "nothing is written there");
+    fs_err::remove_dir_all(&dir).expect("removes");
+    fs_err::rename(&aside, &dir).expect("renames");
+    two.reach().expect("it is back");
+    two.take_over(2).expect("takes over");
+    assert_has(&two, [&chunk(1, 900)]);
+}
+
+#[test]
+fn f12_a_leader_whose_folder_is_not_mounted_any_more_makes_no_new_project_below_it() {
+    let root = tempfile::tempdir().expect("a directory");
+    let [dir, aside] = ["shared", "aside"].map(|name| root.path().join(name));
+    let store = share(&dir, 1);
+    store.take_over(1).expect("takes over");
+    store.put_chunks(&project(), vec![chunk(1, 900)]).expect("is durable");
+    fs_err::rename(&dir, &aside).expect("renames");
+    fs_err::create_dir(&dir).expect("creates");
+    let (new, small, packed) =
+        (ProjectName::new("new").expect("a name"), chunk(2, 900), pack_of(&[chunk(3, 40_000)]));
+    assert!(is_fenced(store.put_chunks(&new, vec![small.clone()])));
+    assert!(is_fenced(store.part_file(&new, packed.id)));
+    assert!(is_fenced(store.ac_put(&new, &Digest::of(b"key"), b"value")));
+    // Not even a folder, by which the next try would find itself the writer.
+    assert_eq!(fs_err::read_dir(&dir).expect("lists").count(), 0);
+    fs_err::remove_dir(&dir).expect("removes");
+    fs_err::rename(&aside, &dir).expect("renames");
+    store.put_chunks(&new, vec![small.clone()]).expect("it is back");
+    let next = share(&dir, 2);
+    next.take_over(2).expect("takes over");
+    assert_eq!(next.read_chunk(&new, &small.id).expect("is there"), small.data);
+}
+
+#[derive(Debug, Clone)]
+enum Act {
+    Put(usize),
+    /// A whole pack, or one whose end comes when others have acted.
+    Upload(usize, bool),
+    Finish(usize),
+    TakeOver(usize),
+    Look(usize),
+    /// The process dies and starts again.
+    Restart(usize),
+}
+
+fn act() -> impl Strategy<Value = Act> {
+    let who = 0..3_usize;
+    prop_oneof![
+        6 => who.clone().prop_map(Act::Put),
+        3 => (who.clone(), any::<bool>()).prop_map(|(who, whole)| Act::Upload(who, whole)),
+        2 => who.clone().prop_map(Act::Finish),
+        3 => who.clone().prop_map(Act::TakeOver),
+        1 => who.clone().prop_map(Act::Look),
+        1 => who.prop_map(Act::Restart),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
+
+    /// Overtaken ones never learn of it, and go on.
+    #[test]
+    fn f12_whatever_was_acknowledged_is_at_the_newest_writer(acts in prop::collection::vec(act(), 1..40)) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut stores: Vec<LocalStore> = (0..3).map(|peer| share(dir.path(), peer)).collect();
+        let mut sending: Vec<Vec<(PackUpload, Chunk)>> = (0..3).map(|_| Vec::new()).collect();
+        let (mut acknowledged, mut term, mut newest) = (Vec::new(), 0, None);
+        for (n, act) in acts.into_iter().enumerate() {
+            let fresh = chunk(n as u64, 100 + n * 7);
+            let (who, answer) = match act {
+                Act::Put(who) => {
+                    let answer = stores[who].put_chunks(&project(), vec![fresh.clone()]);
+                    (who, answer.map_err(|error| error.to_string()).map(|()| fresh))
+                }
+                Act::Upload(who, whole) => {
+                    let pack = pack_of(std::slice::from_ref(&fresh));
+                    let begun = begin(&stores[who], &pack);
+                    match begun {
+                        Ok(upload) if !whole => {
+                            sending[who].push((upload, fresh));
+                            continue;
+                        }
+                        begun => {
+                            let answer = begun.and_then(|upload| upload.finish());
+                            (who, answer.map_err(|error| error.to_string()).map(|_| fresh))
+                        }
+                    }
+                }
+                Act::Finish(who) => {
+                    let Some((upload, chunk)) = sending[who].pop() else { continue };
+                    // Of a term that may be over, though the same one leads.
+                    if let Ok(1) = upload.finish() {
+                        prop_assert_eq!(newest, Some(who));
+                        acknowledged.push(chunk);
+                    }
+                    continue;
+                }
+                Act::TakeOver(who) => {
+                    term += 1;
+                    stores[who].take_over(term).expect("takes over");
+                    newest = Some(who);
+                    assert_has(&stores[who], &acknowledged);
+                    continue;
+                }
+                Act::Look(who) => {
+                    stores[who].look().expect("looks");
+                    continue;
+                }
+                Act::Restart(who) => {
+                    sending[who].clear();
+                    stores[who] = share(dir.path(), who as u64);
+                    newest = newest.filter(|newest| *newest != who);
+                    continue;
+                }
+            };
+            prop_assert_eq!(answer.is_ok(), newest == Some(who), "{:?}", answer);
+            acknowledged.extend(answer.ok());
+        }
+        let last = share(dir.path(), 9);
+        last.take_over(term + 1).expect("takes over");
+        assert_has(&last, &acknowledged);
+    }
+}
+
+/// Large puts, so that journals become packs all the time, and projects that are new, also while another one takes
+/// over, or the same one anew.
+#[test]
+fn f12_writers_that_take_over_from_each_other_under_load_lose_nothing() {
+    const LEN: usize = 3 << 20;
+    const TERMS: u64 = 8;
+    let dir = tempfile::tempdir().expect("a directory");
+    let stores = [share(dir.path(), 0), share(dir.path(), 1)];
+    // Two terms each.
+    let leader = |term: u64| &stores[(term / 2 % 2) as usize];
+    let (is_over, base) = (AtomicBool::new(false), noise(1, LEN));
+    let write = |store: &LocalStore, who: u64| {
+        let (mut data, mut kept) = (base.clone(), Vec::new());
+        for n in 0_u64.. {
+            if is_over.load(Ordering::Relaxed) {
+                break;
+            }
+            data[..8].copy_from_slice(&(n * 2 + who).to_le_bytes());
+            let fresh = ProjectName::new(&format!("p{who}-{}", kept.len() / 8)).expect("a name");
+            for (project, len) in [(project(), LEN), (fresh, 100)] {
+                let chunk = Chunk::new(data[..len].to_vec().into());
+                let id = chunk.id;
+                match store.put_chunks(&project, vec![chunk]) {
+                    Ok(()) => kept.push((project, id)),
+                    Err(error) => assert!(is_fenced::<()>(Err(error))),
+                }
+            }
+        }
+        kept
+    };
+    let acknowledged: Vec<(ProjectName, Digest)> = std::thread::scope(|scope| {
+        let write = &write;
+        let writers = [(&stores[0], 0), (&stores[1], 1)];
+        let writers = writers.map(|(store, who)| scope.spawn(move || write(store, who)));
+        for term in 1..=TERMS {
+            let store = leader(term);
+            store.take_over(term).expect("takes over");
+            // Some journals' worth, and then in the middle of one.
+            let enough = store.chunk_count(&project()) + 5 + term as usize % 4;
+            while store.chunk_count(&project()) < enough {
+                std::thread::yield_now();
+            }
+        }
+        is_over.store(true, Ordering::Relaxed);
+        writers.into_iter().flat_map(|writer| writer.join().expect("it ends")).collect()
+    });
+    assert!(acknowledged.len() >= TERMS as usize * 5);
+    for (project, id) in &acknowledged {
+        let newest = leader(TERMS);
+        newest.read_chunk(project, id).expect("is there");
+        newest.put_blob(project, "more").expect("each project is written to");
+    }
+    let last = share(dir.path(), 9);
+    last.take_over(TERMS + 1).expect("takes over");
+    for (project, id) in &acknowledged {
+        last.read_chunk(project, id).expect("is there");
+    }
+}

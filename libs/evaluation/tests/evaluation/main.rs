@@ -1,0 +1,7 @@
+//! Integration tests of result parsing, statistics and gates.
+
+mod calibration;
+mod gate;
+mod properties;
+mod reference;
+mod results;

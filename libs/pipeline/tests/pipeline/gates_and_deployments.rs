@@ -1,0 +1,185 @@
+//! Each rule of gates, evaluations and deployments, accepted and refused.
+
+use crate::common::{accepted, clean, codes, name, only, refused, task, with_stages, with_task};
+use runyard_pipeline::{Missing, OnFail, StageKind};
+use runyard_types::DurationMs;
+
+const EVALUATED: &str = "  train: { run: x, outputs: { model: out, other: o2 } }\n  eval: { run: x, evaluates: { model: train.model }, results: r.csv }\n";
+
+fn gate(block: &str) -> String {
+    with_stages(&format!("{EVALUATED}  gate: {{ gate: {{ {block} }} }}\n"))
+}
+
+#[test]
+fn gates_judge_an_evaluation_and_promote_what_it_judged() {
+    let pipeline = clean(&gate(
+        "results: eval, against: churn@7, checks: { a: { metric: m, stat: p95, goal: min, max: 30, margin: 0, alpha: 1%, by: country, method: wilson, on-fail: warn } }, correct: bh, inconclusive: ask, promote: { model: train.model, to: churn@champion }",
+    ));
+    let StageKind::Gate(gate_) = &pipeline.stages[2].kind else { panic!("a gate") };
+    let check = &gate_.checks[&name("a")];
+    assert_eq!((check.max, check.margin, check.alpha), (Some(30.0), Some(0.0), 0.01));
+    assert_eq!((check.on_fail, check.by.as_deref()), (OnFail::Warn, Some("country")));
+    let ok = "checks: { a: { metric: m, min: 90% } }";
+    for (block, code) in [
+        (format!("results: train, {ok}"), "RY0208"),
+        (format!("results: nobody, {ok}"), "RY0201"),
+        (ok.to_owned(), "RY0107"),
+        ("results: eval".to_owned(), "RY0107"),
+        ("results: eval, checks: {}".to_owned(), "RY0113"),
+        ("results: eval, checks: { a: { metric: m } }".to_owned(), "RY0107"),
+        ("results: eval, checks: { a: { min: 1 } }".to_owned(), "RY0107"),
+        ("results: eval, checks: { a: { metric: m, margin: 1pt } }".to_owned(), "RY0112"),
+        ("results: eval, checks: { a: { metric: m, min: 2, max: 1 } }".to_owned(), "RY0113"),
+        ("results: eval, checks: { a: { metric: m, min: x } }".to_owned(), "RY0106"),
+        ("results: eval, checks: { a: { metric: m, min: .nan } }".to_owned(), "RY0106"),
+        ("results: eval, checks: { a: { metric: m, min: 1, alpha: 0.5 } }".to_owned(), "RY0113"),
+        ("results: eval, checks: { a: { metric: m, min: 1, stat: p100 } }".to_owned(), "RY0113"),
+        (
+            "results: eval, against: m@c, checks: { a: { metric: m, margin: -1 } }".to_owned(),
+            "RY0113",
+        ),
+        (
+            "results: eval, against: m@c, checks: { a: { metric: m, margin: 2% } }".to_owned(),
+            "RY0113",
+        ),
+        (format!("results: eval, against: m, {ok}"), "RY0114"),
+        (format!("results: eval, against: {{ model: m@c, anchor: {{}} }}, {ok}"), "RY0911"),
+        (format!("results: eval, {ok}, promote: {{ model: train.other, to: m@c }}"), "RY0208"),
+        (format!("results: eval, {ok}, promote: {{ model: train.model, to: m@3 }}"), "RY0114"),
+        (format!("results: eval, {ok}, correct: bonferroni"), "RY0113"),
+        ("results: eval, checks: { a: { metric: m, min: 1, method: foo } }".to_owned(), "RY0113"),
+    ] {
+        let found = codes(&gate(&block));
+        assert_eq!(found, [code], "{block}");
+    }
+    let bare = with_stages(
+        "  eval: { run: x, results: r.csv }\n  gate: { gate: { results: eval, against: m@c, checks: { a: { metric: m, margin: 1pt } } } }\n",
+    );
+    assert_eq!(codes(&bare), ["RY0208"]);
+    accepted(&bare.replace("against: m@c", "against: { model: m@c, stored: allow }"));
+    let promoted = "promote: { model: train.model, to: m@c }";
+    for block in
+        [format!("results: eval, {ok}, {promoted}"), format!("results: eval, against: m@c, {ok}")]
+    {
+        let many = gate(&block)
+            .replace("train: { run: x", "train: { matrix: { axes: { s: [1, 2] } }, run: x");
+        assert!(
+            only(&many).contains("RY0208 `train` has a matrix, and so leaves many models"),
+            "{}",
+            only(&many)
+        );
+    }
+    // An input that only helps is not what was judged.
+    let helps = gate(&format!("results: eval, {ok}, promote: {{ model: train.other, to: m@c }}"))
+        .replace("results: r.csv", "inputs: { words: train.other }, results: r.csv");
+    assert!(only(&helps).contains("does not judge it"), "{}", only(&helps));
+    let many = gate(&format!("results: eval, against: m@c, {ok}"))
+        .replace("results: r.csv", "results: r.csv, matrix: { axes: { suite: [clean, ood] } }");
+    assert!(only(&many).contains("RY0208 `eval` has a matrix"), "{}", only(&many));
+    let of_set = accepted(&gate("results: eval, checks: { a: { metric: F1, min: 0.9 } }"));
+    assert_eq!(of_set.warnings[0].code.as_str(), "RY0505");
+    let warned = accepted(&gate(
+        "results: eval, against: { model: m@c, if-none: absolute }, checks: { a: { metric: m, margin: 1pt } }",
+    ));
+    assert_eq!(warned.warnings[0].code.as_str(), "RY0504");
+}
+
+#[test]
+fn results_say_where_the_examples_are() {
+    let results = |text: &str| task(&format!("results: {text}")).results.expect("results");
+    assert_eq!(results("[a.csv, 'b/*.jsonl']").files, ["a.csv", "b/*.jsonl"]);
+    let full = results("{ files: a.csv, id: key, error-rows: drop, missing: drop <= 1% }");
+    assert_eq!(full.missing, Missing::Drop { at_most: 0.01 });
+    assert_eq!(codes(&with_task("results: { missing: some }")), ["RY0113"]);
+    assert_eq!(codes(&with_task("results: ../r.csv")), ["RY0111"]);
+    assert_eq!(codes(&with_task("results: 'out/*.Parquet'")), ["RY0917"]);
+    let own = clean(&with_stages("  a: { run: x, evaluates: { m: 'model://m@c' } }\n"));
+    assert_eq!(own.stages[0].kind, StageKind::Evaluation);
+}
+
+fn deploy(lines: &str) -> String {
+    with_stages(&format!(
+        "  s: {{ deploy: {{ name: d, model: m@champion, run: serve, {lines} }} }}\n"
+    ))
+}
+
+#[test]
+fn deployments_have_one_canary_weight() {
+    let parsed = |lines: &str| match clean(&deploy(lines)).stages.remove(0).kind {
+        StageKind::Deploy(deploy) => deploy,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(parsed("").canary, None);
+    assert_eq!(parsed("rollout: { steps: [100%] }").canary, None);
+    let canary =
+        parsed("rollout: { strategy: canary, steps: [0.5%], hold: 5s }").canary.expect("one");
+    assert_eq!((canary.weight_permille, canary.hold), (5, DurationMs(5_000)));
+    let full = parsed(
+        "ready: { path: '/health?x=1', within: 5m, warm-up: w.jsonl }, replicas: 2, protocol: http, drain: 1m, keep-warm: 0s",
+    );
+    assert_eq!((full.replicas, full.keep_warm), (2, DurationMs(0)));
+    assert_eq!(full.ready.warm_up.as_deref(), Some("w.jsonl"));
+    for (lines, code) in [
+        ("rollout: { steps: [5%, 25%, 100%] }", "RY0913"),
+        ("rollout: { strategy: recreate, steps: [100%] }", "RY0913"),
+        ("rollout: { steps: [50%, 20%] }", "RY0113"),
+        ("rollout: { steps: [0%] }", "RY0113"),
+        ("rollout: { steps: [120%] }", "RY0113"),
+        ("rollout: { steps: [0.05%] }", "RY0113"),
+        ("rollout: { steps: [20] }", "RY0113"),
+        ("ready: { exec: x }", "RY0915"),
+        ("ready: ready", "RY0113"),
+        ("protocol: grpc", "RY0915"),
+        ("port: 80", "RY0112"),
+        ("preset: vllm", "RY0915"),
+        ("replicas: 0", "RY0113"),
+    ] {
+        assert_eq!(codes(&deploy(lines)), [code], "{lines}");
+    }
+}
+
+#[test]
+fn a_key_in_a_stage_of_another_kind_is_refused() {
+    let gate = "gate: { results: e, checks: { a: { metric: m, min: 1 } } }";
+    let with = |more: &str| {
+        with_stages(&format!("  e: {{ run: x, results: r }}\n  g: {{ {gate}, {more} }}\n"))
+    };
+    assert_eq!(codes(&with("run: x")), ["RY0112"]);
+    assert_eq!(codes(&with("timeout: 1m")), ["RY0112"]);
+    assert_eq!(codes(&with("results: x")), ["RY0112"]);
+    assert_eq!(codes(&deploy("").replace("s: {", "s: { run: x,")), ["RY0112"]);
+}
+
+#[test]
+fn a_server_in_a_container_may_have_a_port_and_the_command_of_its_image() {
+    let file = |defaults: &str, stage: &str, deploy: &str| {
+        format!(
+            "version: 1\nname: t\ndefaults: {{ {defaults} }}\nstages:\n  s: {{ {stage} deploy: {{ name: d, model: m@c, {deploy} }} }}\n"
+        )
+    };
+    let read = |text: &str| {
+        let stage = clean(text).stages.remove(0);
+        let StageKind::Deploy(deploy) = stage.kind else { panic!("a deployment") };
+        (stage.image.map(|image| image.to_string()), deploy.run, deploy.port)
+    };
+    let image = Some("docker.io/vllm/vllm-openai:v1".to_owned());
+    let vllm = "image: vllm/vllm-openai:v1,";
+    assert_eq!(
+        read(&file("", vllm, "run: vllm serve, port: 8000")),
+        (image.clone(), "vllm serve".into(), Some(8_000))
+    );
+    assert_eq!(read(&file("", vllm, "port: 8000")), (image.clone(), String::new(), Some(8_000)));
+    assert_eq!(read(&file("image: vllm/vllm-openai:v1", "", "run: x")), (image, "x".into(), None));
+    for (stage, deploy, code) in [
+        ("", "run: x, port: 8000", "RY0112"),
+        ("python: r.txt,", "run: x, port: 8000", "RY0112"),
+        ("", "replicas: 1", "RY0107"),
+        (vllm, "port: 0", "RY0113"),
+        (vllm, "port: 65536", "RY0113"),
+        (vllm, "port: http", "RY0106"),
+    ] {
+        assert_eq!(codes(&file("", stage, deploy)), [code], "{stage} {deploy}");
+    }
+    let found = refused(&file("", "", "run: x, port: 8000"));
+    assert!(found[0].help.as_deref().is_some_and(|help| help.contains("$PORT")), "{found:?}");
+}

@@ -1,0 +1,9 @@
+//! Integration tests of pipeline parsing, validation and expressions.
+
+mod common;
+mod diagnostics;
+mod example_files;
+mod expressions;
+mod gates_and_deployments;
+mod malicious_files;
+mod rules;

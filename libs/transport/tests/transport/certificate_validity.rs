@@ -1,0 +1,143 @@
+//! F42: certificates that have run out, are not yet good, or are replaced while the server runs.
+
+use std::time::{Duration, SystemTime};
+
+use runyard_transport::ca::{CA_LIFETIME, Ca};
+use runyard_transport::retry::is_untimely;
+use runyard_transport::{
+    AgentIdentity, Audience, DialError, Target, TlsIdentity, Trust, connect_agent, connect_user,
+};
+use rustls::pki_types::CertificateDer;
+
+use crate::common::{Group, who};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[tokio::test]
+async fn f42_an_agent_whose_certificate_is_good_at_another_time_is_let_in_as_that() {
+    let group = Group::start().await;
+    let expired = group.agent_at("gpu-7", SystemTime::now() - 31 * DAY);
+    let channel = connect_agent(&group.addresses(), &expired).await.expect("connected");
+    assert_eq!(who(channel).await.expect("answered"), "expired agent gpu-7");
+
+    // The clock was ahead when it was made.
+    let future = group.agent_at("gpu-7", SystemTime::now() + 2 * DAY);
+    let channel = connect_agent(&group.addresses(), &future).await.expect("connected");
+    assert_eq!(who(channel).await.expect("answered"), "expired agent gpu-7");
+    let ahead = group.agent_at("gpu-7", SystemTime::now() + DAY / 2);
+    let channel = connect_agent(&group.addresses(), &ahead).await.expect("connected");
+    assert_eq!(who(channel).await.expect("answered"), "agent gpu-7", "by half a day");
+}
+
+#[tokio::test]
+async fn f42_an_expired_stranger_stays_a_stranger() {
+    let group = Group::start().await;
+    let other = Ca::create("test", SystemTime::now()).expect("a CA");
+    let stranger = crate::common::agent_of(&other, "gpu-7", SystemTime::now() - 31 * DAY);
+    // It trusts our server, so that it is the server who must refuse.
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("identity.pem");
+    stranger.save(&path).expect("saved");
+    let text = fs_err::read_to_string(&path).expect("read");
+    let theirs = runyard_transport::certificate_to_pem(other.certificate());
+    let ours = runyard_transport::certificate_to_pem(group.ca.certificate());
+    runyard_transport::write_secret(&path, &text.replace(&theirs, &ours)).expect("written");
+    let stranger = runyard_transport::AgentIdentity::load(&path).expect("loaded");
+    let refused = match connect_agent(&group.addresses(), &stranger).await {
+        Ok(channel) => who(channel).await.is_err(),
+        Err(_) => true,
+    };
+    assert!(refused);
+}
+
+#[tokio::test]
+async fn f42_an_expired_server_is_refused() {
+    let ca = Ca::create("test", SystemTime::now() - 500 * DAY).expect("a CA");
+    let old = ca.issue_server(&[], SystemTime::now() - 400 * DAY).expect("issued");
+    let group = Group::with(ca, Audience::UsersAndAgents, &old).await;
+    let refused = connect_user(&group.addresses(), Trust::Pin(group.ca.pin())).await;
+    assert!(matches!(refused, Err(DialError::Clock { .. })), "{refused:?}");
+    // A new certificate, without a restart.
+    let new = group.ca.issue_server(&[], SystemTime::now()).expect("issued");
+    group.reloader.replace(&new).expect("replaced");
+    connect_user(&group.addresses(), Trust::Pin(group.ca.pin())).await.expect("connected");
+}
+
+#[tokio::test]
+async fn f42_an_authority_that_has_ended_is_trusted_by_whoever_knows_it() {
+    let ca = Ca::create("test", SystemTime::now() - CA_LIFETIME - DAY).expect("a CA");
+    let shown = ca.issue_server(&[], SystemTime::now()).expect("issued");
+    let group = Group::with(ca, Audience::UsersAndAgents, &shown).await;
+    for trust in [Trust::Pin(group.ca.pin()), Trust::Ca(group.ca.certificate().clone())] {
+        connect_user(&group.addresses(), trust).await.expect("connected");
+    }
+    let agent = group.agent("gpu-7");
+    let channel = connect_agent(&group.addresses(), &agent).await.expect("connected");
+    assert_eq!(who(channel).await.expect("answered"), "agent gpu-7");
+}
+
+#[tokio::test]
+async fn f21_who_meets_a_certificate_of_another_time_is_told_both_times() {
+    let group = Group::start().await;
+    let ahead = group.ca.issue_server(&[], SystemTime::now() + 3 * DAY).expect("issued");
+    group.reloader.replace(&ahead).expect("replaced");
+    let refused = connect_user(&group.addresses(), Trust::Pin(group.ca.pin())).await;
+    let said = refused.expect_err("it is not good yet").to_string();
+    let times: Vec<&str> = said.split([' ', ';']).filter(|word| word.ends_with('Z')).collect();
+    let [from, now] = times[..] else { panic!("{said}") };
+    // Dates of this form sort as they follow each other.
+    assert!(from > now && said.contains(" on, and the clock here says "), "{said}");
+}
+
+#[tokio::test]
+async fn f21_coordinators_know_that_a_clock_keeps_them_apart_whichever_of_them_refuses() {
+    let now = SystemTime::now();
+    let ca = Ca::create("test", now).expect("a CA");
+    let shown = ca.issue_peer(1, now).expect("issued");
+    let group = Group::with(ca, Audience::Peers, &shown).await;
+    let call = async |caller: &TlsIdentity| {
+        who(Target::peer(&group.addresses(), caller).expect("usable").lazy()).await
+    };
+    let right = group.ca.issue_peer(2, now).expect("issued");
+    assert_eq!(call(&right).await.expect("answered"), "peer 2");
+    let ahead = group.ca.issue_peer(2, now + 3 * DAY).expect("issued");
+    // Its alert may be lost with the connection, which it closes at once: coordinators try again, too.
+    let mut refusals = Vec::new();
+    while !refusals.iter().any(is_untimely) {
+        assert!(refusals.len() < 50, "{refusals:?}");
+        refusals.push(call(&ahead).await.expect_err("it is not good yet"));
+    }
+    group.reloader.replace(&ahead).expect("replaced");
+    let refusal = call(&right).await.expect_err("it is not good yet");
+    assert!(is_untimely(&refusal), "{refusal:?}");
+}
+
+#[tokio::test]
+async fn f42_two_cas_overlap_without_a_gap() {
+    let group = Group::start().await;
+    let now = SystemTime::now();
+    let next = Ca::create("test", now).expect("a CA");
+    let both = vec![group.ca.certificate().clone(), next.certificate().clone()];
+    let trusting = |agent: AgentIdentity| agent.trusting(both.clone()).expect("certificates");
+    let behind = group.agent("behind");
+    let old = trusting(group.agent("old"));
+    let new = trusting(crate::common::agent_of(&next, "new", now));
+    let is_let_in =
+        async |agent: &AgentIdentity| match connect_agent(&group.addresses(), agent).await {
+            Ok(channel) => who(channel).await.is_ok(),
+            Err(_) => false,
+        };
+    let show = |identity: TlsIdentity, client_roots: &[CertificateDer<'static>]| {
+        let identity = TlsIdentity { client_roots: client_roots.to_vec(), ..identity };
+        group.reloader.replace(&identity).expect("replaced");
+    };
+    show(group.ca.issue_server(&[], now).expect("issued"), &both);
+    for agent in [&behind, &old, &new] {
+        assert!(is_let_in(agent).await, "{agent:?}");
+    }
+    show(next.issue_server(&[], now).expect("issued"), &both);
+    assert!(is_let_in(&old).await && is_let_in(&new).await);
+    assert!(!is_let_in(&behind).await, "it does not know the new one");
+    show(next.issue_server(&[], now).expect("issued"), &both[1..]);
+    assert!(is_let_in(&new).await && !is_let_in(&old).await);
+}

@@ -1,0 +1,254 @@
+//! Channels: several addresses, tokens, connections that break or fall silent.
+
+use std::net::SocketAddr;
+use std::time::{Duration, SystemTime};
+
+use runyard_proto::agent::JoinRequest;
+use runyard_proto::agent::enrol_client::EnrolClient;
+use runyard_transport::ca::Ca;
+use runyard_transport::retry::{Backoff, Verdict, classify, request, retry};
+use runyard_transport::token::UserToken;
+use runyard_transport::{
+    Audience, AuthInterceptor, DialError, Target, Trust, connect_user, listen, task,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+use crate::common::{Group, LONG, dead_address, who};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Line {
+    Up,
+    Silent,
+    Cut,
+}
+
+/// A line between client and server that can fall silent or break.
+async fn line_to(server: SocketAddr) -> (SocketAddr, watch::Sender<Line>) {
+    let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let addr = tcp.local_addr().expect("bound");
+    let (state, seen) = watch::channel(Line::Up);
+    task::spawn("line", async move {
+        loop {
+            let (client, _) = tcp.accept().await.expect("a client");
+            let server = TcpStream::connect(server).await.expect("the server is there");
+            let (client_read, client_write) = client.into_split();
+            let (server_read, server_write) = server.into_split();
+            task::spawn("line-up", carry(client_read, server_write, seen.clone()));
+            task::spawn("line-down", carry(server_read, client_write, seen.clone()));
+        }
+    });
+    (addr, state)
+}
+
+async fn carry(
+    mut from: tokio::net::tcp::OwnedReadHalf,
+    mut to: tokio::net::tcp::OwnedWriteHalf,
+    mut state: watch::Receiver<Line>,
+) {
+    let mut buffer = [0; 16 << 10];
+    loop {
+        let now = *state.borrow_and_update();
+        tokio::select! {
+            changed = state.changed() => if changed.is_err() { return },
+            read = from.read(&mut buffer), if now == Line::Up => match read {
+                Ok(count) if count > 0 => {
+                    if to.write_all(&buffer[..count]).await.is_err() { return }
+                }
+                _ => return,
+            },
+        }
+        if *state.borrow() == Line::Cut {
+            return;
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_next_address_is_tried_and_all_failures_are_named() {
+    let group = Group::start().await;
+    let (_kept, dead) = dead_address();
+    let dead = dead.to_string();
+    let trust = || Trust::Pin(group.ca.pin());
+    let both = [dead.clone(), group.addr.to_string()];
+    let channel = connect_user(&both, trust()).await.expect("the second answers");
+    assert_eq!(who(channel).await.expect("answered"), "anonymous");
+
+    let error = connect_user(std::slice::from_ref(&dead), trust()).await.expect_err("dead");
+    assert!(matches!(error, DialError::Connect { .. }), "{error:?}");
+    let error =
+        connect_user(&[dead.clone(), "127.0.0.1:1".into()], trust()).await.expect_err("dead");
+    let text = error.to_string();
+    assert!(text.contains(&dead) && text.contains("127.0.0.1:1"), "{text}");
+    assert!(matches!(connect_user(&[], trust()).await, Err(DialError::NoAddress)));
+}
+
+#[tokio::test]
+async fn f12_an_address_that_is_learned_helps_all_clones_when_the_first_is_dead() {
+    let group = Group::start().await;
+    let (_kept, dead) = dead_address();
+    let dead = dead.to_string();
+    let trust = Trust::Pin(group.ca.pin());
+    let target = Target::user(std::slice::from_ref(&dead), trust).expect("an address");
+    let heartbeats = target.clone().connect_timeout(Duration::from_secs(9));
+    assert!(heartbeats.connect().await.is_err());
+    let learned = [dead.clone(), "no address".into(), group.addr.to_string()];
+    target.learn(&learned);
+    target.learn(&learned);
+    assert_eq!(target.addresses(), [dead, group.addr.to_string()]);
+    let channel = heartbeats.connect().await.expect("the second answers");
+    assert_eq!(who(channel).await.expect("answered"), "anonymous");
+}
+
+#[tokio::test]
+async fn f12_nobody_waits_for_a_silent_address_while_another_one_answers() {
+    let group = Group::start().await;
+    let mute = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let silent = mute.local_addr().expect("bound").to_string();
+    let mut addresses = vec![silent; 6];
+    addresses.push(group.addr.to_string());
+    let target = Target::user(&addresses, Trust::Pin(group.ca.pin())).expect("usable");
+    // Whoever waited for the first one would wait for longer than this test does.
+    let target = target.connect_timeout(LONG * 10);
+    let channel = tokio::time::timeout(LONG, target.connect()).await.expect("it waits for nobody");
+    let channel = channel.expect("one answers");
+    assert_eq!(who(channel).await.expect("answered"), "anonymous");
+    let alone = Target::user(&addresses[..1], Trust::Pin(group.ca.pin()))
+        .expect("usable")
+        .connect_timeout(Duration::from_millis(300));
+    assert!(matches!(alone.dial().await, Err(DialError::Timeout { .. })));
+}
+
+#[tokio::test]
+async fn f18_callers_leave_a_coordinator_that_sends_them_elsewhere() {
+    let group = Group::start().await;
+    let identity = group.ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
+    let ca = Ca::from_der(group.ca.certificate(), group.ca.key_der()).expect("the same");
+    let other = Group::with(ca, Audience::UsersAndAgents, &identity).await;
+    let addresses = [group.addr.to_string(), other.addr.to_string()];
+    let target = Target::agent(&addresses, &group.agent("gpu-1")).expect("usable");
+    let channel = target.connect().await.expect("connected");
+    let open = task::spawn("call", {
+        let channel = channel.clone();
+        async move { EnrolClient::new(channel).join(hang()).await }
+    });
+    assert_eq!(who(channel.clone()).await.expect("answered"), "agent gpu-1");
+    for reloader in [&group.reloader, &other.reloader] {
+        reloader.admit_roaming(false);
+    }
+    let status = open.await.expect("no panic").expect_err("its connection ended");
+    assert_eq!(classify(&status), Verdict::Retry { after: None }, "{status:?}");
+    assert!(target.connect().await.is_err(), "neither takes agents");
+    other.reloader.admit_roaming(true);
+    let again = retry(Backoff::default(), || who(channel.clone())).await;
+    assert_eq!(again.expect("the other one takes it"), "agent gpu-1");
+    let trust = Trust::Ca(group.ca.certificate().clone());
+    let user = Target::user(&addresses, trust.clone()).expect("usable").dial().await;
+    let answers = user.expect("the other one takes users, too").get_ref().0.peer_addr();
+    assert_eq!(answers.expect("connected"), other.addr);
+    let user = connect_user(&group.addresses(), trust.clone()).await.expect("he knows no other");
+    assert_eq!(who(user).await.expect("answered"), "anonymous");
+    other.reloader.admit_roaming(false);
+    let user = connect_user(&addresses, trust).await.expect("there is no other");
+    assert_eq!(who(user).await.expect("answered"), "anonymous");
+}
+
+#[tokio::test]
+async fn calls_carry_the_token() {
+    let group = Group::start().await;
+    let token = UserToken::generate();
+    let trust = Trust::Ca(group.ca.certificate().clone());
+    let channel = connect_user(&group.addresses(), trust).await.expect("connected");
+    let mut client = EnrolClient::with_interceptor(channel.clone(), AuthInterceptor::new(&token));
+    let answer = client.join(JoinRequest::default()).await.expect("answered").into_inner();
+    assert_eq!(answer.node, token.id.as_str());
+    let mut client = EnrolClient::with_interceptor(channel, AuthInterceptor::none());
+    let answer = client.join(JoinRequest::default()).await.expect("answered").into_inner();
+    assert_eq!(answer.node, "");
+}
+
+/// SETTINGS and SETTINGS_HEADER_TABLE_SIZE, as HTTP/2 numbers them.
+const SETTINGS: u8 = 4;
+const HEADER_TABLE_SIZE: [u8; 2] = [0, 1];
+
+#[tokio::test]
+async fn a_server_keeps_no_headers_for_a_client() {
+    let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+    let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
+    let any = "127.0.0.1:0".parse().expect("an address");
+    let mut listener = listen(any, Audience::UsersAndAgents, &identity).await.expect("a port");
+    let (address, trust) = (listener.local_addr().to_string(), Trust::Ca(ca.certificate().clone()));
+    task::spawn("client", async move {
+        let _channel = connect_user(&[address], trust).await.expect("connected");
+        std::future::pending::<()>().await;
+    });
+    let mut client = listener.accept().await.expect("a client");
+    let mut begun = [0; 24 + 9];
+    client.read_exact(&mut begun).await.expect("the preface, and the head of a frame");
+    assert_eq!(begun[27], SETTINGS);
+    let length = u32::from_be_bytes([0, begun[24], begun[25], begun[26]]);
+    let mut settings = vec![0; length as usize];
+    client.read_exact(&mut settings).await.expect("settings");
+    let table = settings.chunks(6).find(|one| one.starts_with(&HEADER_TABLE_SIZE));
+    assert_eq!(table, Some([0, 1, 0, 0, 0, 0].as_slice()));
+}
+
+fn hang() -> JoinRequest {
+    JoinRequest { node: "hang".into(), ..JoinRequest::default() }
+}
+
+#[tokio::test]
+async fn a_call_is_given_up_at_its_deadline() {
+    let group = Group::start().await;
+    let trust = Trust::Pin(group.ca.pin());
+    let channel = connect_user(&group.addresses(), trust).await.expect("connected");
+    let mut client = EnrolClient::new(channel);
+    let call = client.join(request(hang(), Duration::from_millis(200)));
+    let call = tokio::time::timeout(LONG, call).await.expect("it is given up");
+    let status = call.expect_err("cut");
+    assert_eq!(classify(&status), Verdict::Final, "{status:?}");
+}
+
+#[tokio::test]
+async fn a_broken_connection_is_worth_a_retry_and_replaced() {
+    let group = Group::start().await;
+    let (addr, line) = line_to(group.addr).await;
+    let trust = Trust::Pin(group.ca.pin());
+    let channel = connect_user(&[addr.to_string()], trust).await.expect("connected");
+    let call = task::spawn("call", {
+        let channel = channel.clone();
+        async move { EnrolClient::new(channel).join(hang()).await }
+    });
+    assert_eq!(who(channel.clone()).await.expect("answered"), "anonymous");
+    line.send(Line::Cut).expect("the line is there");
+    let status = call.await.expect("no panic").expect_err("broken");
+    assert_eq!(classify(&status), Verdict::Retry { after: None }, "{status:?}");
+    line.send(Line::Up).expect("the line is there");
+    assert_eq!(who(channel).await.expect("a new connection"), "anonymous");
+}
+
+#[tokio::test]
+async fn f15_a_silent_connection_is_given_up_within_five_seconds() {
+    let group = Group::start().await;
+    let (addr, line) = line_to(group.addr).await;
+    let trust = Trust::Pin(group.ca.pin());
+    let channel = connect_user(&[addr.to_string()], trust).await.expect("connected");
+    assert_eq!(who(channel.clone()).await.expect("answered"), "anonymous");
+    line.send(Line::Silent).expect("the line is there");
+    // TCP alone would wait for a quarter of an hour.
+    let mut client = EnrolClient::new(channel);
+    let call = tokio::time::timeout(LONG, client.join(hang())).await.expect("it is given up");
+    let status = call.expect_err("silent");
+    assert_eq!(classify(&status), Verdict::Retry { after: None }, "{status:?}");
+}
+
+#[tokio::test]
+async fn a_lazy_channel_tells_at_its_first_call() {
+    let group = Group::start().await;
+    let other = Group::start().await;
+    let target = Target::user(&group.addresses(), Trust::Pin(other.ca.pin())).expect("usable");
+    let status = who(target.lazy()).await.expect_err("another group's");
+    assert_eq!(status.code(), tonic::Code::Unavailable);
+    assert!(status.message().contains("another group"), "{status:?}");
+}

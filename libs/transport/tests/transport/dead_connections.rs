@@ -1,0 +1,176 @@
+//! F15: a connection whose other end is gone ends, at whatever moment that happens.
+
+use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::pin::pin;
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use runyard_transport::ca::Ca;
+use runyard_transport::{Audience, Listener, Target, TlsConn, Trust, limits, listen, task};
+use socket2::{SockFilter, SockRef};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
+
+use crate::common::{Group, LONG, cut_after, who};
+
+/// A port, and a user of it.
+async fn port() -> (Listener, Target) {
+    let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+    let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
+    let any = "127.0.0.1:0".parse().expect("an address");
+    let listener = listen(any, Audience::UsersAndAgents, &identity).await.expect("a port");
+    let user = Target::user(&[listener.local_addr().to_string()], Trust::Pin(ca.pin()));
+    (listener, user.expect("a target"))
+}
+
+/// From now on the kernel drops all that comes for this socket, and acknowledges nothing: a cut link that needs no root.
+fn deafen(stream: &TcpStream) {
+    /// `BPF_RET | BPF_K`: keep so many bytes of the packet.
+    const KEEP: u16 = 0x06;
+    SockRef::from(stream).attach_filter(&[SockFilter::new(KEEP, 0, 0, 0)]).expect("a filter");
+}
+
+/// A call is given up while its channel dials. `then` happens to that connection, until it is closed; the next one is let through.
+async fn a_dial_is_left(then: impl AsyncFnOnce(TcpStream, &Group)) {
+    let group = Group::start().await;
+    let front = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = front.local_addr().expect("bound").to_string();
+    let channel = Target::user(&[address], Trust::Pin(group.ca.pin())).expect("a target").lazy();
+    let (left, _) = tokio::select! {
+        accepted = front.accept() => accepted.expect("it dials"),
+        answer = who(channel.clone()) => panic!("nobody is there: {answer:?}"),
+    };
+    timeout(LONG, then(left, &group)).await.expect("the connection is closed");
+    // A call that comes while a dial is under way, or just as it ends, shares its outcome.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let next = async {
+        pass_on(front.accept().await.expect("it dials anew").0, &group).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        answer = who(channel) => assert_eq!(answer.expect("the past is not its affair"), "anonymous"),
+        () = next => {}
+    }
+}
+
+/// Until the caller has closed its end.
+async fn pass_on(mut caller: TcpStream, group: &Group) {
+    let mut server = TcpStream::connect(group.addr).await.expect("it listens");
+    let _ = tokio::io::copy_bidirectional(&mut caller, &mut server).await;
+}
+
+#[tokio::test]
+async fn f15_a_dial_that_nobody_waits_for_ends_in_time_and_fails_no_later_call() {
+    a_dial_is_left(async |mut unanswered, _| {
+        let _ = unanswered.read_to_end(&mut Vec::new()).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn f15_a_connection_that_comes_too_late_for_its_call_is_closed_and_not_kept_for_a_later_one()
+{
+    a_dial_is_left(pass_on).await;
+}
+
+/// Pings begin with HTTP/2's preface, and a link may die between the last packet of TLS and that.
+#[tokio::test]
+async fn f15_an_agent_or_a_peer_that_says_nothing_after_its_handshake_is_cut() {
+    let group = Group::start().await;
+    let agent = Target::agent(&group.addresses(), &group.agent("gpu-7")).expect("a target");
+    let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+    let [one, two] = [1, 2].map(|id| ca.issue_peer(id, SystemTime::now()).expect("issued"));
+    let peers = Group::with(ca, Audience::Peers, &one).await;
+    let peer = Target::peer(&peers.addresses(), &two).expect("a target");
+
+    let begun = Instant::now();
+    let silent = async |who: Target| cut_after(who.dial().await.expect("connected"), begun).await;
+    let (agent, peer) = tokio::join!(silent(agent), silent(peer));
+    for took in [agent, peer] {
+        assert!(took >= limits::FIRST_BYTES_WITHIN, "it was let in, and cut after {took:?}");
+    }
+}
+
+/// Its kernel acknowledges all, so the server's sees nothing wrong.
+#[tokio::test]
+async fn f15_a_caller_that_answers_no_ping_is_cut() {
+    const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let group = Group::start().await;
+    let user = Target::user(&group.addresses(), Trust::Pin(group.ca.pin())).expect("a target");
+    let begun = Instant::now();
+    let mut stream = user.dial().await.expect("connected");
+    stream.write_all(PREFACE_AND_SETTINGS).await.expect("sent");
+    let took = cut_after(stream, begun).await;
+    assert!(took >= limits::SERVER_KEEPALIVE_TIMEOUT, "cut for another reason, after {took:?}");
+}
+
+/// Both ends of a connection over which all that was said has arrived, and nothing will any more.
+async fn dead_link() -> (TlsStream<TcpStream>, TlsConn) {
+    let (mut listener, user) = port().await;
+    let (client, server) = tokio::join!(user.dial(), listener.accept());
+    let (mut client, mut server) = (client.expect("connected"), server.expect("accepted"));
+    let mut first = [0; limits::FIRST_BYTES];
+    client.write_all(&first).await.expect("sent");
+    server.read_exact(&mut first).await.expect("heard");
+    server.write_u8(0).await.expect("sent");
+    client.read_u8().await.expect("heard");
+    deafen(client.get_ref().0);
+    (client, server)
+}
+
+/// HTTP/1 has no pings: a request may stop halfway.
+#[tokio::test]
+async fn f15_each_end_of_a_dead_link_gives_up_though_it_has_nothing_to_say() {
+    let (mut client, _its_server) = dead_link().await;
+    let (its_client, mut server) = dead_link().await;
+    // Or the server would hear its probes, and then that it has given up.
+    SockRef::from(its_client.get_ref().0).set_keepalive(false).expect("an option");
+    let ended = timeout(LONG, async { tokio::join!(client.read_u8(), server.read_u8()) }).await;
+    for end in <[_; 2]>::from(ended.expect("both give up")) {
+        assert_eq!(end.expect_err("dead").kind(), ErrorKind::TimedOut);
+    }
+}
+
+/// A server whose ping had no answer takes leave before it closes, and finds no room for that.
+#[tokio::test]
+async fn f15_a_caller_that_stops_in_the_midst_of_a_long_answer_is_given_up() {
+    let (listener, user) = port().await;
+    let endless = tower::service_fn(async |_| {
+        let piece = || Ok::<_, Infallible>(Frame::data(Bytes::from_static(&[0; 16 << 10])));
+        let body = StreamBody::new(futures::stream::repeat_with(piece));
+        Ok::<_, Infallible>(http::Response::new(body))
+    });
+    let stop = CancellationToken::new();
+    let stopped = stop.clone().cancelled_owned();
+    let server = task::spawn(
+        "server",
+        limits::server().serve_with_incoming_shutdown(endless, listener, stopped),
+    );
+
+    // Its windows are wider than any socket's buffer, and nobody reads: as of a process that is stopped.
+    let stream = user.dial().await.expect("connected");
+    let (mut sender, connection) = h2::client::Builder::new()
+        .initial_window_size(1 << 30)
+        .initial_connection_window_size(1 << 30)
+        .handshake::<_, Bytes>(stream)
+        .await
+        .expect("HTTP/2");
+    let request = http::Request::get("https://runyard/").body(()).expect("a request");
+    let (answer, _) = sender.send_request(request, true).expect("asked");
+    let mut connection = pin!(connection);
+    let _unread = tokio::select! {
+        answer = answer => answer.expect("it begins"),
+        ended = &mut connection => panic!("no answer: {ended:?}"),
+    };
+
+    // It ends with the last of its connections.
+    stop.cancel();
+    timeout(LONG, server).await.expect("it is given up").expect("no panic").expect("served");
+}

@@ -1,0 +1,78 @@
+//! A38: unfinished handshakes are cut after five seconds and keep nobody else out.
+
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use runyard_transport::{connect_agent, limits, task};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::common::{Group, LONG, who};
+
+/// Waits until the server has closed `stream`, while sending a byte now and then; how long after `begun` that was.
+async fn time_to_cut(mut stream: TcpStream, begun: Instant, drip: bool) -> Duration {
+    let mut buffer = [0; 64];
+    loop {
+        let read = tokio::time::timeout(Duration::from_millis(500), stream.read(&mut buffer)).await;
+        match read {
+            Ok(Ok(0) | Err(_)) => return begun.elapsed(),
+            Ok(Ok(_)) => {}
+            // A further byte of a record whose length is never reached.
+            Err(_) if drip => drop(stream.write_all(&[1]).await),
+            Err(_) => {}
+        }
+        assert!(begun.elapsed() < LONG, "never cut");
+    }
+}
+
+#[tokio::test]
+async fn a38_a_slow_handshake_is_cut_at_its_deadline() {
+    let group = Group::start().await;
+    let begun = Instant::now();
+    let silent = TcpStream::connect(group.addr).await.expect("connected");
+    let mut slow = TcpStream::connect(group.addr).await.expect("connected");
+    slow.write_all(&[0x16, 3, 1, 0x20, 0]).await.expect("sent");
+    let (silent, slow) =
+        tokio::join!(time_to_cut(silent, begun, false), time_to_cut(slow, begun, true));
+    for took in [silent, slow] {
+        assert!(took >= limits::HANDSHAKE_TIMEOUT, "{took:?}");
+    }
+}
+
+#[tokio::test]
+async fn a38_a_flood_of_half_handshakes_keeps_no_agent_out() {
+    let group = Group::start().await;
+    let agent = group.agent("gpu-7");
+    let open = connect_agent(&group.addresses(), &agent).await.expect("connected");
+    // The oldest handshake is watched during the flood, so the result does not depend on how long all of it takes.
+    let begun = Instant::now();
+    let mut oldest = TcpStream::connect(group.addr).await.expect("connected");
+    oldest.write_all(&[0x16, 3, 1]).await.expect("sent");
+    let oldest_cut = task::spawn("oldest-handshake", time_to_cut(oldest, begun, false));
+    // From the agent's own address, three times over what is kept for it.
+    let mut half_open = Vec::new();
+    for _ in 0..3 {
+        for _ in 0..limits::HALF_OPEN_PER_IP_MAX {
+            let mut stream = TcpStream::connect(group.addr).await.expect("connected");
+            stream.write_all(&[0x16, 3, 1]).await.expect("sent");
+            half_open.push(stream);
+        }
+        assert_eq!(who(open.clone()).await.expect("answered"), "agent gpu-7");
+        let fresh = connect_agent(&group.addresses(), &agent).await.expect("connected");
+        assert_eq!(who(fresh).await.expect("answered"), "agent gpu-7");
+    }
+    // The first of them gave way, and did not wait for its deadline.
+    let took = oldest_cut.await.expect("it was cut");
+    assert!(took < limits::HANDSHAKE_TIMEOUT, "{took:?}");
+}
+
+/// As a fleet behind one NAT that has lost its leader.
+#[tokio::test]
+async fn a38_hundreds_of_agents_come_back_from_one_address_at_the_same_moment() {
+    let group = Group::start().await;
+    let (agent, addresses) = (group.agent("gpu-7"), group.addresses());
+    let back = (0..5 * limits::HALF_OPEN_PER_IP_MAX).map(|_| connect_agent(&addresses, &agent));
+    let refused = join_all(back).await.into_iter().filter_map(Result::err);
+    let refused: Vec<String> = refused.map(|error| format!("{error:?}")).collect();
+    assert!(refused.is_empty(), "{} of them, {}", refused.len(), refused[0]);
+}

@@ -1,0 +1,83 @@
+//! A38: connections whose handshake is done and that say nothing are cut, and their number is bounded.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::client::conn::http2::{self, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use runyard_transport::{Target, Trust, connect_agent, limits, raise_descriptor_limit, task};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+use crate::common::{Group, LONG, cut_after, who};
+
+#[tokio::test]
+async fn a38_silence_after_the_handshake_is_cut_and_a_few_bytes_do_not_help() {
+    let group = Group::start().await;
+    let user = Target::user(&group.addresses(), Trust::Pin(group.ca.pin())).expect("a target");
+    let begun = Instant::now();
+    let silent = user.dial().await.expect("connected");
+    let mut dripping = user.dial().await.expect("connected");
+    // The beginning of HTTP/2's preface: which protocol it will be is open still.
+    dripping.write_all(b"PRI * HTTP").await.expect("sent");
+    // One that speaks lives on, however little it says afterwards.
+    let speaking = user.connect().await.expect("connected");
+    assert_eq!(who(speaking.clone()).await.expect("answered"), "anonymous");
+    let (silent, dripping) = tokio::join!(cut_after(silent, begun), cut_after(dripping, begun));
+    for took in [silent, dripping] {
+        assert!(took >= limits::FIRST_BYTES_WITHIN, "{took:?}");
+    }
+    assert_eq!(who(speaking).await.expect("answered"), "anonymous");
+}
+
+/// A client that asks nothing but answers pings, so that it keeps its place however long the others take to come.
+/// `None` where there was none for it.
+async fn idle(stream: TlsStream<TcpStream>) -> Option<SendRequest<Full<Bytes>>> {
+    let (sender, connection) =
+        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.ok()?;
+    task::spawn("idle-client", async move { drop(connection.await) });
+    Some(sender)
+}
+
+#[tokio::test]
+async fn a38_a_crowd_of_users_leaves_room_for_agents_and_gives_its_places_back() {
+    let room = limits::Room::of(raise_descriptor_limit());
+    let group = Group::start().await;
+    let user = Target::user(&group.addresses(), Trust::Pin(group.ca.pin())).expect("a target");
+    let mut crowd = Vec::new();
+    loop {
+        assert!(
+            crowd.len() < 3 * room.anonymous_per_ip,
+            "{} of one address are served",
+            crowd.len()
+        );
+        for _ in 0..32 {
+            crowd.push(idle(user.dial().await.expect("connected")).await);
+        }
+        if crowd.len() < room.anonymous_per_ip {
+            continue;
+        }
+        let refused = match user.connect().await {
+            Ok(channel) => who(channel).await.is_err(),
+            Err(_) => true,
+        };
+        if refused {
+            break;
+        }
+    }
+    let agent = group.agent("gpu-7");
+    let channel = connect_agent(&group.addresses(), &agent).await.expect("connected");
+    assert_eq!(who(channel).await.expect("answered"), "agent gpu-7");
+    drop(crowd);
+    let deadline = Instant::now() + LONG;
+    loop {
+        let channel = user.connect().await.expect("connected");
+        if who(channel).await.is_ok_and(|who| who == "anonymous") {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the places never came back");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}

@@ -1,0 +1,280 @@
+//! Three coordinators: what is acknowledged stays, whoever is killed.
+
+mod addresses;
+mod blob_migration;
+mod ca_rotation;
+mod clocks;
+mod disk_rollback;
+mod fleet;
+mod gang;
+mod leadership;
+mod lost_coordinators;
+mod membership;
+mod writes;
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use runyard_harness::{Group, exclusive_host, wait_for, write_files};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+const OVER: Duration = Duration::from_secs(120);
+/// Lines that the stage writes, one in 50 ms; the last one when another leads.
+const LINES: usize = 240;
+
+const PIPELINE: &str = r#"version: 1
+name: long
+stages:
+  count:
+    run: |
+      mkdir out
+      i=0
+      while [ $i -lt 239 ]; do i=$((i+1)); echo "line $i of 240"; sleep 0.05; done
+      while [ ! -e hold/go ]; do sleep 0.05; done
+      echo "line 240 of 240"
+      echo done > out/word
+    inputs: { hold: { from: "mount:HOLD", at: hold } }
+    outputs: { made: out }
+"#;
+
+/// What it makes is its own code, so that every byte of that has to come back.
+const COPY: &str = r#"version: 1
+name: copy
+stages:
+  copy:
+    run: |
+      while [ ! -e hold/go ]; do sleep 0.05; done
+      mkdir out
+      cp data out/data
+    inputs: { hold: { from: "mount:HOLD", at: hold } }
+    outputs: { made: out }
+"#;
+
+const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
+
+#[test]
+fn f12_f17_a_run_its_log_and_all_submissions_outlive_the_leader() {
+    let mut group = Group::start(BINARY, 3, 2);
+    let (long, short) = (group.folder("long"), group.folder("short"));
+    let hold = group.hold();
+    write_files(&long, &[("runyard.yaml", &hold.named_in(PIPELINE))]);
+    write_files(&short, &[("runyard.yaml", SHORT)]);
+
+    let run = group.submit(&long);
+    group.wait_state(&run, "running");
+    let follower = group.cli_begun(group.root(), &["logs", &run, "--follow"]);
+    let mut acknowledged = Vec::new();
+    for _ in 0..3 {
+        acknowledged.push(group.submit(&short));
+    }
+    let killed = group.leader();
+    group.kill(&killed);
+    // Whoever submits now waits for the next leader, and gets an answer.
+    for _ in 0..3 {
+        acknowledged.push(group.submit(&short));
+    }
+    assert_ne!(group.leader(), killed);
+    hold.release();
+
+    group.wait_state(&run, "succeeded");
+    let followed = follower.wait_with_output();
+    let seen = String::from_utf8_lossy(&followed.stdout).into_owned();
+    let seen: Vec<&str> =
+        seen.lines().filter_map(|line| Some(&line[line.find("line ")?..])).collect();
+    let wanted: Vec<String> = (1..=LINES).map(|n| format!("line {n} of {LINES}")).collect();
+    assert_eq!(
+        seen,
+        wanted,
+        "the followed log has all, once: {}",
+        String::from_utf8_lossy(&followed.stderr)
+    );
+    for run in &acknowledged {
+        group.wait_state(run, "succeeded");
+    }
+    let described = group.cli(group.root(), &["describe", &run, "-o", "json"]).exits(0).json();
+    let attempts = described["stages"][0]["tasks"][0]["attempts"].as_array().map(Vec::len);
+    assert_eq!(attempts, Some(1), "nothing was started again: {described}");
+
+    // Whoever looks is told which one is lost, and what helps.
+    let lost = format!("{}: it has not been heard for", group.id(&killed));
+    wait_for("the lost coordinator to be named", OVER, || {
+        let said = group.cli(group.root(), &["cluster", "status"]);
+        if said.stderr.contains(&lost) { Ok(()) } else { Err(said.to_string()) }
+    });
+
+    // It comes back, and each coordinator answers everything.
+    group.begin(&killed);
+    for name in ["c1", "c2", "c3"] {
+        wait_for(&format!("{name} to answer"), OVER, || {
+            let said = group.cli_at(name, &["ps", "--all", "-o", "json"]);
+            let all = acknowledged.iter().all(|run| said.stdout.contains(run.as_str()));
+            if said.code == Some(0) && all { Ok(()) } else { Err(said.to_string()) }
+        });
+    }
+
+    // One that is asked to stop lets another lead first.
+    let leader = group.leader();
+    let log = group.home(&leader).with_extension("log");
+    let said_before = fs_err::read_to_string(&log).expect("its log").len();
+    group.signal(&leader, Signal::SIGTERM);
+    let ended = group.wait_end(&leader, OVER);
+    assert!(ended.contains("exit status: 0"), "{ended}");
+    let said = fs_err::read_to_string(&log).expect("its log").split_off(said_before);
+    assert!(said.contains("another coordinator leads now"), "before it ended: {said}");
+    let next = group.leader();
+    assert_ne!(next, leader);
+    group.submit(&short);
+
+    // The last one of three changes nothing, but tells what it knows, and how old that is.
+    group.kill(&next);
+    let last = ["c1", "c2", "c3"].into_iter().find(|name| **name != leader && **name != next);
+    let last = last.expect("one of three is left");
+    wait_for("an old answer", OVER, || {
+        let said = group.cli_at(last, &["ps", "--all", "--stale"]);
+        let is_old = said.stderr.contains("what follows may be up to");
+        let all = acknowledged.iter().all(|run| said.stdout.contains(run.as_str()));
+        if said.code == Some(0) && is_old && all { Ok(()) } else { Err(said.to_string()) }
+    });
+    // Whoever only reads need not know of `--stale`; a program that wants no old answer says so.
+    let said = group.cli_at(last, &["ps", "--all", "-o", "json"]).exits(0);
+    assert!(said.stderr.contains("no coordinator leads now: what follows may be up to"), "{said}");
+    assert!(said.json()["age_ms"].as_u64().is_some_and(|ms| ms > 0), "{said}");
+    let said = group.cli_at(last, &["ps", "--all", "--stale=never"]);
+    assert!(said.code != Some(0) && said.stdout.is_empty(), "{said}");
+}
+
+/// Bytes that cannot be made smaller, and that no other test has sent.
+fn noise(len: u64) -> Vec<u8> {
+    let (mut noise, source) =
+        (Vec::new(), fs_err::File::open("/dev/urandom").expect("it is there"));
+    source.take(len).read_to_end(&mut noise).expect("read");
+    noise
+}
+
+/// The bytes of packs that arrive, or have arrived, in the shared folder.
+fn arrived(folder: &Path) -> u64 {
+    let Ok(entries) = fs_err::read_dir(folder) else { return 0 };
+    let paths = entries.filter_map(|entry| Some(entry.ok()?.path()));
+    let of = |path: &Path| fs_err::metadata(path).map_or(0, |meta| meta.len());
+    paths.map(|path| if path.is_dir() { arrived(&path) } else { of(&path) }).sum()
+}
+
+/// The file of that name, wherever it lies below a folder.
+fn find(folder: &Path, name: &str) -> Option<PathBuf> {
+    let mut paths = fs_err::read_dir(folder).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
+    paths.find_map(|path| match path.is_dir() {
+        true => find(&path, name),
+        false => path.ends_with(name).then_some(path),
+    })
+}
+
+/// It holds no lock that others wait for, and acknowledges nothing when it wakes up.
+#[test]
+#[ignore = "long: uploads 160 MiB across a failover"]
+fn f12_f17_a_leader_that_stands_still_is_overtaken_and_steps_down_when_it_wakes_up() {
+    let _host = exclusive_host();
+    const LARGE: u64 = 160 << 20;
+    let mut group = Group::start(BINARY, 3, 2);
+    let hold = group.hold();
+    let (small, large, short) =
+        (group.folder("small"), group.folder("large"), group.folder("short"));
+    let pipeline = hold.named_in(COPY);
+    let (few, many) = (noise(300_000), noise(LARGE));
+    write_files(&short, &[("runyard.yaml", SHORT)]);
+    for (folder, data) in [(&small, &few), (&large, &many)] {
+        write_files(folder, &[("runyard.yaml", &pipeline)]);
+        fs_err::write(folder.join("data"), data).expect("written");
+    }
+
+    // One run works, and the code of another is on its way.
+    let works = group.submit(&small);
+    group.wait_state(&works, "running");
+    // Beside them lies what coordinators copy.
+    let blobs = group.root().join("blobs/projects");
+    let before = arrived(&blobs);
+    let sending = group.cli_begun(&large, &["run", "-d"]);
+    wait_for("bytes to arrive", OVER, || match arrived(&blobs).saturating_sub(before) {
+        0 => Err("none yet".to_owned()),
+        _ => Ok(()),
+    });
+    let stopped = group.leader();
+    group.signal(&stopped, Signal::SIGSTOP);
+    let (at, had) = (Instant::now(), arrived(&blobs).saturating_sub(before));
+    let submitted = group.submit(&short);
+    println!("writes were out for {:?}; {had} of {LARGE} bytes had come before", at.elapsed());
+    let sent = sending.wait_with_output();
+    assert!(sent.status.success(), "{}", String::from_utf8_lossy(&sent.stderr));
+    println!("the upload ended after {:?}", at.elapsed());
+    let sent = String::from_utf8_lossy(&sent.stdout).trim().to_owned();
+    assert_ne!(group.leader(), stopped);
+    hold.release();
+    for run in [&works, &submitted, &sent] {
+        group.wait_state(run, "succeeded");
+    }
+
+    group.signal(&stopped, Signal::SIGCONT);
+    wait_for(&format!("{stopped} to follow"), OVER, || {
+        let said = group.cli_at(&stopped, &["cluster", "status", "-o", "json"]);
+        let roles = group.roles()?;
+        let follows = roles.get(&stopped).is_some_and(|role| role == "voter");
+        if said.code == Some(0) && follows { Ok(()) } else { Err(format!("{roles:?}; {said}")) }
+    });
+    let place = group.folder("place");
+    for (run, data) in [(&works, &few), (&sent, &many)] {
+        let described = group.cli(group.root(), &["describe", run, "-o", "json"]).exits(0).json();
+        let attempts = described["stages"][0]["tasks"][0]["attempts"].as_array().map(Vec::len);
+        assert_eq!(attempts, Some(1), "nothing was started again: {described}");
+        group.cli(&place, &["artifacts", "get", &format!("{run}/copy"), "--into", run]).exits(0);
+        let made = find(&place.join(run), "data").expect("the output");
+        assert!(fs_err::read(made).expect("read") == **data, "{run} is whole");
+    }
+}
+
+/// Of two, both must agree that one leaves: who is told too early that it may be stopped has no majority ever again.
+#[test]
+fn f18_one_of_two_may_be_stopped_at_once_when_its_removal_has_answered() {
+    let mut group = Group::start(BINARY, 2, 0);
+    let short = group.folder("short");
+    write_files(&short, &[("runyard.yaml", SHORT)]);
+    // Whoever leads: that may have changed by itself on a host that was busy.
+    group.cli(group.root(), &["cluster", "remove", &group.id("c2")]).exits(0);
+    group.kill("c2");
+    group.submit(&short);
+
+    // The one that leads, asked by itself alone.
+    group.add_second("c3");
+    group.wait_voters(2);
+    let leader = group.leader();
+    let id = group.id(&leader);
+    group.cli_at(&leader, &["cluster", "remove", &id]).exits(0);
+    group.kill(&leader);
+    group.submit(&short);
+}
+
+/// A removal is for ever, so whoever knows of one can say so. The one that is out may be the last to know: nobody sends it
+/// anything any more, and it learns of it when it knocks.
+#[test]
+fn f18_one_that_was_removed_while_it_stood_still_says_so_itself() {
+    let mut group = Group::start(BINARY, 3, 0);
+    let leader = group.leader();
+    let removed =
+        ["c1", "c2", "c3"].into_iter().find(|name| *name != leader).expect("one of three");
+    let id = group.id(removed);
+    group.signal(removed, Signal::SIGSTOP);
+    group.cli(group.root(), &["cluster", "remove", &id]).exits(0);
+    group.signal(removed, Signal::SIGCONT);
+    group.cli_at(removed, &["cluster", "remove", &id]).exits(0);
+
+    // What it knows never gets newer, so it gives no old answer either.
+    let old = group.cli_at(removed, &["ps", "--stale"]);
+    let said = group.cli_at(removed, &["ps"]);
+    for said in [&old, &said] {
+        assert_ne!(said.code, Some(0), "{said}");
+        assert!(said.stderr.contains("removed from its group for ever"), "{said}");
+    }
+    let others = ["c1", "c2", "c3"].into_iter().filter(|name| *name != removed);
+    let others: Vec<&str> = others.map(|name| group.address(name)).collect();
+    assert!(others.iter().all(|other| said.stderr.contains(other)), "{others:?}; {said}");
+}

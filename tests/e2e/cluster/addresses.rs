@@ -1,0 +1,94 @@
+//! Addresses that do not answer, or not yet.
+
+use std::io;
+use std::net::{TcpListener, TcpStream};
+
+use runyard_harness::{Group, wait_for, with_hosts};
+
+use super::{BINARY, OVER};
+
+/// Carries connections on to another address, for as long as the test runs.
+fn carry(from: TcpListener, to: String) {
+    std::thread::spawn(move || {
+        for taken in from.incoming().flatten() {
+            let onward = TcpStream::connect(&to).expect("the coordinator listens");
+            let clone = |stream: &TcpStream| stream.try_clone().expect("a descriptor");
+            for (mut source, mut sink) in [(clone(&taken), clone(&onward)), (onward, taken)] {
+                // An error is an end, too.
+                std::thread::spawn(move || io::copy(&mut source, &mut sink));
+            }
+        }
+    });
+}
+
+/// The first host of the two takes connections, and says nothing, as one does that stands still. Whoever stayed with it
+/// would give up.
+#[test]
+fn f12_a_name_with_a_dead_host_behind_it_leads_to_the_other_one() {
+    // The resolver puts the host's own address first.
+    let hosts = ["127.0.0.1 localhost", "127.0.0.1 runyard.test", "127.0.0.2 runyard.test"];
+    with_hosts(&hosts, || {
+        let mut group = Group::start(BINARY, 1, 0);
+        let dead = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let port = dead.local_addr().expect("bound").port();
+        let other = TcpListener::bind(("127.0.0.2", port)).expect("the same port");
+        carry(other, group.address("c1").to_owned());
+        let named = format!("runyard.test:{port}");
+        let said = group.caller().at(&named).cli(group.root(), &["nodes", "ls"]).exits(0);
+        assert!(!said.stderr.contains("trying again"), "at once: {said}");
+        // An agent joins by the name as well.
+        group.begin_agent_by("node-1", &named);
+        group.wait_nodes(1);
+    });
+}
+
+/// Whoever knows several coordinators waits for them as he would in the middle of a command.
+#[test]
+fn f12_a_call_that_finds_nobody_waits_for_the_first_coordinator_that_starts() {
+    let mut group = Group::start(BINARY, 1, 0);
+    group.kill("c1");
+    let both = format!("127.0.0.1:1,{}", group.address("c1"));
+    let calling = group.caller().at(&both).cli_begun(group.root(), &["nodes", "ls"]);
+    group.begin("c1");
+    let said = calling.wait_with_output();
+    assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
+}
+
+/// A group that has grown since somebody logged in, or an agent joined, and has lost the coordinator that both knew.
+#[test]
+fn f12_whoever_knew_one_coordinator_has_learned_of_those_that_came_later() {
+    let mut group = Group::start(BINARY, 1, 1);
+    let (root, first) = (group.root().to_owned(), group.address("c1").to_owned());
+    let person = group.caller().log_in(&first);
+    let known = || {
+        let said = person.cli(&root, &["context", "ls", "-o", "json"]).exits(0).json();
+        said["items"][0]["addresses"].as_array().map(Vec::len)
+    };
+    assert_eq!(known(), Some(1));
+    group.add("c2");
+    group.add("c3");
+    group.wait_voters(3);
+    // Nothing is noted by who was told where to go.
+    person.cli(&root, &["ps", "--address", &first]).exits(0);
+    assert_eq!(known(), Some(1));
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| person.cli(&root, &["ps"]).exits(0));
+        }
+    });
+    assert_eq!(known(), Some(3));
+
+    let wait_node = |wanted: bool| {
+        wait_for(&format!("the node's being ready to be {wanted}"), OVER, || {
+            let said = person.cli(&root, &["nodes", "ls", "-o", "json"]).exits(0).json();
+            let is_ready = said["items"][0]["liveness"] == "ready";
+            if is_ready == wanted { Ok(()) } else { Err(said.to_string()) }
+        });
+    };
+    group.kill("node-1");
+    wait_node(false);
+    group.kill("c1");
+    person.cli(&root, &["ps", "--stale=never"]).exits(0);
+    group.begin_agent_by("node-1", &first);
+    wait_node(true);
+}

@@ -1,0 +1,57 @@
+//! F12: many agents at a group whose leader dies. None that lives is taken for lost; those that are dead are missed.
+
+use runyard_harness::{Fleet, exclusive_host};
+
+use super::*;
+
+const AGENTS: usize = 60;
+/// A GPU is read each second.
+const FRESH: Duration = Duration::from_secs(3);
+
+#[test]
+fn leader_change_loses_no_agent_of_a_small_fleet() {
+    change_leader_under(8);
+}
+
+#[test]
+#[ignore = "long: 60 agents"]
+fn f12_of_many_agents_a_change_of_leader_loses_none_and_only_the_dead_are_missed() {
+    let _host = exclusive_host();
+    change_leader_under(AGENTS);
+}
+
+/// Kills the leader of a fleet, then stops six agents. Only those six may be reported as unreachable.
+fn change_leader_under(agents: usize) {
+    let mut group = Group::start(BINARY, 3, 0);
+    let mut fleet = Fleet::of(&group);
+    fleet.join(&group, agents);
+    let leader = group.leader();
+    group.kill(&leader);
+    // Longer than a silence may last.
+    std::thread::sleep(Duration::from_secs(13));
+    group.begin(&leader);
+    // On a busy machine some may have been unheard for a while.
+    group.wait_nodes(agents);
+    let events = group.cli(group.root(), &["events", "-o", "json"]).exits(0);
+    assert!(!events.stdout.contains("\"lost\""), "all of them live: {events}");
+    wait_for("the next leader to have fresh readings of all", OVER, || {
+        let age = fleet.oldest_reading(&group)?;
+        if age < FRESH { Ok(()) } else { Err(format!("one is {age:?} old")) }
+    });
+
+    let names = fleet.names();
+    let (silent, ended) = (&names[..3], &names[3..6]);
+    silent.iter().for_each(|name| fleet.mute(name));
+    ended.iter().for_each(|name| fleet.end(name));
+    wait_for("the dead, and nobody else, to be missed", OVER, || {
+        let said = group.cli(group.root(), &["nodes", "ls", "-o", "json"]);
+        if said.code != Some(0) {
+            return Err(said.to_string());
+        }
+        let nodes = said.json();
+        let items = nodes["items"].as_array().into_iter().flatten();
+        let missed = items.filter(|node| node["liveness"] != "ready");
+        let missed: Vec<&str> = missed.filter_map(|node| node["name"].as_str()).collect();
+        if missed == names[..6] { Ok(()) } else { Err(missed.join(", ")) }
+    });
+}

@@ -1,0 +1,186 @@
+//! A group that grows from one to five, loses two for a time, and shrinks to one again, while its clients go on.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use runyard_harness::{Caller, Group, Said, patient, wait_for, write_files};
+use serde_json::Value;
+
+use super::{BINARY, OVER, SHORT};
+
+/// It asks for more than any node has: such a run does nothing by itself.
+const WAITS: &str =
+    "version: 1\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
+const PAUSE: Duration = Duration::from_millis(200);
+/// The longest that a call may take: a few elections, and no more.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Who submits and reads all the time, each call by a program of its own.
+struct Client {
+    /// He knew the first coordinator, and has learned of the others by himself.
+    caller: Caller,
+    /// What was acknowledged.
+    runs: Mutex<BTreeSet<String>>,
+    /// The longest that a call took.
+    longest: Mutex<Duration>,
+    is_over: AtomicBool,
+}
+
+impl Client {
+    /// A failover is a pause, and no error: none is given up, and none is refused.
+    fn call(&self, folder: &Path, args: &[&str]) -> Said {
+        let begun = Instant::now();
+        let said = self.caller.cli(folder, args).exits(0);
+        let mut longest = self.longest.lock().expect("no panic");
+        *longest = begun.elapsed().max(*longest);
+        said
+    }
+
+    fn submit(&self, folder: &Path) {
+        while !self.is_over.load(Ordering::Relaxed) {
+            let name = self.call(folder, &["run", "-d"]).stdout.trim().to_owned();
+            assert!(self.runs.lock().expect("no panic").insert(name), "each has a name of its own");
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    /// Each answer has all that was acknowledged before it was asked for.
+    fn read(&self, folder: &Path) {
+        while !self.is_over.load(Ordering::Relaxed) {
+            let known = self.runs.lock().expect("no panic").clone();
+            let listed = names(&self.call(folder, &["ps", "--all", "--stale=never", "-q"]));
+            assert!(known.is_subset(&listed), "missing: {:?}", known.difference(&listed));
+            std::thread::sleep(PAUSE);
+        }
+    }
+}
+
+fn names(said: &Said) -> BTreeSet<String> {
+    said.stdout.lines().map(str::to_owned).collect()
+}
+
+/// What the group says of the coordinator with an id.
+fn peer(group: &Group, id: &str) -> Result<Value, String> {
+    let said = group.cli(group.root(), &["cluster", "status", "-o", "json"]);
+    if said.code != Some(0) {
+        return Err(said.to_string());
+    }
+    let status = said.json();
+    let peers = status["items"].as_array().cloned().unwrap_or_default();
+    peers.into_iter().find(|peer| peer["id"] == id).ok_or_else(|| status.to_string())
+}
+
+/// Of five, the leader and one more are killed: the others take a run and see it through. Then both come back. The run's name.
+fn lose_two(group: &mut Group) -> String {
+    group.begin_agent("node-1");
+    group.wait_nodes(1);
+    let leader = group.leader();
+    let other = group.names().into_iter().find(|name| *name != leader).expect("a follower");
+    let lost = [leader, other];
+    lost.iter().for_each(|name| group.kill(name));
+    let short = group.folder("short");
+    write_files(&short, &[("runyard.yaml", SHORT)]);
+    let run = group.submit(&short);
+    group.wait_state(&run, "succeeded");
+    for name in &lost {
+        group.begin(name);
+        wait_for(&format!("{name} to know what it has missed"), OVER, || {
+            let said = group.cli_at(name, &["ps", "--all", "--stale=never", "-q"]);
+            if names(&said).contains(&run) { Ok(()) } else { Err(said.to_string()) }
+        });
+    }
+    group.wait_voters(5);
+    run
+}
+
+fn change(group: &mut Group, client: &Client) {
+    let root = group.root().to_owned();
+    let made = |group: &Group, args: &[&str]| {
+        group.cli(&root, &[&["cluster"], args, &["-o", "json"]].concat()).exits(0).json()
+    };
+
+    // Asked again for the same host, there is one way in, and not two.
+    let first = made(group, &["add", "c2"]);
+    let second = made(group, &["add", "c2"]);
+    assert_ne!(first["token"], second["token"]);
+    let status = group.cli(&root, &["cluster", "status", "-o", "json"]).exits(0).json();
+    assert_eq!(status["awaited"].as_array().map(Vec::len), Some(1), "{status}");
+    group.add_by("c2", &second);
+    let follows = group.id("c2");
+    wait_for("the second one to wait for a third", OVER, || {
+        let peer = peer(group, &follows)?;
+        if peer["waits_for"] == "a third" { Ok(()) } else { Err(peer.to_string()) }
+    });
+    group.add("c3");
+    group.wait_voters(3);
+    group.add("c4");
+    group.add("c5");
+    group.wait_voters(5);
+    let run = lose_two(group);
+    client.runs.lock().expect("no panic").insert(run);
+
+    // The one that leads is to be retired.
+    let old = group.leader();
+    let id = group.id(&old);
+    let replaced = made(group, &["replace", &id]);
+    let waits = peer(group, &id).expect("it is known");
+    assert_eq!(waits["successor"], "", "{waits}");
+    group.add_by("c6", &replaced);
+    let successor = group.id("c6");
+    wait_for("the old one to be replaced", OVER, || {
+        let peer = peer(group, &id)?;
+        let is_done = peer["role"] == "removed" && peer["successor"] == successor.as_str();
+        if is_done { Ok(()) } else { Err(peer.to_string()) }
+    });
+    assert_eq!(made(group, &["replace", &id])["peer"], successor.as_str(), "it is done");
+    wait_for("the old one to say so itself", OVER, || {
+        let said = group.cli_at(&old, &["ps"]);
+        let is_told = said.stderr.contains("removed from its group for ever");
+        if is_told { Ok(()) } else { Err(said.to_string()) }
+    });
+    group.forget(&old);
+    group.wait_voters(5);
+
+    while let [.., _, last] = group.names().as_slice() {
+        group.remove(last);
+    }
+    group.wait_voters(1);
+}
+
+#[test]
+#[ignore = "long: five coordinators under load"]
+fn f18_a_group_grows_to_five_and_shrinks_again_while_clients_go_on() {
+    let mut group = Group::start(BINARY, 1, 0);
+    let folder = group.folder("waits");
+    write_files(&folder, &[("runyard.yaml", WAITS)]);
+    let client = Client {
+        caller: group.caller().log_in(group.address("c1")),
+        runs: Mutex::default(),
+        longest: Mutex::default(),
+        is_over: AtomicBool::new(false),
+    };
+    std::thread::scope(|scope| {
+        let clients = [
+            scope.spawn(|| client.submit(&folder)),
+            scope.spawn(|| client.submit(&folder)),
+            scope.spawn(|| client.read(&folder)),
+        ];
+        let changed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            change(&mut group, &client);
+        }));
+        client.is_over.store(true, Ordering::Relaxed);
+        for client in clients {
+            client.join().expect("no call failed");
+        }
+        changed.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    });
+    let runs = client.runs.into_inner().expect("no panic");
+    let longest = client.longest.into_inner().expect("no panic");
+    println!("{} runs were submitted; the longest call took {longest:?}", runs.len());
+    assert!(longest < patient(PAUSE_MAX), "nothing was answered for {longest:?}");
+    let listed = names(&group.cli(&folder, &["ps", "--all", "-q"]).exits(0));
+    assert_eq!(listed, runs, "none is lost, and none is there twice");
+}

@@ -1,0 +1,186 @@
+//! What a container sees, and what it does not.
+
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+
+use runyard_fake_driver::{Gpu, SCENE_VARIABLE, Scene, library};
+use runyard_harness::Sweep;
+
+use super::*;
+
+#[test]
+fn a29_a30_a_container_has_no_descriptor_device_or_power_that_it_was_not_given() {
+    let Some(podman) = Podman::here() else { return };
+    let cluster = podman.cluster(1);
+    let script = r#"
+      for p in 1 self; do for f in /proc/$p/fd/*; do echo "fd $p $(readlink $f)"; done; done
+      echo "hold $(touch hold/x 2>&1)"
+      echo "mount $(mount -t tmpfs none /etc 2>&1)"
+      echo "mknod $(mknod /tmp/kmsg c 1 11 2>&1)"
+      grep -e NoNewPrivs -e CapEff /proc/self/status
+      echo "host $(ls /home /var/lib/containers 2>&1 | head -1)"
+      ls /dev | tr '\n' ' '
+"#;
+    let stage = format!(
+        "  one:\n    run: |{script}    image: IMAGE\n    inputs: {{ hold: {{ from: \"mount:HOLD\", at: hold }} }}\n"
+    );
+    let name = submit(&cluster, "walls", &stage);
+    let run = cluster.wait_over(&name, OVER);
+    assert_eq!(run["state"], "succeeded", "{run}");
+    let log = cluster.cli(cluster.root(), &["logs", &name]).exits(0).stdout;
+    let of = |word: &str| log.lines().filter(|line| line.contains(word)).collect::<Vec<_>>();
+    for line in [of("fd 1 "), of("fd self ")].concat() {
+        let target = line.rsplit(' ').next().unwrap_or_default();
+        // The last is the init's own.
+        let known =
+            ["pipe:", "/dev/null", "/memfd:", "(deleted)", "/proc/", "anon_inode:[signalfd]"];
+        assert!(
+            known.iter().any(|one| target.starts_with(one)) || line.ends_with("fd self "),
+            "{line}"
+        );
+    }
+    assert!(of("hold ")[0].contains("Read-only file system"), "{log}");
+    assert!(
+        of("mount ")[0].contains("denied") || of("mount ")[0].contains("not permitted"),
+        "{log}"
+    );
+    assert!(of("mknod ")[0].contains("not permitted"), "{log}");
+    // Files, users, signals and `chroot`; nothing of the machine.
+    assert!(of("CapEff:")[0].ends_with("\t00000000000400fb"), "{log}");
+    assert!(of("NoNewPrivs:")[0].ends_with('1'), "{log}");
+    for device in ["kmsg", "mem", "vda", "sda", "kvm"] {
+        assert!(
+            !log.lines().last().unwrap_or_default().split(' ').any(|one| one == device),
+            "{log}"
+        );
+    }
+    assert_eq!(podman.containers(), [""; 0]);
+}
+
+#[test]
+fn a14_hostile_names_of_images_are_refused_at_the_door() {
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let folder = cluster.folder("hostile");
+    for name in ["--privileged", "-v/:/host", "dir:/etc", "docker-archive:/etc/x", "a b", "../x"] {
+        let text = format!("version: 1\nname: h\nstages:\n  a: {{ run: x, image: '{name}' }}\n");
+        write_files(&folder, &[("runyard.yaml", &text)]);
+        let refused = cluster.cli(&folder, &["run", "-d"]).exits(3);
+        assert!(refused.stderr.contains("RY0117"), "{refused}");
+    }
+}
+
+/// What a test has put among the host's devices; it goes with the test.
+struct Planted(Vec<std::path::PathBuf>);
+
+impl Drop for Planted {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|path| drop(fs_err::remove_file(path)));
+    }
+}
+
+#[test]
+fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
+    let Some(podman) = Podman::here() else {
+        return;
+    };
+    let cluster = podman.cluster(0);
+    // By a number that no other test has, since the specification is the host's.
+    let scene = Scene::of([Gpu::new(900), Gpu::new(901)]);
+    scene.write(&cluster.root().join("scene.json"));
+    let node = format!("/dev/runyard-test-{}", std::process::id());
+    let made = Command::new("mknod").args([&node, "c", "1", "5"]).status().expect("it runs");
+    assert!(made.success());
+    let device = |gpu: &Gpu| {
+        let edits = serde_json::json!({
+            "env": [format!("CDI_{}=given", gpu.uuid.replace('-', "_"))],
+            "deviceNodes": [{ "path": node }],
+        });
+        serde_json::json!({ "name": gpu.uuid, "containerEdits": edits })
+    };
+    let devices: Vec<Value> = scene.gpus.iter().map(device).collect();
+    let spec =
+        serde_json::json!({ "cdiVersion": "0.3.0", "kind": "nvidia.com/gpu", "devices": devices });
+    fs_err::create_dir_all("/var/run/cdi").expect("made");
+    let file = format!("/var/run/cdi/runyard-test-{}.json", std::process::id());
+    let _planted = Planted(vec![file.clone().into(), node.clone().into()]);
+
+    let said = cluster.cli(cluster.root(), &["token", "create", "agent", "gpu", "-o", "json"]);
+    let token = said.exits(0).json()["token"].as_str().expect("a token").to_owned();
+    let dir = cluster.folder("gpu");
+    let _sweep = Sweep::of(&dir);
+    let mut agent = podman.told(Command::new(BINARY));
+    agent.args(["agent", "--node", "gpu", "--cpus", "2", "--join"]);
+    agent.arg(format!("{token}@{}", cluster.address())).arg("--dir").arg(dir.join("state"));
+    agent.env("RUNYARD_NVML_LIB", library()).env(SCENE_VARIABLE, cluster.root().join("scene.json"));
+    let log = std::fs::File::create(dir.join("agent.log")).expect("a log");
+    let mut agent = agent.stdin(Stdio::null()).stderr(log).spawn().expect("it starts");
+    cluster.wait_nodes("ready", 1);
+    let doctor_misses_it = |wanted: bool| {
+        wait_for("the doctor's word on CDI", OVER, || {
+            let said = cluster.cli(cluster.root(), &["doctor", "--node", "gpu", "-o", "json"]);
+            let has = |words: &str| said.stdout.contains(words);
+            let is_so = has("cgroups by") && has("nvidia-ctk cdi generate") == wanted;
+            if is_so { Ok(()) } else { Err(said.to_string()) }
+        });
+    };
+    // The host may have one of its own.
+    if ["/etc/cdi", "/var/run/cdi"].into_iter().flat_map(std::fs::read_dir).flatten().count() == 0 {
+        doctor_misses_it(true);
+    }
+    fs_err::write(&file, spec.to_string()).expect("written");
+    doctor_misses_it(false);
+
+    let script =
+        format!("env | grep CDI_; [ -c {node} ] && echo \"a node for $CUDA_VISIBLE_DEVICES\"");
+    let run = submit(
+        &cluster,
+        "cdi",
+        &format!("  one: {{ run: '{script}', image: IMAGE, resources: {{ gpu: 1 }} }}\n"),
+    );
+    let over = cluster.wait_over(&run, OVER);
+    let log = cluster.cli(cluster.root(), &["logs", &run]).stdout;
+    agent.kill().expect("it lives");
+    agent.wait().expect("it ends");
+    assert_eq!(over["state"], "succeeded", "{over}\n{log}");
+    assert_eq!(log.matches("=given").count(), 1, "one of the two: {log}");
+    assert!(log.contains("a node for GPU-"), "{log}");
+}
+
+#[test]
+fn a27_a_secret_reaches_a_container_and_no_disk() {
+    let Some(podman) = Podman::here() else { return };
+    let cluster = podman.cluster(1);
+    let secret = ["owl", "feather", "0815"].join("+");
+    let layout = cluster.coordinator_dir();
+    let token = fs_err::read_to_string(layout.join("admin.token")).expect("a token");
+    let mut set = Command::new(BINARY)
+        .args(["secrets", "set", "KEY"])
+        .env("RUNYARD_ADDRESS", cluster.address())
+        .env("RUNYARD_CA", layout.with_file_name("ca.pem"))
+        .env("RUNYARD_TOKEN", token.trim())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("it starts");
+    set.stdin.take().expect("piped").write_all(secret.as_bytes()).expect("written");
+    assert!(set.wait().expect("it ends").success());
+    let folder = cluster.folder("repository-told");
+    let script = "echo \\\"${#KEY} $KEY\\\"; while [ ! -e hold/go ]; do sleep 0.1; done";
+    let text = format!(
+        "version: 1\nname: told\nsecrets: KEY\nstages:\n  one: {{ run: \"{script}\", image: \"{IMAGE}\", secrets: KEY, \
+         inputs: {{ hold: {{ from: \"mount:HOLD\", at: hold }} }} }}\n"
+    );
+    write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(&text))]);
+    let run = cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned();
+    wait_said(&cluster, &run, &format!("{} ***", secret.len()));
+    let holders = |folder: &std::path::Path| {
+        let found = Command::new("grep").args(["-rlF", "--", &secret]).arg(folder).output();
+        String::from_utf8_lossy(&found.expect("it runs").stdout).into_owned()
+    };
+    fs_err::write(podman.dir().join("planted"), &secret).expect("written");
+    assert!(holders(podman.dir()).contains("planted"), "the search finds what is there");
+    fs_err::remove_file(podman.dir().join("planted")).expect("removed");
+    assert_eq!((holders(podman.dir()), holders(cluster.root())), (String::new(), String::new()));
+    cluster.hold().release();
+    assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");
+}

@@ -1,0 +1,108 @@
+//! Models served in containers, by servers that listen where they like.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Stdio;
+
+use runyard_harness::{judged, judged_rows};
+
+use super::*;
+
+/// Both revisions listen on port 80. The first has a command of its own, the second that of its image.
+const SERVE: &str = r#"version: 1
+name: serve
+secrets: KEY
+stages:
+  serve:
+    image: NAMED
+    secrets: KEY
+    resources: { cpu: 0.1, memory: 100MB }
+    deploy:
+      name: shop
+      model: shop@1
+      port: 80
+      ready: { path: /which, within: 1m }
+      drain: 1s
+"#;
+const RUN: &str = r#"
+      run: |
+        cp /which "$RUNYARD_MODEL" && echo "a key of ${#KEY}, $KEY, at $HOST:$PORT"
+        exec httpd -f -p "$PORT" -h "$RUNYARD_MODEL"
+"#;
+const OWN_IMAGE: &str = "localhost/served:latest";
+const OWN_COMMAND: &str = r#"CMD ["/bin/sh", "-c", "cp /which $RUNYARD_MODEL; pwd; exec httpd -f -p 80 -h $RUNYARD_MODEL"]"#;
+
+/// The body of an answer from this address; empty if there is none.
+fn ask(address: &str, path: &str) -> String {
+    let ask = || -> std::io::Result<String> {
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+        write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n")?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer)?;
+        Ok(answer)
+    };
+    let answer = ask().unwrap_or_default();
+    answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default()
+}
+
+/// Waits until the gateway's answers come from the container that says this.
+#[track_caller]
+fn serves(cluster: &Cluster, which: &str) {
+    let gateway = cluster.gateway().expect("it has one").to_string();
+    wait_for(&format!("an answer of the {which}"), OVER, || match ask(&gateway, "/shop/which") {
+        said if said == which => Ok(()),
+        other => Err(other),
+    });
+}
+
+#[test]
+fn revisions_whose_servers_want_one_port_run_side_by_side_in_containers() {
+    let Some(podman) = Podman::here() else { return };
+    podman.import_with(OWN_IMAGE, "second", &["WORKDIR /etc", OWN_COMMAND]);
+    let mut cluster = podman.builder(1).gateway().start();
+    let (model, serve) = (cluster.folder("model"), cluster.folder("serve"));
+    write_files(&model, &[("runyard.yaml", &judged("shop", "")), ("rows.csv", &judged_rows())]);
+    cluster.cli(&model, &["run", "--wait"]).exits(0);
+    let mut set = cluster.command(&serve, &["secrets", "set", "KEY"]);
+    let mut set = set.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("it starts");
+    set.stdin.take().expect("piped").write_all(b"owl feather").expect("written");
+    assert!(set.wait().expect("it ends").success());
+
+    write_files(
+        &serve,
+        &[("runyard.yaml", &(SERVE.replace("NAMED", IMAGE) + RUN.trim_start_matches('\n')))],
+    );
+    cluster.cli(&serve, &["run", "--wait"]).exits(0);
+    serves(&cluster, "first");
+    let log = cluster.cli(&serve, &["logs", "shop@1/replica[0]", "--no-follow"]);
+    assert!(log.stdout.contains("a key of 11, ***, at 0.0.0.0:80"), "{log}");
+
+    write_files(&serve, &[("runyard.yaml", &SERVE.replace("NAMED", OWN_IMAGE))]);
+    cluster.cli(&serve, &["run", "--wait"]).exits(0);
+    serves(&cluster, "second");
+    let log = cluster.cli(&serve, &["logs", "shop@2/replica[0]", "--no-follow"]);
+    assert!(log.stdout.contains("/etc"), "its image has a folder of its own: {log}");
+    assert_eq!(podman.containers().len(), 2, "the first is kept warm");
+
+    // Where they are reached is known to the next agent, too.
+    cluster.kill("node-1");
+    cluster.start("node-1");
+    cluster.wait_nodes("ready", 1);
+    serves(&cluster, "second");
+    let way = ["port-forward", "shop@2/replica[0]", "0:80"];
+    let mut forward = cluster.cli_begun(&serve, &way);
+    let mut told = String::new();
+    let stdout = forward.stdout.take().expect("piped");
+    BufReader::new(stdout).read_line(&mut told).expect("a line");
+    let here = told.split(' ').next().expect("an address");
+    assert_eq!(ask(here, "/which"), "second", "{told}");
+
+    cluster.cli(&serve, &["rollback", "shop", "--reason", "it is dull"]).exits(0);
+    serves(&cluster, "first");
+    cluster.cli(&serve, &["deploy", "rm", "shop", "--yes"]).exits(0);
+    wait_for("no container", OVER, || match podman.containers() {
+        left if left.is_empty() => Ok(()),
+        left => Err(left.join(", ")),
+    });
+}

@@ -1,0 +1,90 @@
+//! Files to and from workers, by `cp` and by ssh.
+
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+
+use super::*;
+
+fn text(path: &Path) -> String {
+    fs_err::read_to_string(path).expect("text")
+}
+
+#[test]
+fn a_folder_is_copied_there_and_back() {
+    let (cluster, run) = running(PIPELINE);
+    let desk = cluster.folder("desk");
+    write_files(
+        &desk,
+        &[("data/a/one", "1\n"), ("data/two words", "2\n"), ("tool", "#!/bin/sh\n")],
+    );
+    symlink("a/one", desk.join("data/link")).expect("linked");
+    fs_err::set_permissions(desk.join("tool"), std::fs::Permissions::from_mode(0o755))
+        .expect("set");
+    let cp = |from: &str, to: &str| cluster.cli(&desk, &["cp", from, to]);
+    let there = |path: &str| format!("{run}:{path}");
+
+    cp("data", &there("sent")).exits(0);
+    cp("tool", &there("sent")).exits(0);
+    let script = "cat sent/link 'sent/two words' && test -L sent/link && test -x sent/tool && ls -A . | grep runyard-cp";
+    let seen = cluster.cli(&desk, &["exec", &run, "sh", "-c", script]).exits(1);
+    assert_eq!(seen.stdout, "1\n2\n", "{seen}");
+
+    cp(&there("sent"), "back").exits(0);
+    assert_eq!(
+        (text(&desk.join("back/a/one")), text(&desk.join("back/two words"))),
+        ("1\n".into(), "2\n".into())
+    );
+    assert!(desk.join("back/link").is_symlink());
+    fs_err::create_dir(desk.join("in")).expect("made");
+    cp(&there("mark"), "in").exits(0);
+    assert_eq!(text(&desk.join("in/mark")), "here\n");
+
+    // What is there stays; what is not is told.
+    let taken = cp(&there("sent"), "back/").exits(0);
+    assert!(desk.join("back/sent/tool").exists(), "{taken}");
+    let taken = cp(&there("sent"), "back").exits(6);
+    assert!(taken.stderr.contains("there is a folder back/sent already"), "{taken}");
+    let taken = cp("data", &there(".")).exits(0);
+    let again = cp("data", &there(".")).exits(1);
+    assert!(again.stderr.contains("there is a folder ./data already"), "{taken}{again}");
+    let missing = cp(&there("nothing"), "x").exits(1);
+    assert!(missing.stderr.contains("nothing"), "{missing}");
+    assert!(!desk.join("x").exists());
+    cp("data", "other").exits(3);
+    let left = fs_err::read_dir(&desk).expect("listed").flatten().map(|entry| entry.file_name());
+    assert!(!left.into_iter().any(|name| name.to_string_lossy().contains("runyard-cp")));
+}
+
+#[test]
+fn ssh_and_scp_get_there() {
+    let found = |program: &str| {
+        let script = format!("PATH=$PATH:/usr/sbin command -v {program}");
+        Command::new("sh").args(["-c", &script]).stdout(Stdio::null()).status()
+    };
+    if !["ssh", "sshd", "ssh-keygen"].iter().all(|one| found(one).is_ok_and(|is| is.success())) {
+        return runyard_harness::skip("OpenSSH's client and server are not installed");
+    }
+    let (cluster, run) = running(PIPELINE);
+    let desk = cluster.folder("desk");
+    let entry = cluster.cli(&desk, &["ssh-config", &run]).exits(0);
+    write_files(&desk, &[("config", &entry.stdout), ("letter", "to the stage\n")]);
+    let host = "long-1-wait-1-0";
+    let call = |program: &str, args: &[&str]| {
+        let called = cluster.command(&desk, &[]);
+        let mut command = Command::new(program);
+        command.args(["-F", "config"]).args(args).current_dir(&desk).stdin(Stdio::null());
+        for (name, value) in called.get_envs() {
+            value.map(|value| command.env(name, value));
+        }
+        let output = command.output().expect("it starts");
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned(), said)
+    };
+    let (code, shown, said) = call("ssh", &[host, "echo $RUNYARD_STAGE; exit 9"]);
+    assert_eq!((code, shown.as_str()), (Some(9), "wait\n"), "{said}\n{}", entry.stdout);
+    let place = format!("{host}:/tmp/letter");
+    let (code, _, said) = call("scp", &["letter", &place]);
+    assert_eq!(code, Some(0), "{said}");
+    let read = cluster.cli(&desk, &["exec", &run, "cat", "/tmp/letter"]).exits(0);
+    assert_eq!(read.stdout, "to the stage\n");
+}

@@ -1,0 +1,40 @@
+//! End-to-end tests: real coordinator and agent processes, driven through the command line.
+//!
+//! They are one binary so that their waits overlap. A test that saturates the host starts with
+//! `runyard_harness::exclusive_host()`, and runs while no other test has a cluster.
+
+mod archive;
+mod auto_rollback;
+mod backup;
+mod checkpoints;
+mod cluster;
+mod containers;
+mod contracts;
+mod demo;
+mod dev;
+mod digits;
+mod exec;
+mod faults;
+mod gangs;
+mod gpus;
+mod install;
+mod linearizable;
+mod monitoring;
+mod network;
+mod onboarding;
+mod overload;
+mod placement;
+mod power_loss;
+mod rollouts;
+mod secrets;
+mod smoke;
+mod startup;
+mod status_page;
+mod upgrade;
+
+/// Returns cargo's directory for test data that is kept between runs.
+///
+/// Symlinks are resolved, as the product resolves them in the paths that it prints and passes to its children.
+fn target_tmpdir() -> std::path::PathBuf {
+    fs_err::canonicalize(env!("CARGO_TARGET_TMPDIR")).expect("cargo creates the directory")
+}

@@ -1,0 +1,69 @@
+//! F14: links that work in one direction, and two coordinators that hear each other only through a third.
+
+use std::time::{Duration, Instant};
+
+use runyard_harness::{Group, wait_for, with_network};
+
+use super::{OVER, SHORT, others, repository, start};
+
+/// One for whoever can't lead any more, and one more.
+const ELECTIONS_MAX: u64 = 2;
+/// A leader that stays so long is one that lasts.
+const LASTS: Duration = Duration::from_secs(8);
+
+/// Lets the links fail, and waits for a leader that lasts; new work is done meanwhile.
+fn settles(group: &Group, what: &str, fail: impl FnOnce()) {
+    let short = repository(group, "short", SHORT);
+    let before = group.term();
+    let at = Instant::now();
+    fail();
+    let run = group.submit(&short);
+    println!("{what}: writes were out for {:?}", at.elapsed());
+    let mut last = (String::new(), 0, Instant::now());
+    wait_for("a leader that lasts", OVER, || {
+        let now = (group.leader(), group.term());
+        if now != (last.0.clone(), last.1) {
+            last = (now.0, now.1, Instant::now());
+        }
+        let since = last.2.elapsed();
+        if since >= LASTS { Ok(()) } else { Err(format!("{last:?}")) }
+    });
+    let elections = last.1 - before;
+    assert!(elections <= ELECTIONS_MAX, "{what}: {elections} elections");
+    group.wait_state(&run, "succeeded");
+    // Each coordinator that is asked finds its way, or sends its caller to another one.
+    group.network().heal();
+    group.wait_in_step();
+}
+
+#[test]
+#[ignore = "long: watches several link failures for 8 s each"]
+fn f14_links_that_fail_in_one_direction_or_in_part_leave_a_leader_that_lasts() {
+    with_network(|network| {
+        let group = start(network, 1);
+        let network = group.network();
+        let leader = group.leader();
+        let others_of = others(&group, &leader);
+        settles(&group, "a follower hears nothing of its leader", || {
+            network.cut_one_way(&leader, &others_of[0]);
+        });
+        let leader = group.leader();
+        let others_of = others(&group, &leader);
+        settles(&group, "a leader hears nobody", || {
+            others_of.iter().for_each(|other| network.cut_one_way(other, &leader));
+        });
+        let leader = group.leader();
+        let others_of = others(&group, &leader);
+        settles(&group, "a leader is heard by nobody", || {
+            others_of.iter().for_each(|other| network.cut_one_way(&leader, other));
+        });
+        let leader = group.leader();
+        let others_of = others(&group, &leader);
+        settles(&group, "a bridge whose end leads", || network.cut(&leader, &others_of[0]));
+        let leader = group.leader();
+        let others_of = others(&group, &leader);
+        settles(&group, "a bridge whose middle leads", || {
+            network.cut(&others_of[0], &others_of[1]);
+        });
+    });
+}

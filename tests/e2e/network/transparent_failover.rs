@@ -1,0 +1,82 @@
+//! F12, F13: who uses what runs does not see that a leader is lost.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use runyard_harness::{
+    Group, SERVED, Surroundings, http_get, judged, judged_rows, wait_for, with_network, write_files,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{BINARY, LONG, OVER, done_in_one_go, hosts, no_gap, repository, wait_ready};
+
+const PORT: u16 = 8_080;
+/// Of each agent; each is on a host of its own.
+const OFFER: [&str; 6] = ["--simulate-gpus", "1", "--cpus", "2", "--gateway", "0.0.0.0:8080"];
+
+/// Loses the leader in one way, waits for another one, and has it back.
+fn lose_leader(group: &mut Group, way: &str) {
+    let lost = group.leader();
+    match way {
+        "kill" => group.kill(&lost),
+        "stop" => group.signal(&lost, Signal::SIGSTOP),
+        _ => {
+            let others = hosts(group).into_iter().filter(|host| *host != lost);
+            others.for_each(|other| group.network().cut(&lost, &other));
+        }
+    }
+    wait_for("another leader", OVER, || match group.leader() {
+        // What the others knew before, if they were asked in between.
+        same if same == lost => Err(same),
+        _ => Ok(()),
+    });
+    match way {
+        "kill" => group.begin(&lost),
+        "stop" => group.signal(&lost, Signal::SIGCONT),
+        _ => group.network().heal(),
+    }
+    group.wait_in_step();
+}
+
+#[test]
+fn f12_f13_served_models_and_followed_logs_do_not_see_that_a_leader_is_lost() {
+    with_network(|network| {
+        let offer = OFFER.map(str::to_owned).to_vec();
+        let surroundings =
+            Surroundings { network: Some(network), offer, ..Surroundings::default() };
+        let mut group = Group::start_in(surroundings, BINARY, 3, 1);
+        let served = repository(&group, "served", &judged("served", SERVED));
+        write_files(&served, &[("rows.csv", &judged_rows())]);
+        group.cli(&served, &["run", "--wait"]).exits(0);
+        let run = group.submit(&repository(&group, "long", LONG));
+        group.wait_state(&run, "running");
+        let follower = group.cli_begun(group.root(), &["logs", &run, "--follow"]);
+
+        let gateway = SocketAddr::new(group.network().address("node-1"), PORT);
+        let over = CancellationToken::new();
+        std::thread::scope(|scope| {
+            let asks = scope.spawn(|| {
+                let mut asked = 0;
+                while !over.is_cancelled() {
+                    let (status, _) = http_get(gateway, "/served/rows.csv");
+                    assert_eq!(status, 200, "request {asked}");
+                    asked += 1;
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+                asked
+            });
+            // Also when the test fails: the scope waits for the one who asks.
+            let lasts = over.clone().drop_guard();
+            ["kill", "stop", "cut"].into_iter().for_each(|way| lose_leader(&mut group, way));
+            wait_ready(&group);
+            drop(lasts);
+            println!("{} requests were answered", asks.join().expect("each by the model"));
+        });
+
+        group.hold().release();
+        done_in_one_go(&group, &run);
+        let followed = follower.wait_with_output();
+        no_gap(&String::from_utf8_lossy(&followed.stdout));
+    });
+}

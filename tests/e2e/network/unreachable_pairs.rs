@@ -1,0 +1,32 @@
+//! Hosts that reach the coordinators and not each other: no gang spans them, and whoever looks is told why.
+
+use runyard_harness::{Group, Surroundings, wait_for, with_network};
+
+use super::{BINARY, OVER, repository};
+
+const PAIR: &str = "version: 1\nname: pair\nstages:\n  train: { run: 'true', nodes: 2 }\n";
+
+#[test]
+fn a_gang_waits_while_a_firewall_stands_between_its_hosts_and_everybody_is_told() {
+    with_network(|mut network| {
+        let hosts = ["node-1", "node-2"].map(|host| network.plug_in(host));
+        network.cut("node-1", "node-2");
+        let surroundings = Surroundings { network: Some(network), ..Surroundings::default() };
+        let group = Group::start_in(surroundings, BINARY, 1, 2);
+        let says = |words: &[&str], what: &str| {
+            wait_for(&format!("`{}` to say why", words.join(" ")), OVER, || {
+                let said = group.cli(group.root(), words);
+                if said.stdout.contains(what) { Ok(()) } else { Err(said.to_string()) }
+            });
+        };
+        let why = format!("node-1 can't reach it at {}: no answer", hosts[1]);
+        says(&["events", "node-2"], &format!("is in no gang: {why}"));
+        says(&["nodes", "get", "node-2"], &format!("no gang spans it: {why}"));
+        let run = group.submit(&repository(&group, "pair", PAIR));
+        says(&["why", &run, "-o", "json"], &format!("in no gang, as {why}"));
+
+        // It is tried again by itself.
+        group.network().heal();
+        group.wait_state(&run, "succeeded");
+    });
+}

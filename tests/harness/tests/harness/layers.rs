@@ -1,0 +1,208 @@
+//! Who may depend on whom. The table is the design's; an arrow that is not in it fails here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+
+/// The crates of the project that each may use.
+fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
+    BTreeMap::from([
+        ("runyard-types", &[] as &[&str]),
+        ("runyard-proto", &["runyard-types"]),
+        ("runyard-pipeline", &["runyard-types"]),
+        ("runyard-evaluation", &["runyard-types"]),
+        ("runyard-transport", &["runyard-proto", "runyard-types"]),
+        ("runyard-telemetry", &["runyard-proto"]),
+        ("runyard-blobs", &["runyard-transport", "runyard-proto", "runyard-types"]),
+        ("runyard-state", &["runyard-pipeline", "runyard-evaluation", "runyard-types"]),
+        ("runyard-scheduler", &["runyard-types"]),
+        ("runyard-tuning", &["runyard-types"]),
+        ("runyard-consensus", &[]),
+        (
+            "runyard-server",
+            &[
+                "runyard-state",
+                "runyard-scheduler",
+                "runyard-tuning",
+                "runyard-consensus",
+                "runyard-pipeline",
+                "runyard-evaluation",
+                "runyard-blobs",
+                "runyard-telemetry",
+                "runyard-transport",
+                "runyard-proto",
+                "runyard-types",
+            ],
+        ),
+        ("runyard-devices", &["runyard-types"]),
+        ("runyard-runtime", &["runyard-blobs", "runyard-types"]),
+        (
+            "runyard-gateway",
+            &["runyard-evaluation", "runyard-blobs", "runyard-transport", "runyard-types"],
+        ),
+        (
+            "runyard-daemon",
+            &[
+                "runyard-devices",
+                "runyard-runtime",
+                "runyard-gateway",
+                "runyard-blobs",
+                "runyard-telemetry",
+                "runyard-transport",
+                "runyard-pipeline",
+                "runyard-evaluation",
+                "runyard-proto",
+                "runyard-types",
+            ],
+        ),
+        (
+            "runyard",
+            &[
+                "runyard-server",
+                "runyard-daemon",
+                "runyard-pipeline",
+                "runyard-evaluation",
+                "runyard-blobs",
+                "runyard-transport",
+                "runyard-proto",
+                "runyard-types",
+            ],
+        ),
+    ])
+}
+
+/// What the pure crates must not depend on, directly.
+const IMPURE: &[&str] = &[
+    "tokio",
+    "tonic",
+    "sled",
+    "fs-err",
+    "nix",
+    "rand",
+    "hyper",
+    "axum",
+    "ulid-generator",
+    "tempfile",
+    "reqwest",
+    "tracing",
+];
+const PURE: &[&str] = &[
+    "runyard-types",
+    "runyard-pipeline",
+    "runyard-evaluation",
+    "runyard-state",
+    "runyard-scheduler",
+    "runyard-tuning",
+];
+
+/// The README's first command names no program, and there are several.
+#[test]
+fn cargo_run_is_the_command_line() {
+    let packages = packages();
+    let cli = packages.iter().find(|package| package["name"] == "runyard").expect("the CLI");
+    assert_eq!(cli["default_run"], "runyard");
+}
+
+/// Features that make what only tests need.
+const FOR_TESTS: [&str; 1] = ["next-version"];
+
+#[test]
+fn a43_what_is_only_for_tests_is_in_no_program_by_default() {
+    let mut known = BTreeSet::new();
+    for package in packages() {
+        let features = package["features"].as_object().expect("features");
+        known.extend(features.keys().cloned());
+        let mut open = vec!["default".to_owned()];
+        while let Some(feature) = open.pop() {
+            let name = &package["name"];
+            assert!(!FOR_TESTS.iter().any(|bad| feature.ends_with(bad)), "{name} has {feature}");
+            let more = features.get(&feature).and_then(|more| more.as_array());
+            open.extend(
+                more.into_iter().flatten().filter_map(|one| Some(one.as_str()?.to_owned())),
+            );
+        }
+        for dependency in package["dependencies"].as_array().expect("dependencies") {
+            let asked = dependency["features"].as_array().into_iter().flatten();
+            let bad: Vec<_> = asked.filter(|one| FOR_TESTS.iter().any(|bad| *one == bad)).collect();
+            assert!(bad.is_empty(), "{} of {}: {bad:?}", dependency["name"], package["name"]);
+        }
+    }
+    assert!(FOR_TESTS.iter().all(|name| known.contains(*name)), "{known:?}");
+    // With assertions, bugs can be put in on purpose.
+    let workspace = include_str!("../../../../Cargo.toml");
+    assert!(!workspace.contains("debug-assertions"), "releases are built without, as by default");
+}
+
+/// The workspace's crates, as cargo describes them.
+fn packages() -> Vec<serde_json::Value> {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    metadata["packages"].as_array().expect("packages").clone()
+}
+
+/// The normal dependencies of each crate of the workspace.
+fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
+    packages()
+        .iter()
+        .map(|package| {
+            let names = package["dependencies"]
+                .as_array()
+                .expect("dependencies")
+                .iter()
+                .filter(|dependency| dependency["kind"].is_null())
+                .map(|dependency| dependency["name"].as_str().expect("a name").to_owned())
+                .collect();
+            (package["name"].as_str().expect("a name").to_owned(), names)
+        })
+        .collect()
+}
+
+#[test]
+fn every_arrow_points_the_right_way() {
+    let allowed = allowed();
+    let tests = [
+        "runyard-fake-driver",
+        "runyard-harness",
+        "runyard-simulation",
+        "runyard-bench",
+        "runyard-linearizability",
+        "runyard-soak",
+        "runyard-testkit",
+    ];
+    let mut wrong = Vec::new();
+    for (name, dependencies) in dependencies() {
+        if tests.contains(&name.as_str()) {
+            continue;
+        }
+        let Some(allowed) = allowed.get(name.as_str()) else {
+            wrong.push(format!("{name} is not in the table of rooms"));
+            continue;
+        };
+        for dependency in
+            dependencies.iter().filter(|d| *d == "runyard" || d.starts_with("runyard-"))
+        {
+            if !allowed.contains(&dependency.as_str()) {
+                wrong.push(format!("{name} must not depend on {dependency}"));
+            }
+        }
+    }
+    assert_eq!(wrong, Vec::<String>::new());
+}
+
+#[test]
+fn pure_rooms_have_no_io_clock_or_randomness() {
+    let dependencies = dependencies();
+    let mut wrong = Vec::new();
+    for &name in PURE {
+        for dependency in &dependencies[name] {
+            if IMPURE.contains(&dependency.as_str()) {
+                wrong.push(format!("{name} is pure and must not depend on {dependency}"));
+            }
+        }
+    }
+    assert_eq!(wrong, Vec::<String>::new());
+}

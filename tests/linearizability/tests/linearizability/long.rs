@@ -1,0 +1,153 @@
+//! A long history of many clients is decided, and one wrong answer in it is found.
+
+use std::time::Duration;
+
+use crate::dice::Dice;
+use crate::workload::Workload;
+use runyard_linearizability::{Answer, Call, End, Event, History, Limits, Recorder};
+
+/// 30 s of 16 clients at 100 calls a second, some of them lost while nobody leads.
+fn workload(seed: u64, tells_revisions: bool) -> Workload {
+    let (clients, calls_per_second) = (16, 100);
+    Workload { seed, seconds: 30, clients, calls_per_second, aliases: 4, tells_revisions }
+}
+
+fn limits() -> Limits {
+    // On a busy machine; alone it takes some milliseconds.
+    Limits { time: Duration::from_secs(120), ..Limits::default() }
+}
+
+#[test]
+fn a_long_history_is_valid() {
+    for seed in 1..=10 {
+        for tells_revisions in [true, false] {
+            let history = workload(seed, tells_revisions).play();
+            let lost =
+                history.events.iter().filter(|event| matches!(event.end, End::Unknown { .. }));
+            assert!(history.events.len() >= 2_000 && lost.count() >= 5, "seed {seed}: too little");
+            let report = history.check(limits());
+            assert!(report.is_valid(), "seed {seed}: {report}");
+        }
+    }
+}
+
+/// Answers of the past, given again: what a leader says that does not know of its successor.
+#[test]
+fn one_stale_answer_in_a_long_history_is_found() {
+    for seed in 1..=10 {
+        let mut history = workload(seed, true).play();
+        let mut dice = Dice(seed);
+        let (old, new) = stale_pair(&history, &mut dice);
+        let stale = history.events[old].end.clone();
+        match (&mut history.events[new].end, stale) {
+            (End::Answered { answer, .. }, End::Answered { answer: stale, .. }) => *answer = stale,
+            _ => unreachable!("both were answered"),
+        }
+        let report = history.check(limits());
+        let [(_, clash)] = &report.invalid[..] else { panic!("seed {seed}: {report}") };
+        assert_eq!(clash.culprit, new, "seed {seed}: {report}");
+        assert!((1..=3).contains(&clash.with.len()), "seed {seed}: {report}");
+        println!("{report}");
+    }
+}
+
+/// Two reads of an alias, with an acknowledged move of it between them.
+fn stale_pair(history: &History, dice: &mut Dice) -> (usize, usize) {
+    let answered = |event: &Event| match event.end {
+        End::Answered { at_ns, .. } => at_ns,
+        End::Unknown { .. } | End::Failed { .. } => u64::MAX,
+    };
+    loop {
+        let moved = dice.pick(&history.events);
+        let Call::SetAlias { alias, .. } = &moved.call else { continue };
+        let read = Call::ReadAlias { alias: alias.clone() };
+        let is_read = |event: &Event| event.call == read && answered(event) < u64::MAX;
+        let before = |event: &Event| is_read(event) && answered(event) < moved.called_at_ns;
+        let after = |event: &Event| is_read(event) && event.called_at_ns > answered(moved);
+        let before = history.events.iter().rposition(before);
+        if let Some(pair) = before.zip(history.events.iter().position(after)) {
+            return pair;
+        }
+    }
+}
+
+/// So many writes at once can be ordered in more ways than anybody can try.
+#[test]
+fn what_takes_too_long_is_not_guessed() {
+    let alias = || "digits@champion".to_owned();
+    let event = |client, call, called_at_ns, at_ns, answer| Event {
+        client,
+        call,
+        called_at_ns,
+        end: End::Answered { at_ns, answer },
+    };
+    let write = |version: u32| {
+        let call = Call::SetAlias { alias: alias(), version: Some(version.into()) };
+        event(version, call, 0, 10 + u64::from(version), Answer::Moved { revision: None })
+    };
+    let mut events: Vec<Event> = (1..=60).map(write).collect();
+    let nothing = Answer::Alias { version: None, revision: None };
+    events.push(event(0, Call::ReadAlias { alias: alias() }, 100, 110, nothing));
+    let limits = Limits { time: Duration::from_millis(100), memory_bytes: 1 << 20, ..limits() };
+    let history = History { events };
+    let report = history.check(limits);
+    assert_eq!((report.invalid.len(), report.timed_out.len()), (0, 1), "{report}");
+    assert!(!report.is_valid());
+}
+
+#[test]
+fn what_is_recorded_is_read_again() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("history.jsonl");
+    let recorder = Recorder::create(&path).expect("a new file");
+    std::thread::scope(|scope| {
+        for client in 0..8u32 {
+            let recorder = recorder.clone();
+            scope.spawn(move || {
+                let alias = format!("digits@{client}");
+                for version in 1..=100 {
+                    let call = Call::SetAlias { alias: alias.clone(), version: Some(version) };
+                    let pending = recorder.begin(client, &call);
+                    match version % 10 {
+                        0 => pending.unknown("the connection was lost"),
+                        1 => pending.failed("nobody leads"),
+                        2 => drop(pending),
+                        _ => pending.answer(Answer::Moved { revision: Some(version) }),
+                    }
+                }
+            });
+        }
+    });
+    recorder.finish().expect("all was written");
+
+    let history = History::read(&path).expect("a history");
+    assert_eq!(history.events.len(), 800);
+    for client in 0..8 {
+        let own: Vec<_> = history.events.iter().filter(|event| event.client == client).collect();
+        for (event, version) in own.iter().zip(1..) {
+            let alias = format!("digits@{client}");
+            assert_eq!(event.call, Call::SetAlias { alias, version: Some(version) });
+            let is_as_told = match (&event.end, version % 10) {
+                (End::Unknown { why }, 0) => why == "the connection was lost",
+                (End::Failed { why }, 1) => why == "nobody leads",
+                (End::Unknown { why }, 2) => why.is_empty(),
+                (End::Answered { at_ns, answer }, _) => {
+                    *at_ns >= event.called_at_ns
+                        && *answer == Answer::Moved { revision: Some(version) }
+                }
+                _ => false,
+            };
+            assert!(is_as_told, "{event:?}");
+        }
+    }
+    assert!(history.check(limits()).is_valid());
+
+    // A recorder that was killed leaves half a line; what was whole is still read.
+    let text = fs_err::read(&path).expect("bytes");
+    let cut = History::read_from(&text[..text.len() - 5]).expect("a history");
+    assert_eq!(cut.events.len(), 800);
+    let first = &text[..text.iter().position(|byte| *byte == b'\n').expect("a line") + 1];
+    let other = String::from_utf8_lossy(first).replace("\"version\":1", "\"version\":2");
+    let refused = History::read_from(other.as_bytes()).expect_err("another version");
+    assert!(refused.to_string().contains("version 2"), "{refused}");
+}

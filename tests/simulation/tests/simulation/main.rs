@@ -1,0 +1,5 @@
+//! Tests that run the deterministic simulation.
+
+mod planted;
+mod regressions;
+mod seeds;

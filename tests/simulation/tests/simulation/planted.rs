@@ -1,0 +1,41 @@
+//! Bugs that are planted are found, each by a seed that holds without it.
+
+use runyard_simulation::planted::{NAMES, plant, weed};
+use runyard_simulation::{Options, run};
+
+/// Most are found by one of the first ten.
+const SEEDS_MAX: u64 = 100;
+/// Few histories show these. `--planted all` looks for them, too, for longer than a test may take.
+const RARE: [&str; 4] = ["stale-read", "double-placement", "suffix-kept", "ungated-change"];
+
+/// A bug is planted for the thread that plays.
+fn is_found(name: &str) -> bool {
+    (0..SEEDS_MAX).any(|seed| {
+        let options = Options { seed, steps: 15_000, ..Options::default() };
+        assert!(plant(name), "{name} can be planted");
+        let broken = run(options).is_err();
+        weed();
+        broken && run(options).is_ok()
+    })
+}
+
+#[test]
+fn the_first_planted_bug_is_found() {
+    let name = NAMES.into_iter().find(|name| !RARE.contains(name)).expect("a planted bug");
+    assert!(is_found(name), "{name} was not found by {SEEDS_MAX} seeds");
+}
+
+#[test]
+#[ignore = "long: searches up to 100 seeds for each planted bug"]
+fn every_planted_bug_is_found_that_shows_soon() {
+    let names = NAMES.into_iter().filter(|name| !RARE.contains(name));
+    let missed: Vec<&str> = std::thread::scope(|scope| {
+        let looks: Vec<_> = names.map(|name| (name, scope.spawn(move || is_found(name)))).collect();
+        let missed = looks.into_iter().filter_map(|(name, look)| {
+            let found = look.join().expect("a history that breaks does not panic");
+            (!found).then_some(name)
+        });
+        missed.collect()
+    });
+    assert!(missed.is_empty(), "not found by {SEEDS_MAX} seeds: {missed:?}");
+}

@@ -1,0 +1,117 @@
+//! A minute's worth of histories; `cargo run --profile simulation -p runyard-simulation -- --seconds 600` looks further.
+
+use runyard_simulation::{Kind, Kinds, Options, Summary, run};
+
+const STEPS: u64 = 15_000;
+/// Histories that are played whatever is met in them.
+const SEEDS: u64 = 30;
+/// By then all that can happen must have.
+const SEEDS_MAX: u64 = 300;
+
+fn scale() -> u64 {
+    std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
+}
+
+/// What the histories must have held between them, or they prove little.
+fn met(total: &Summary) -> [(&'static str, u64); 41] {
+    [
+        ("coordinators crashed", total.coordinator_crashes),
+        ("elections", total.elections),
+        ("snapshots sent", total.snapshots),
+        ("reads", total.reads),
+        ("runs archived", total.archived),
+        ("pauses", total.pauses),
+        ("attempts lost with their nodes", total.lost),
+        ("attempts kept", total.kept),
+        ("attempts placed ahead", total.chained),
+        ("attempts given back", total.given_back),
+        ("attempts that went on from a checkpoint", total.resumed),
+        ("exclusive stages that stopped by themselves", total.expired),
+        ("models promoted", total.promoted),
+        ("aliases moved by hand", total.overridden),
+        ("changes that came again", total.answered_again),
+        ("revisions deployed", total.deployed),
+        ("revisions that followed an override", total.followed),
+        ("deploy stages without the role", total.not_deployed),
+        ("rollbacks by people", total.rolled_back),
+        ("rollbacks to what never served", total.never_served),
+        ("rollbacks by gateways", total.latched),
+        ("revisions started anew", total.started_anew),
+        ("aliases moved back", total.moved_back),
+        ("secrets replaced", total.secrets_replaced),
+        ("secrets removed", total.secrets_removed),
+        ("secrets given", total.secrets_given),
+        ("secrets refused", total.secrets_refused),
+        ("secrets in snapshots that were sent", total.secrets_fetched),
+        ("secrets in backups that were restored", total.secrets_restored),
+        ("nodes drained", total.drained),
+        ("nodes planned to be away", total.maintained),
+        ("attempts that gave way", total.preempted),
+        ("slow disks", total.slow),
+        ("leaders that left leading to others for that", total.handed_over),
+        ("bits flipped", total.rotten),
+        ("damaged coordinators replaced", total.replaced),
+        ("coordinators whose place another took", total.relieved),
+        ("upgrades ended", total.finalized),
+        ("coordinators with too old a program", total.outdated),
+        ("groups that went on with one", total.recovered),
+        ("backups restored", total.restored),
+    ]
+}
+
+#[test]
+fn invariants_hold_under_faults_for_the_first_seeds() {
+    for seed in 0..4 {
+        if let Err(broken) = run(Options { seed, steps: STEPS, ..Options::default() }) {
+            panic!("{broken}");
+        }
+    }
+}
+
+/// The same seeds on every machine, however fast it is.
+#[test]
+#[ignore = "long: 30 to 300 seeds"]
+fn what_must_hold_holds_under_faults_and_rest_follows() {
+    let mut total = Summary::default();
+    for seed in 0..SEEDS_MAX * scale() {
+        if seed >= SEEDS * scale() && met(&total).iter().all(|(_, times)| *times > 0) {
+            return;
+        }
+        match run(Options { seed, steps: STEPS, ..Options::default() }) {
+            Ok(summary) => total.add(&summary),
+            Err(broken) => panic!("{broken}"),
+        }
+    }
+    panic!("something never happened: {:?}", met(&total));
+}
+
+/// Only disks are slow here, or stand still for minutes, and never those of a majority: none of those who wait for theirs leads
+/// for long.
+#[test]
+fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
+    let without = Kinds::all_but(Kind::Slow);
+    for seed in 0..SEEDS_MAX {
+        let options = Options { seed, steps: 4_000, without, fault_ms: Some(500), trace: false };
+        match run(options) {
+            Ok(summary) if summary.handed_over > 0 => return,
+            Ok(_) => {}
+            Err(broken) => panic!("{broken}"),
+        }
+    }
+    panic!("no leader had a slow disk");
+}
+
+#[test]
+fn a_seed_replays_to_the_last_byte() {
+    // Up to the first history in which secrets are sealed.
+    for seed in 4_711..4_711 + SEEDS_MAX {
+        let options = Options { seed, steps: 3_000, ..Options::default() };
+        let first = run(options).expect("nothing breaks");
+        let again = run(options).expect("nothing breaks");
+        assert_eq!(first, again);
+        if first.secrets_replaced > 0 {
+            return;
+        }
+    }
+    panic!("no history had secrets");
+}
