@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use runyard_server::{
-    Ended, EnterError, GivenAuthority, InitError, ServerConfig, ServerError, Started,
+    Ended, EnterError, GivenAuthority, InitError, NodeTimeouts, ServerConfig, ServerError, Started,
 };
-use runyard_types::ByteSize;
+use runyard_types::{ByteSize, DurationMs};
 
 use super::agent::{go_on_as, own_program, size, split_join};
 use super::dev::signals;
@@ -96,6 +96,16 @@ struct Serve {
     /// Where other coordinators are answered, once there may be any; port 0 takes a free one
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7444")]
     peer_listen: SocketAddr,
+    /// Mark a node unreachable after this long without a heartbeat, from 5s to 10m [default: 10s]
+    #[arg(long, value_name = "DURATION", value_parser = duration, env = "RUNYARD_NODE_UNREACHABLE_AFTER", hide_env_values = true)]
+    node_unreachable_after: Option<DurationMs>,
+    /// Mark an unreachable node lost after this much more time, from 5s to 24h [default: 2m]
+    #[arg(long, value_name = "DURATION", value_parser = duration, env = "RUNYARD_NODE_LOST_AFTER", hide_env_values = true)]
+    node_lost_after: Option<DurationMs>,
+}
+
+fn duration(text: &str) -> std::result::Result<DurationMs, String> {
+    DurationMs::parse(text).map_err(|error| error.to_string())
 }
 
 /// Does what the verb says.
@@ -183,6 +193,8 @@ async fn enter(dir: &Path, join: &str, env: &Env) -> Result<Exit> {
 
 async fn serve(args: Serve, env: &Env) -> Result<Exit> {
     keep_memory_private();
+    let node_timeouts = NodeTimeouts::new(args.node_unreachable_after, args.node_lost_after)
+        .map_err(|error| Error::usage(error.to_string()).help(error.remedy()))?;
     let dir = args.dir.resolve()?;
     // Its log is whole at any moment, and agents are not its children.
     let stop = signals::stop_on_signals(true)?;
@@ -202,6 +214,7 @@ async fn serve(args: Serve, env: &Env) -> Result<Exit> {
         memory_bytes: args.memory.map(ByteSize::get),
         blobs: args.blobs,
         peer_listen: args.peer_listen,
+        node_timeouts,
     };
     let manager = Manager::from_environment();
     // One that begins anew is expected to live already.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Audit;
 use crate::backup::{SealingKey, clear_unfinished};
+use crate::node_timeouts::NodeTimeouts;
 
 /// The size of a log segment; two are always there.
 const SEGMENT_BYTES: u64 = 8 << 20;
@@ -35,6 +36,8 @@ pub struct ServerConfig {
     pub blobs: Option<PathBuf>,
     /// The address for other coordinators, of one that shares its blobs.
     pub peer_listen: std::net::SocketAddr,
+    /// When a silent node becomes unreachable, and when lost, while this coordinator leads.
+    pub node_timeouts: NodeTimeouts,
 }
 
 /// Why a directory was not made, or not read.

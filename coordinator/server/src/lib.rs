@@ -25,6 +25,7 @@ mod load;
 mod logs;
 mod moving;
 mod neighbours;
+mod node_timeouts;
 mod peers;
 mod place;
 mod readers;
@@ -55,6 +56,7 @@ pub use backup::{
 pub use certificate::RenewError;
 pub use commit::{COMMIT, VERSION};
 pub use config::{GivenAuthority, InitError, Initialised, ServerConfig, init, init_under};
+pub use node_timeouts::{NodeTimeoutError, NodeTimeouts};
 pub use peers::{EnterError, Entered, SharedError, enter};
 pub use reconcile::gate_child::gate_child_main;
 pub use run::{Ended, ServerError, Started, start};

@@ -16,6 +16,7 @@ use runyard_types::{DeploymentName, NodeName, ProjectName, WorkerKey};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use crate::node_timeouts::NodeTimeouts;
 use crate::trend::Trends;
 
 /// Where messages to an agent go. In a box, for a place is kept for each of 32 of them.
@@ -129,6 +130,7 @@ impl fmt::Debug for Age {
 pub struct Live {
     inner: Mutex<Inner>,
     age: Age,
+    timeouts: NodeTimeouts,
     /// Moves whenever a report came, so that reconcilers wake.
     pub(crate) reports: watch::Sender<u64>,
 }
@@ -142,7 +144,18 @@ impl Live {
     /// The memory of a leader whose clock is not this machine's. `age_ms` never goes back.
     pub fn by(age_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         let age = Age(Box::new(age_ms));
-        Self { inner: Mutex::default(), age, reports: watch::Sender::new(0) }
+        let timeouts = NodeTimeouts::DEFAULT;
+        Self { inner: Mutex::default(), age, timeouts, reports: watch::Sender::new(0) }
+    }
+
+    /// Replaces the default liveness timeouts.
+    pub fn with_timeouts(self, timeouts: NodeTimeouts) -> Self {
+        Self { timeouts, ..self }
+    }
+
+    /// The liveness timeouts that this coordinator applies.
+    pub fn timeouts(&self) -> NodeTimeouts {
+        self.timeouts
     }
 
     /// For how long this process leads.

@@ -261,6 +261,7 @@ mod tests {
             memory_bytes: None,
             blobs: None,
             peer_listen: any,
+            node_timeouts: Default::default(),
         };
         let started = start(config, CancellationToken::new()).await.expect("it serves");
         let core = started.core();

@@ -34,6 +34,7 @@ use crate::expiry;
 use crate::live::Live;
 use crate::load::{Load, memory_limit};
 use crate::moving::Moving;
+use crate::node_timeouts::NodeTimeouts;
 use crate::peers::{Leader, Links, SharedError, Sharer};
 use crate::place::{forget, has_blobs, remembered};
 use crate::readmodel::ReadModel;
@@ -146,6 +147,7 @@ pub(crate) struct Base {
     guesses: Arc<Guesses>,
     tally: Arc<Tally>,
     moving: Arc<Moving>,
+    node_timeouts: NodeTimeouts,
     links: Option<Links>,
     /// Where other peers reach this one, if there are to be any.
     peer_address: Option<String>,
@@ -181,7 +183,7 @@ impl Base {
     fn core(&self) -> Core {
         Core {
             truth: self.truth.clone(),
-            live: Arc::new(Live::new()),
+            live: Arc::new(Live::new().with_timeouts(self.node_timeouts)),
             store: Arc::clone(&self.store),
             tails: Arc::default(),
             checkups: Arc::default(),
@@ -366,6 +368,7 @@ async fn try_start(
         moving: Arc::new(
             Moving::new(config.dir.clone(), config.peer_listen, stop.clone()).after(stayed),
         ),
+        node_timeouts: config.node_timeouts,
         links: way.as_ref().map(|way| way.links.clone()),
         peer_address: way.as_ref().map(|way| way.links.own().address.clone()),
     };

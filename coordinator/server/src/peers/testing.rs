@@ -22,6 +22,7 @@ pub(super) async fn serve(home: &Path, blobs: &Path, host: &str) -> Result<Start
         memory_bytes: None,
         blobs: Some(blobs.to_owned()),
         peer_listen: "127.0.0.1:0".parse().expect("an address"),
+        node_timeouts: Default::default(),
     };
     start(config, CancellationToken::new()).await
 }

@@ -12,18 +12,15 @@ use super::{Pass, drain, gangs, maintenance, upgrade};
 use crate::core::Core;
 use crate::errors::status;
 use crate::live::{Live, RevisionKey};
+use crate::node_timeouts::NodeTimeouts;
 use crate::session;
 
-/// Silence after which a node is unreachable.
-const UNREACHABLE_MS: u64 = 10_000;
-/// The same after its connection was reset and no new session followed: known within two seconds.
+/// Time after which a node is unreachable if its connection was reset and no new session followed.
 const RESET_MS: u64 = 1_600;
 /// A node that was heard so lately is back.
 const BACK_MS: u64 = 2_000;
 /// Between two looks at all nodes, unless one of them may be unheard for too long before.
 const LOOK_MS: u64 = 1_000;
-/// Time unreachable after which a node is lost.
-const LOST_MS: u64 = 120_000;
 /// Attempts at least this old are waited for longer.
 const OLD_ATTEMPT_MS: u64 = 3_600_000;
 const OLD_LOST_AFTER_MS: u64 = 1_800_000;
@@ -56,7 +53,7 @@ fn next_look(core: &Core, state: &State) -> Duration {
     let due = ready.filter_map(|node| {
         let heard = core.live.silence(&node.name)?;
         let reset = heard.reset_ms.map_or(LOOK_MS, |ms| RESET_MS.saturating_sub(ms));
-        Some(reset.min(UNREACHABLE_MS.saturating_sub(heard.silent_ms)))
+        Some(reset.min(core.live.timeouts().unreachable_ms().saturating_sub(heard.silent_ms)))
     });
     Duration::from_millis(due.min().unwrap_or(LOOK_MS).min(LOOK_MS))
 }
@@ -70,7 +67,7 @@ pub fn monitor(live: &Live, state: &State, now: DurationMs) -> Vec<Command> {
             // What this leader has not heard of, it may have missed before it led.
             let heard = live.silence(&node.name);
             let silent_ms = heard.map_or_else(|| live.age_ms(), |heard| heard.silent_ms);
-            commands.extend(lose(state, now, node, silent_ms));
+            commands.extend(lose(state, live.timeouts(), now, node, silent_ms));
         }
     }
     commands.extend(maintenance::turn(state, now));
@@ -149,6 +146,7 @@ pub fn untold<'a>(live: &Live, state: &'a State) -> Vec<(&'a NodeName, WorkerKey
 }
 
 fn judge(live: &Live, now: DurationMs, node: &Node) -> Option<Command> {
+    let timeouts = live.timeouts();
     let since = now.0.saturating_sub(node.liveness_since.0);
     let set =
         |liveness| Some(Command::SetLiveness(SetLiveness { node: node.name.clone(), liveness }));
@@ -158,17 +156,17 @@ fn judge(live: &Live, now: DurationMs, node: &Node) -> Option<Command> {
             // A node that a new leader has not heard yet gets a full period from the leader's start.
             let silent = match live.silence(&node.name) {
                 Some(heard) => {
-                    heard.silent_ms >= UNREACHABLE_MS
+                    heard.silent_ms >= timeouts.unreachable_ms()
                         || heard.reset_ms.is_some_and(|ms| ms >= RESET_MS)
                 }
-                None => live.age_ms() >= UNREACHABLE_MS,
+                None => live.age_ms() >= timeouts.unreachable_ms(),
             };
             silent.then(|| set(Liveness::Unreachable)).flatten()
         }
         Liveness::Unreachable => {
             let back = live.session(&node.name).is_some()
                 && live.silence(&node.name).is_some_and(|heard| heard.silent_ms < BACK_MS);
-            match (back, since >= LOST_MS) {
+            match (back, since >= timeouts.lost_ms()) {
                 (true, _) => set(Liveness::Ready),
                 (false, true) => set(Liveness::Lost),
                 (false, false) => None,
@@ -181,8 +179,14 @@ fn judge(live: &Live, now: DurationMs, node: &Node) -> Option<Command> {
 
 /// Lets others take the place of attempts whose time on a lost node is over. `silent_ms`: for how long this leader is
 /// certain to have confirmed no heartbeat of the node.
-fn lose(state: &State, now: DurationMs, node: &Node, silent_ms: u64) -> Vec<Command> {
-    let unheard = now.0.saturating_sub(node.liveness_since.0).saturating_add(LOST_MS);
+fn lose(
+    state: &State,
+    timeouts: NodeTimeouts,
+    now: DurationMs,
+    node: &Node,
+    silent_ms: u64,
+) -> Vec<Command> {
+    let unheard = unreachable_for(node, timeouts, now);
     let is_over = |key: &&WorkerKey| match state.lease_of(&key.attempt.task) {
         // Also one that has ended: something of it may live. The state alone does not tell when the node was last
         // heard: a heartbeat may be confirmed while the word that there are none is being written.
@@ -192,7 +196,7 @@ fn lose(state: &State, now: DurationMs, node: &Node, silent_ms: u64) -> Vec<Comm
         }
         None => {
             !state.replaceable.contains_key(&key.attempt.task)
-                && lost_after(state, key).is_some_and(|limit| unheard >= limit)
+                && lost_after(state, timeouts, key).is_some_and(|limit| unheard >= limit)
         }
     };
     node.workers
@@ -208,21 +212,37 @@ fn lose(state: &State, now: DurationMs, node: &Node, silent_ms: u64) -> Vec<Comm
 
 /// Since when a node is not heard, and when another may take the place of a worker's attempt there, both as wall
 /// time: if it lives, and if the node does not return before.
-pub(crate) fn replaceable_at(state: &State, node: &Node, key: &WorkerKey) -> Option<(u64, u64)> {
-    let in_liveness = state.clock.elapsed.0.saturating_sub(node.liveness_since.0);
+pub(crate) fn replaceable_at(
+    state: &State,
+    timeouts: NodeTimeouts,
+    node: &Node,
+    key: &WorkerKey,
+) -> Option<(u64, u64)> {
     let unheard = match node.liveness {
-        Liveness::Unreachable => in_liveness,
-        Liveness::Lost => in_liveness.saturating_add(LOST_MS),
+        Liveness::Unreachable | Liveness::Lost => {
+            unreachable_for(node, timeouts, state.clock.elapsed)
+        }
         Liveness::Joined | Liveness::Ready => return None,
     };
     let since = state.clock.wall.0.saturating_sub(unheard);
     // A node is lost before its attempts are.
-    let limit = lost_after(state, key)?.max(LOST_MS);
+    let limit = lost_after(state, timeouts, key)?.max(timeouts.lost_ms());
     Some((since, since.saturating_add(limit)))
 }
 
+/// Milliseconds since an unreachable or lost node became unreachable.
+fn unreachable_for(node: &Node, timeouts: NodeTimeouts, now: DurationMs) -> u64 {
+    let in_liveness = now.0.saturating_sub(node.liveness_since.0);
+    if node.liveness != Liveness::Lost {
+        return in_liveness;
+    }
+    // A leader with a shorter timeout may have marked the node lost, so never count more than the state has recorded.
+    let recorded = node.silent_since.map_or(u64::MAX, |since| now.0.saturating_sub(since.0));
+    in_liveness.saturating_add(timeouts.lost_ms()).min(recorded)
+}
+
 /// How long the worker's attempt is waited for, if it lives.
-fn lost_after(state: &State, key: &WorkerKey) -> Option<u64> {
+fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<u64> {
     let (task, attempt) = state.attempt(&key.attempt)?;
     if attempt.outcome.is_some() || attempt.number != task.newest() {
         return None;
@@ -235,7 +255,7 @@ fn lost_after(state: &State, key: &WorkerKey) -> Option<u64> {
         Parent::Revision { .. } => None,
     };
     let age = attempt.had_room(state.clock, state.clock.elapsed).0;
-    let default = if age < OLD_ATTEMPT_MS { LOST_MS } else { OLD_LOST_AFTER_MS };
+    let default = if age < OLD_ATTEMPT_MS { timeouts.lost_ms() } else { OLD_LOST_AFTER_MS };
     Some(set.map_or(default, |limit| limit.0))
 }
 
@@ -246,6 +266,83 @@ mod tests {
 
     use super::super::testing::Env;
     use super::*;
+
+    const UNREACHABLE_MS: u64 = NodeTimeouts::DEFAULT.unreachable_ms();
+    const LOST_MS: u64 = NodeTimeouts::DEFAULT.lost_ms();
+
+    fn timeouts(unreachable_ms: u64, lost_ms: u64) -> NodeTimeouts {
+        NodeTimeouts::new(Some(DurationMs(unreachable_ms)), Some(DurationMs(lost_ms)))
+            .expect("valid timeouts")
+    }
+
+    /// Returns a cluster whose only node, `n1`, runs one attempt of a stage with the given YAML.
+    fn running(stage: &str) -> Env {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit(&format!("version: 1\nname: t\nstages: {{ a: {stage} }}\n"));
+        env.queue("t-1/a", Vec::new());
+        env.place("t-1/a", &["n1"]);
+        env
+    }
+
+    /// Applies the decisions of a leader that has had no heartbeat for `silent_ms`. Returns the liveness of `n1`, and
+    /// whether its attempt was given up.
+    fn decide(env: &mut Env, timeouts: NodeTimeouts, silent_ms: u64) -> (Liveness, bool) {
+        let live = Live::by(move || silent_ms).with_timeouts(timeouts);
+        let commands = monitor(&live, &env.state, env.state.clock.elapsed);
+        let gave_up = commands.iter().any(|command| matches!(command, Command::LoseAttempt(_)));
+        for command in commands {
+            env.ok(command);
+        }
+        (env.state.nodes[&"n1".parse::<NodeName>().expect("a name")].liveness, gave_up)
+    }
+
+    /// Advances a silent node to the moment at which it is marked lost.
+    fn run_until_lost(env: &mut Env, timeouts: NodeTimeouts) {
+        let silent_ms = timeouts.unreachable_ms();
+        assert_eq!(decide(env, timeouts, silent_ms - 1), (Liveness::Ready, false));
+        assert_eq!(decide(env, timeouts, silent_ms), (Liveness::Unreachable, false));
+        env.pass(timeouts.lost_ms() - 1);
+        assert_eq!(decide(env, timeouts, u64::MAX), (Liveness::Unreachable, false));
+        env.pass(1);
+        assert_eq!(decide(env, timeouts, u64::MAX), (Liveness::Lost, false));
+    }
+
+    #[test]
+    fn configured_timeouts_decide_when_a_node_and_its_attempts_are_lost() {
+        for timeouts in [timeouts(5_000, 7_000), NodeTimeouts::DEFAULT, timeouts(60_000, 7_200_000)]
+        {
+            let mut env = running("{ run: 'true' }");
+            run_until_lost(&mut env, timeouts);
+            assert_eq!(decide(&mut env, timeouts, u64::MAX), (Liveness::Lost, true));
+        }
+    }
+
+    #[test]
+    fn f22_short_timeouts_do_not_shorten_a_lease() {
+        let short = timeouts(5_000, 5_000);
+        let mut env = running("{ run: 'true', exclusive: true, lease: 1m }");
+        run_until_lost(&mut env, short);
+        env.pass(54_999);
+        assert_eq!(decide(&mut env, short, u64::MAX), (Liveness::Lost, false));
+        env.pass(1);
+        assert_eq!(decide(&mut env, short, u64::MAX), (Liveness::Lost, true));
+    }
+
+    #[test]
+    fn a_new_leader_with_a_longer_timeout_does_not_give_up_attempts_early() {
+        for stage in
+            ["{ run: 'true', lost-after: 1m }", "{ run: 'true', exclusive: true, lease: 1m }"]
+        {
+            let mut env = running(stage);
+            run_until_lost(&mut env, timeouts(5_000, 5_000));
+            env.pass(54_999);
+            assert!(!decide(&mut env, NodeTimeouts::DEFAULT, u64::MAX).1, "{stage}");
+            env.pass(1);
+            assert!(decide(&mut env, NodeTimeouts::DEFAULT, u64::MAX).1, "{stage}");
+        }
+    }
 
     #[test]
     fn f22_a_lease_is_waited_for_by_the_states_clock_and_by_the_leaders_own() {
@@ -264,7 +361,13 @@ mod tests {
             env.pass(ms);
         }
         let lost = |env: &Env, silent_ms| {
-            lose(&env.state, env.state.clock.elapsed, &env.state.nodes[&node], silent_ms)
+            lose(
+                &env.state,
+                NodeTimeouts::DEFAULT,
+                env.state.clock.elapsed,
+                &env.state.nodes[&node],
+                silent_ms,
+            )
         };
         assert_eq!(lost(&env, u64::MAX), [], "two minutes are not the lease");
         env.pass(300_000 - LOST_MS);
@@ -294,7 +397,13 @@ mod tests {
                 env.pass(ms);
             }
             let lost = |env: &Env| {
-                lose(&env.state, env.state.clock.elapsed, &env.state.nodes[&node], u64::MAX)
+                lose(
+                    &env.state,
+                    NodeTimeouts::DEFAULT,
+                    env.state.clock.elapsed,
+                    &env.state.nodes[&node],
+                    u64::MAX,
+                )
             };
             // A node is lost after two minutes itself.
             if let Some(more_ms) = (limit_ms - LOST_MS).checked_sub(1) {

@@ -170,7 +170,8 @@ impl Runs for RunsService {
         let request = request.into_inner();
         let core = recall(&self.core, &request.project, &request.target).await?;
         let view = core.truth.read().await.map_err(status)?;
-        why::why(&view.state, &principal.grants, &request).map(Response::new)
+        why::why(&view.state, self.core.live.timeouts(), &principal.grants, &request)
+            .map(Response::new)
     }
 
     async fn lineage(

@@ -16,12 +16,14 @@ use tonic::Status;
 
 use super::names;
 use crate::access::still_submits;
+use crate::node_timeouts::NodeTimeouts;
 use crate::reconcile::{cluster, devices, queue_with};
 use crate::views::{self, exclusive};
 
 /// `grants` are the caller's: whoever holds what is missing is named to those who may know of him.
 pub(super) fn why(
     state: &State,
+    timeouts: NodeTimeouts,
     grants: &Grants,
     request: &WhyRequest,
 ) -> Result<WhyResponse, Status> {
@@ -48,7 +50,7 @@ pub(super) fn why(
     match task.state {
         TaskState::Queued => queued(state, grants, task, &mut answer),
         TaskState::Waiting => answer.sentence = waiting(state, task),
-        TaskState::Active => active::tell(state, grants, task, &mut answer),
+        TaskState::Active => active::tell(state, timeouts, grants, task, &mut answer),
         _ => ended::tell(state, task, &mut answer),
     }
     Ok(answer)
@@ -264,7 +266,8 @@ mod tests {
 
     fn ask(env: &Env, target: &str) -> WhyResponse {
         let request = WhyRequest { project: String::new(), target: target.into() };
-        why(&env.state, &Grants::everywhere(Role::Viewer), &request).expect("an answer")
+        why(&env.state, NodeTimeouts::DEFAULT, &Grants::everywhere(Role::Viewer), &request)
+            .expect("an answer")
     }
 
     /// A run whose deploy stage has made a revision that wants so many devices.

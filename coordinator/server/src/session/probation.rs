@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use runyard_types::NodeName;
 
-use super::service::HEARTBEAT_MS;
 use crate::core::Core;
 use crate::live::SessionHandle;
+use crate::node_timeouts::HEARTBEAT_MS;
 
 /// Two heartbeats and what a busy host adds.
 const PATIENCE: Duration = Duration::from_millis(2 * HEARTBEAT_MS + 1_000);

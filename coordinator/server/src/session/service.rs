@@ -28,6 +28,7 @@ use crate::access;
 use crate::core::Core;
 use crate::errors::status;
 use crate::live::{Abilities, RevisionKey, SessionHandle, ToSession};
+use crate::node_timeouts::HEARTBEAT_MS;
 use crate::revocation::Caller;
 use crate::services::Arrival;
 
@@ -45,8 +46,6 @@ const REFUSED_HELD: Duration = Duration::from_secs(1);
 const INPUT_MAX: usize = 4;
 /// What an agent that measures its way here is given at a time.
 const MEASURE_BYTES_MAX: u32 = 1 << 20;
-/// How often an agent should send a heartbeat.
-pub(crate) const HEARTBEAT_MS: u64 = 2_000;
 
 /// Sessions, heartbeats, seals and tails.
 #[derive(Debug, Clone)]

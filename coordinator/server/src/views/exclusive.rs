@@ -5,15 +5,16 @@ use runyard_state::entity::{Task, WorkerPhase};
 use runyard_types::{AttemptKey, TimestampMs, WorkerKey};
 
 use super::instant;
+use crate::node_timeouts::NodeTimeouts;
 use crate::reconcile::replaceable_at;
 
 /// Where its attempt is and when another may begin, if its node is not heard and that is still waited for.
-pub(crate) fn unheard(state: &State, task: &Task) -> Option<String> {
+pub(crate) fn unheard(state: &State, timeouts: NodeTimeouts, task: &Task) -> Option<String> {
     let lease = state.lease_of(&task.key)?;
     let attempt = task.attempts.last().filter(|attempt| !attempt.lease_over)?;
     let node = state.nodes.get(&attempt.workers.first()?.node)?;
     let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
-    let (since, until) = replaceable_at(state, node, &WorkerKey { attempt, rank: 0 })?;
+    let (since, until) = replaceable_at(state, timeouts, node, &WorkerKey { attempt, rank: 0 })?;
     Some(format!(
         "it is on {}, which is {} since {}; the stage is exclusive: it stops by itself within its lease of {lease}, and another attempt may begin at {} unless the node returns before",
         node.name,

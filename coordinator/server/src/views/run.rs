@@ -228,7 +228,8 @@ fn task(state: &State, live: &Live, task: &Task) -> v1::Task {
                 "{lost}; another attempt takes its place when there is room, unless the node returns before"
             ),
             (None, Some(attempt)) if attempt.is_behind() => behind(attempt),
-            (None, _) => exclusive::unheard(state, task).unwrap_or_else(|| task.reason.clone()),
+            (None, _) => exclusive::unheard(state, live.timeouts(), task)
+                .unwrap_or_else(|| task.reason.clone()),
         },
         started_ms: last.map_or(0, |attempt| began(attempt, task.ended_at)),
         ended_ms: task.ended_at.map_or(0, |at| at.0),

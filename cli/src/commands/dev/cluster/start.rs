@@ -19,6 +19,8 @@ use super::{AgentOptions, COORDINATOR, Cluster, ClusterError, Process, READY, po
 const LOOK: Duration = Duration::from_millis(10);
 /// Lines of a log that an error shows.
 const TAIL: usize = 15;
+/// The coordinator's settings that are inherited from this process's environment.
+const INHERITED: [&str; 2] = ["RUNYARD_NODE_UNREACHABLE_AFTER", "RUNYARD_NODE_LOST_AFTER"];
 
 /// What `server init -o json` says.
 #[derive(Deserialize)]
@@ -72,6 +74,9 @@ impl Cluster {
         // That of a killed one.
         let _ = std::fs::remove_file(&announced);
         let mut command = self.command(COORDINATOR)?;
+        for name in INHERITED.into_iter().filter(|name| !self.options.env.contains_key(*name)) {
+            command.envs(std::env::var_os(name).map(|value| (name, value)));
+        }
         command.arg("server").arg("--dir").arg(&dir).arg("--listen").arg(listen.to_string());
         let mut process = self.spawn(COORDINATOR, command)?;
         let pid = process.pid();

@@ -6,13 +6,20 @@ use runyard_state::entity::{Attempt, Grants, Liveness, Node, Task, TaskState, Wo
 use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
 
 use super::{queued, wedged};
+use crate::node_timeouts::NodeTimeouts;
 use crate::reconcile::replaceable_at;
 use crate::views::{exclusive, instant};
 
-pub(super) fn tell(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse) {
+pub(super) fn tell(
+    state: &State,
+    timeouts: NodeTimeouts,
+    grants: &Grants,
+    task: &Task,
+    answer: &mut WhyResponse,
+) {
     let Some(attempt) = task.attempts.last() else {
         if let Some((name, number)) = state.revision_of(task) {
-            return rollout(state, grants, task, name, number, answer);
+            return rollout(state, timeouts, grants, task, name, number, answer);
         }
         answer.sentence = match task.reason.as_str() {
             "" => "the coordinator carries it out now".to_owned(),
@@ -28,7 +35,7 @@ pub(super) fn tell(state: &State, grants: &Grants, task: &Task, answer: &mut Why
         .filter_map(|(rank, worker)| {
             let node = state.nodes.get(&worker.node)?;
             let worker = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            unheard(state, task, node, &worker)
+            unheard(state, timeouts, task, node, &worker)
         })
         .collect();
     if let Some(first) = unheard.first() {
@@ -60,6 +67,7 @@ pub(super) fn tell(state: &State, grants: &Grants, task: &Task, answer: &mut Why
 /// How far the revision is that a deploy stage waits for: the replica that holds it up is explained as any task.
 fn rollout(
     state: &State,
+    timeouts: NodeTimeouts,
     grants: &Grants,
     task: &Task,
     name: &DeploymentName,
@@ -78,7 +86,7 @@ fn rollout(
     };
     match replica.state {
         TaskState::Queued => queued(state, grants, replica, answer),
-        _ => tell(state, grants, replica, answer),
+        _ => tell(state, timeouts, grants, replica, answer),
     }
     answer.sentence = format!(
         "{name} revision {number} is {word}; of its replica {}: {}",
@@ -87,14 +95,20 @@ fn rollout(
 }
 
 /// What is known of a worker on a node that is not heard, and what will become of it.
-fn unheard(state: &State, task: &Task, node: &Node, worker: &WorkerKey) -> Option<String> {
-    if let Some(waited_for) = exclusive::unheard(state, task) {
+fn unheard(
+    state: &State,
+    timeouts: NodeTimeouts,
+    task: &Task,
+    node: &Node,
+    worker: &WorkerKey,
+) -> Option<String> {
+    if let Some(waited_for) = exclusive::unheard(state, timeouts, task) {
         return Some(waited_for);
     }
     let (since, until) = match node.liveness {
         Liveness::Ready => return None,
         Liveness::Joined => return Some(format!("it is on {}, which was never heard", node.name)),
-        Liveness::Unreachable | Liveness::Lost => replaceable_at(state, node, worker)?,
+        Liveness::Unreachable | Liveness::Lost => replaceable_at(state, timeouts, node, worker)?,
     };
     if state.replaceable.contains_key(&task.key) {
         let when = match state.is_let_go(task) {
@@ -199,6 +213,7 @@ mod tests {
     use runyard_state::{Command, STATE_VERSION, SetApart};
 
     use super::*;
+    use crate::node_timeouts::NodeTimeouts;
     use crate::reconcile::testing::Env;
 
     #[test]
@@ -212,7 +227,12 @@ mod tests {
         let apart = [(String::new(), "n1 can't reach it".to_owned())].into();
         env.ok(Command::SetApart(SetApart { node: "n2".parse().expect("a name"), apart }));
         let request = WhyRequest { project: String::new(), target: "t-1".into() };
-        let answer = super::super::why(&env.state, &Grants::everywhere(Role::Viewer), &request);
+        let answer = super::super::why(
+            &env.state,
+            NodeTimeouts::DEFAULT,
+            &Grants::everywhere(Role::Viewer),
+            &request,
+        );
         let said = answer.expect("an answer").sentence;
         assert!(said.ends_with("in vain, for n2 is apart: n1 can't reach it"), "{said}");
     }
