@@ -33,6 +33,7 @@ mod readmodel;
 mod reconcile;
 mod replace;
 mod revocation;
+mod rpc_policy;
 mod run;
 mod sealing;
 mod services;

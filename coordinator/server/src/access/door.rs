@@ -18,11 +18,11 @@ use tonic::{Code, Status};
 
 use super::apart::Apart;
 use super::audit::{Note, Outcome};
-use super::rules::{CALLS, Need, ROUTES, Rule, Scope, Whom, find};
 use super::{Pass, Place, Principal, first, tell, user_by_header};
 use crate::core::Core;
 use crate::http;
 use crate::revocation::{self, Caller};
+use crate::rpc_policy::{CALLS, Need, ROUTES, Rule, Scope, Whom, find};
 
 /// Holds all calls of gRPC services to the rules, and ends open ones when their caller may go on no longer.
 pub(crate) fn calls(core: &Core, services: Router) -> Router {

@@ -1,6 +1,6 @@
 //! Who calls, and whether the call is for them.
 //!
-//! [`rules`] says of each call and route who may use it. [`door`] holds everybody to it, before a service sees the call;
+//! [`rpc_policy`] says of each call and route who may use it. [`door`] holds everybody to it, before a service sees the call;
 //! what has no rule is refused. Peers hand calls on with their caller's own token, and the leader judges again.
 
 mod apart;
@@ -9,7 +9,6 @@ mod door;
 mod first;
 mod guesses;
 mod pass;
-mod rules;
 mod tell;
 
 #[cfg(test)]
@@ -35,6 +34,7 @@ use tonic::{Extensions, Request, Status};
 
 use crate::core::Core;
 use crate::reconcile::fetches_program;
+use crate::rpc_policy::{self, CALLS, ROUTES};
 use crate::services::quotas::check_stored;
 
 use audit::Told;
@@ -70,7 +70,7 @@ pub(crate) fn sees(grants: &Grants, event: &Event) -> bool {
 
 /// Whether a call ends or gives back something, or says how things are.
 pub(crate) fn gives_back(call: &str) -> bool {
-    let rule = rules::find(rules::CALLS, call).or_else(|| rules::find(rules::ROUTES, call));
+    let rule = rpc_policy::find(CALLS, call).or_else(|| rpc_policy::find(ROUTES, call));
     rule.is_some_and(|rule| rule.gives_back)
 }
 

@@ -3,16 +3,7 @@
 use tonic::Status;
 
 use super::first::{Value, field, text};
-
-/// A field that is noted, by its number, and the word for it.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Tell {
-    Text(u32, &'static str),
-    Number(u32, &'static str),
-    Flag(u32, &'static str),
-    /// A flag or a message that says something where it is not set, too.
-    Either(u32, &'static str, &'static str),
-}
+use crate::rpc_policy::Tell;
 
 /// These fields of a message, as in `role admin, disabled no`; those that are not set say nothing.
 pub(super) fn told(message: &[u8], tells: &[Tell]) -> Result<String, Status> {

@@ -19,9 +19,8 @@ use tokio::sync::Mutex;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-use super::rules::{CALLS, Need, ROUTES, Rule, Scope, Whom};
-use super::tell::Tell;
 use crate::http::testing::{HOST, Stage};
+use crate::rpc_policy::{CALLS, Need, ROUTES, Rule, Scope, Tell, Whom};
 
 const OWN: &str = "vision";
 const OTHER: &str = "speech";
@@ -345,7 +344,7 @@ async fn a21_what_has_no_row_is_not_answered() {
 }
 
 /// `docs/reference/access.md` has the table between these.
-const BEGIN: &str = "<!-- begin: printed from coordinator/server/src/access/rules.rs -->\n";
+const BEGIN: &str = "<!-- begin: printed from coordinator/server/src/rpc_policy.rs -->\n";
 const END: &str = "<!-- end -->\n";
 
 fn printed() -> String {

@@ -13,6 +13,7 @@ use tower::ServiceExt as _;
 
 use super::until::{is_grpc, unavailable, until, untouched};
 use super::{Links, caller};
+use crate::rpc_policy::{self, TrafficClass};
 
 /// Which connection a call takes. Answers that nobody reads fill the window of theirs, and all others on it wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,24 +42,14 @@ impl Lane {
     fn of<B>(request: &Request<B>) -> Self {
         let info = request.extensions().get::<ConnectInfo>();
         let is_agents = matches!(info.map(|info| &info.identity), Some(Identity::Agent { .. }));
-        let path = request.uri().path();
-        match Self::by_path(path) {
-            Self::Slow if is_agents && path.starts_with("/runyard.v1.Blobs/") => Self::Inputs,
-            Self::Slow if is_agents => Self::ToUsers,
-            lane => lane,
-        }
-    }
-
-    fn by_path(path: &str) -> Self {
-        match path {
-            "/runyard.agent.v1.Agent/Session" | "/runyard.agent.v1.Agent/Heartbeat" => Self::Pulse,
-            "/runyard.agent.v1.Agent/Tail" | "/runyard.v1.Blobs/ReadChunks" => Self::Slow,
-            "/runyard.v1.Runs/Logs" | "/runyard.v1.Runs/Events" => Self::Slow,
-            "/runyard.v1.Workers/Open" | "/runyard.agent.v1.Agent/Enter" => Self::Slow,
-            "/api/v1/events/stream" => Self::Slow,
-            _ if path.starts_with("/api/v1/logs/") => Self::Slow,
-            _ if path.starts_with("/runyard.v1.Blobs/") => Self::Bulk,
-            _ => Self::Rest,
+        let rule = rpc_policy::for_path(request.uri().path());
+        match rule.map_or(TrafficClass::Default, |rule| rule.traffic) {
+            TrafficClass::Default => Self::Rest,
+            TrafficClass::Control => Self::Pulse,
+            TrafficClass::Bulk => Self::Bulk,
+            TrafficClass::Download if is_agents => Self::Inputs,
+            TrafficClass::Stream if is_agents => Self::ToUsers,
+            TrafficClass::Download | TrafficClass::Stream => Self::Slow,
         }
     }
 }

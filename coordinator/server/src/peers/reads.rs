@@ -15,6 +15,7 @@ use crate::access;
 use crate::core::Core;
 use crate::errors::status;
 use crate::http::{METRICS, router_of_metrics};
+use crate::rpc_policy::{self, ReadConsistency};
 use crate::run::routes::blobs;
 use crate::services::{FleetService, ModelsService, RunsService};
 use crate::truth::Truth;
@@ -22,49 +23,9 @@ use crate::truth::Truth;
 /// Says that an old answer will do.
 pub(crate) const STALE: HeaderName = HeaderName::from_static("runyard-stale");
 
-/// What needs the state and nothing that only a leader has: after a word with the leader, any peer answers.
-const LATEST: [&str; 6] = [
-    "/runyard.v1.Runs/List",
-    "/runyard.v1.Runs/Why",
-    "/runyard.v1.Runs/Events",
-    "/runyard.v1.Fleet/ListTokens",
-    "/runyard.v1.Fleet/Backup",
-    // Each has its own.
-    "/runyard.v1.Fleet/Audit",
-];
-/// What can be answered besides where an old answer will do, without figures of the moment.
-const STALE_TOO: [&str; 21] = [
-    "/runyard.v1.Runs/Get",
-    "/runyard.v1.Runs/Lineage",
-    // Of what is sealed: this peer reads the blobs.
-    "/runyard.v1.Runs/Logs",
-    "/runyard.v1.Runs/Metrics",
-    "/runyard.v1.Models/ListModels",
-    "/runyard.v1.Models/GetModel",
-    "/runyard.v1.Models/GetGate",
-    "/runyard.v1.Models/ListDeployments",
-    "/runyard.v1.Models/GetDeployment",
-    "/runyard.v1.Fleet/Status",
-    "/runyard.v1.Fleet/ListNodes",
-    "/runyard.v1.Fleet/GetNode",
-    "/runyard.v1.Fleet/ListMaintenance",
-    "/runyard.v1.Fleet/GetUpgrade",
-    "/runyard.v1.Fleet/ListQuotas",
-    "/runyard.v1.Fleet/ListSecrets",
-    "/runyard.v1.Fleet/ListUsers",
-    "/runyard.v1.Fleet/ListCertificates",
-    "/runyard.v1.Fleet/ListBackups",
-    // Of outputs: the same.
-    "/runyard.v1.Blobs/ReadChunks",
-    "/runyard.v1.Blobs/LocateChunks",
-];
-
 /// How old a state may be that says whose token is good: one that was revoked where nobody here hears of it must not read on
 /// for ever. A group that has no leader for so long has to be mended first.
 const AGE_MS_MAX: u64 = 86_400_000;
-/// What may be had of an older state all the same: by these a group that has lost its majority is mended.
-const LAST_RESORTS: [&str; 3] =
-    ["/runyard.v1.Fleet/Backup", "/runyard.v1.Fleet/ListBackups", "/runyard.v1.Fleet/Status"];
 
 /// The services over a core that has sessions with nobody.
 #[derive(Debug, Clone)]
@@ -106,7 +67,11 @@ impl Reads {
             return Ok(ask(&self.metrics, request).await);
         }
         let will_do = request.headers().contains_key(STALE);
-        let is_read_here = LATEST.contains(&path) || (will_do && STALE_TOO.contains(&path));
+        let is_read_here = match rpc_policy::for_path(path).map(|rule| rule.consistency) {
+            Some(ReadConsistency::AnyCoordinator) => true,
+            Some(ReadConsistency::LeaderOrStale) => will_do,
+            Some(ReadConsistency::Leader) | None => false,
+        };
         if !is_read_here {
             return Err(request);
         }
@@ -151,7 +116,7 @@ async fn ask(of: &Router, request: Request<Body>) -> Response<Body> {
 
 /// Whether a call is not answered from a state of that age.
 fn is_too_old(path: &str, age_ms: u64) -> bool {
-    age_ms > AGE_MS_MAX && !LAST_RESORTS.contains(&path)
+    age_ms > AGE_MS_MAX && !rpc_policy::for_path(path).is_some_and(|rule| rule.is_for_recovery)
 }
 
 #[cfg(test)]

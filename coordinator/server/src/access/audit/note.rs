@@ -10,9 +10,9 @@ use runyard_transport::{ConnectInfo, Identity};
 use runyard_types::NodeName;
 use tonic::{Code, Status};
 
-use super::super::rules::Rule;
 use super::redact::redact;
 use super::{Audit, Record};
+use crate::rpc_policy::Rule;
 
 /// What of a text is kept, in characters: callers write them.
 const TEXT_MAX: usize = 400;

@@ -1,9 +1,13 @@
-//! Which call needs which role: the one table. What has no row here is refused.
+//! The policy of every RPC and HTTP route, one row each: who may call it, what the audit log records, which coordinator
+//! may answer it, and which connection carries it to the leader.
+//!
+//! A request without a row is refused, and a test compares the rows with the protobuf descriptors. This module imports
+//! nothing else of the server.
 
 use runyard_state::entity::Role;
 
-use super::tell::Tell;
 use Role::{Admin, Operator, Submitter, Viewer};
+use TrafficClass::{Bulk, Control, Download, Stream};
 
 /// A row.
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +27,50 @@ pub(crate) struct Rule {
     pub(crate) gives_back: bool,
     /// Whether its caller sends for as long as he likes. Such calls have bounds of their own.
     pub(crate) is_long: bool,
+    /// Whether a follower may answer it.
+    pub(crate) consistency: ReadConsistency,
+    /// Whether it is needed to recover a cluster that has lost its majority. A stale read of it has no age limit.
+    pub(crate) is_for_recovery: bool,
+    /// Which connection a follower forwards it on.
+    pub(crate) traffic: TrafficClass,
+}
+
+/// Which coordinator may answer a request, and from how old a state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadConsistency {
+    /// Only the leader answers. This is the default, and applies to every write.
+    Leader,
+    /// The leader answers, unless the client accepts a stale read. Then a follower answers from its own state and the
+    /// shared blobs, without the live figures and unsealed logs that only the leader has.
+    LeaderOrStale,
+    /// Any coordinator answers. It first catches up with the leader, unless the client accepts a stale read.
+    AnyCoordinator,
+}
+
+/// The kind of traffic that a request causes. Each class is forwarded on separate connections, so that it cannot block
+/// another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TrafficClass {
+    /// Ordinary requests.
+    Default,
+    /// Heartbeats and sessions of agents.
+    Control,
+    /// Blob requests that the leader consumes as they arrive.
+    Bulk,
+    /// A stream that advances only as fast as its reader.
+    Stream,
+    /// A stream of blob contents. Those of agents get their own connections, because stages wait for them.
+    Download,
+}
+
+/// A field that is noted, by its number, and the word for it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Tell {
+    Text(u32, &'static str),
+    Number(u32, &'static str),
+    Flag(u32, &'static str),
+    /// A flag or a message that says something where it is not set, too.
+    Either(u32, &'static str, &'static str),
 }
 
 /// For whom a call is.
@@ -81,6 +129,9 @@ impl Rule {
             is_noted: false,
             gives_back: false,
             is_long: false,
+            consistency: ReadConsistency::Leader,
+            is_for_recovery: false,
+            traffic: TrafficClass::Default,
         }
     }
     /// As people read it: `Runs/Submit`, or a path.
@@ -100,6 +151,18 @@ impl Rule {
     const fn long(self) -> Self {
         Self { is_long: true, ..self }
     }
+    const fn follower_read(self) -> Self {
+        Self { consistency: ReadConsistency::AnyCoordinator, ..self }
+    }
+    const fn stale_read(self) -> Self {
+        Self { consistency: ReadConsistency::LeaderOrStale, ..self }
+    }
+    const fn for_recovery(self) -> Self {
+        Self { is_for_recovery: true, ..self }
+    }
+    const fn traffic(self, traffic: TrafficClass) -> Self {
+        Self { traffic, ..self }
+    }
     const fn tells(self, tells: &'static [Tell]) -> Self {
         Self { tells, ..self }
     }
@@ -115,7 +178,7 @@ const fn users(call: &'static str, role: Role, scope: Scope) -> Rule {
 
 const fn blobs(call: &'static str, role: Role) -> Rule {
     let need = Need { role: Some(role), scope: Scope::Project };
-    Rule::new(call, Whom::UsersAndAgents(need))
+    Rule::new(call, Whom::UsersAndAgents(need)).traffic(Bulk)
 }
 
 /// With a good token, whatever it opens.
@@ -126,8 +189,8 @@ pub(crate) const CALLS: &[Rule] = &[
     // The run has its name from the service.
     users("/runyard.v1.Runs/Submit", Submitter, Scope::Project).noted(),
     users("/runyard.v1.Runs/Plan", Viewer, Scope::Project),
-    users("/runyard.v1.Runs/Get", Viewer, Scope::Project),
-    users("/runyard.v1.Runs/List", Viewer, Scope::Project),
+    users("/runyard.v1.Runs/Get", Viewer, Scope::Project).stale_read(),
+    users("/runyard.v1.Runs/List", Viewer, Scope::Project).follower_read(),
     users("/runyard.v1.Runs/Cancel", Submitter, Scope::Project)
         .giving_back()
         .about(2)
@@ -138,18 +201,17 @@ pub(crate) const CALLS: &[Rule] = &[
         .noted()
         .tells(&[Tell::Text(3, "stage")]),
     users("/runyard.v1.Runs/Delete", Operator, Scope::Project).about(2).noted(),
-    users("/runyard.v1.Runs/Why", Viewer, Scope::Project),
-    users("/runyard.v1.Runs/Lineage", Viewer, Scope::Project),
-    users("/runyard.v1.Runs/Events", Viewer, Scope::Project),
-    users("/runyard.v1.Runs/Logs", Viewer, Scope::Project).about(2).with(
-        10,
-        "of agents (`system`)",
-        Operator,
-        Scope::All,
-    ),
-    users("/runyard.v1.Runs/Metrics", Viewer, Scope::Project),
-    users("/runyard.v1.Models/ListModels", Viewer, Scope::Project),
-    users("/runyard.v1.Models/GetModel", Viewer, Scope::Project),
+    users("/runyard.v1.Runs/Why", Viewer, Scope::Project).follower_read(),
+    users("/runyard.v1.Runs/Lineage", Viewer, Scope::Project).stale_read(),
+    users("/runyard.v1.Runs/Events", Viewer, Scope::Project).follower_read().traffic(Stream),
+    users("/runyard.v1.Runs/Logs", Viewer, Scope::Project)
+        .stale_read()
+        .traffic(Stream)
+        .about(2)
+        .with(10, "of agents (`system`)", Operator, Scope::All),
+    users("/runyard.v1.Runs/Metrics", Viewer, Scope::Project).stale_read(),
+    users("/runyard.v1.Models/ListModels", Viewer, Scope::Project).stale_read(),
+    users("/runyard.v1.Models/GetModel", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Models/SetAlias", Operator, Scope::Project)
         .about(2)
         .noted()
@@ -160,13 +222,13 @@ pub(crate) const CALLS: &[Rule] = &[
             Tell::Flag(5, "remove"),
             Tell::Text(6, "override_reason"),
         ]),
-    users("/runyard.v1.Models/GetGate", Viewer, Scope::Project),
+    users("/runyard.v1.Models/GetGate", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Models/DecideGate", Operator, Scope::Project)
         .about(2)
         .noted()
         .tells(&[Tell::Either(3, "approve", "reject"), Tell::Text(4, "reason")]),
-    users("/runyard.v1.Models/ListDeployments", Viewer, Scope::Project),
-    users("/runyard.v1.Models/GetDeployment", Viewer, Scope::Project),
+    users("/runyard.v1.Models/ListDeployments", Viewer, Scope::Project).stale_read(),
+    users("/runyard.v1.Models/GetDeployment", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Models/Rollback", Operator, Scope::Project)
         .giving_back()
         .about(2)
@@ -177,16 +239,20 @@ pub(crate) const CALLS: &[Rule] = &[
         .about(2)
         .noted(),
     blobs("/runyard.v1.Blobs/FindMissing", Viewer),
-    blobs("/runyard.v1.Blobs/ReadChunks", Viewer),
-    blobs("/runyard.v1.Blobs/LocateChunks", Viewer),
+    blobs("/runyard.v1.Blobs/ReadChunks", Viewer).stale_read().traffic(Download),
+    blobs("/runyard.v1.Blobs/LocateChunks", Viewer).stale_read(),
     blobs("/runyard.v1.Blobs/PackStatus", Submitter),
     blobs("/runyard.v1.Blobs/UploadPack", Submitter).long(),
     blobs("/runyard.v1.Blobs/PutChunks", Submitter),
     // Whose the worker is, the service judges.
-    users("/runyard.v1.Workers/Open", Submitter, Scope::Project).about(2).noted().long(),
-    Rule::new("/runyard.v1.Fleet/Status", ANY_USER).giving_back(),
-    users("/runyard.v1.Fleet/ListNodes", Viewer, Scope::Somewhere),
-    users("/runyard.v1.Fleet/GetNode", Viewer, Scope::Somewhere),
+    users("/runyard.v1.Workers/Open", Submitter, Scope::Project)
+        .traffic(Stream)
+        .about(2)
+        .noted()
+        .long(),
+    Rule::new("/runyard.v1.Fleet/Status", ANY_USER).stale_read().for_recovery().giving_back(),
+    users("/runyard.v1.Fleet/ListNodes", Viewer, Scope::Somewhere).stale_read(),
+    users("/runyard.v1.Fleet/GetNode", Viewer, Scope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/CheckNode", Operator, Scope::All).about(1),
     users("/runyard.v1.Fleet/NodeCache", Operator, Scope::All)
         .about(1)
@@ -197,13 +263,13 @@ pub(crate) const CALLS: &[Rule] = &[
         Tell::Number(6, "max_unavailable_percent"),
         Tell::Number(7, "settle_ms"),
     ]),
-    users("/runyard.v1.Fleet/GetUpgrade", Viewer, Scope::Somewhere),
+    users("/runyard.v1.Fleet/GetUpgrade", Viewer, Scope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/SteerUpgrade", Admin, Scope::All)
         .giving_back()
         .about(1)
         .noted()
         .tells(&[Tell::Text(2, "reason")]),
-    users("/runyard.v1.Fleet/ListCertificates", Viewer, Scope::Somewhere),
+    users("/runyard.v1.Fleet/ListCertificates", Viewer, Scope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/RotateAuthority", Admin, Scope::All)
         .noted()
         .tells(&[Tell::Flag(1, "finish"), Tell::Flag(2, "force")]),
@@ -223,7 +289,7 @@ pub(crate) const CALLS: &[Rule] = &[
         .about(1)
         .noted()
         .tells(&[Tell::Text(2, "add"), Tell::Text(3, "remove")]),
-    users("/runyard.v1.Fleet/ListMaintenance", Viewer, Scope::Somewhere),
+    users("/runyard.v1.Fleet/ListMaintenance", Viewer, Scope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/PlanMaintenance", Operator, Scope::All).about(1).noted().tells(&[
         Tell::Text(2, "label"),
         Tell::Number(3, "from_ms"),
@@ -247,22 +313,22 @@ pub(crate) const CALLS: &[Rule] = &[
         .about(2)
         .noted()
         .tells(&[Tell::Text(1, "kind"), Tell::Text(5, "role"), Tell::Number(3, "ttl_ms")]),
-    users("/runyard.v1.Fleet/ListTokens", Admin, Scope::ProjectOrAll(1)),
+    users("/runyard.v1.Fleet/ListTokens", Admin, Scope::ProjectOrAll(1)).follower_read(),
     users("/runyard.v1.Fleet/RevokeToken", Admin, Scope::ProjectOrAll(2))
         .giving_back()
         .about(1)
         .noted(),
-    users("/runyard.v1.Fleet/ListUsers", Admin, Scope::ProjectOrAll(1)),
+    users("/runyard.v1.Fleet/ListUsers", Admin, Scope::ProjectOrAll(1)).stale_read(),
     users("/runyard.v1.Fleet/SetUser", Admin, Scope::ProjectOrAll(1))
         .about(2)
         .noted()
         .tells(&[Tell::Text(3, "role"), Tell::Flag(4, "disabled")]),
     users("/runyard.v1.Fleet/RemoveUser", Admin, Scope::All).giving_back().about(1).noted(),
-    users("/runyard.v1.Fleet/ListSecrets", Submitter, Scope::Project),
+    users("/runyard.v1.Fleet/ListSecrets", Submitter, Scope::Project).stale_read(),
     users("/runyard.v1.Fleet/SetSecret", Admin, Scope::Project).about(2).noted(),
     users("/runyard.v1.Fleet/RemoveSecret", Admin, Scope::Project).giving_back().about(2).noted(),
     users("/runyard.v1.Fleet/RotateSealingKey", Admin, Scope::All).noted(),
-    users("/runyard.v1.Fleet/ListQuotas", Viewer, Scope::Somewhere),
+    users("/runyard.v1.Fleet/ListQuotas", Viewer, Scope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/SetQuota", Admin, Scope::All).about(1).noted().tells(&[
         Tell::Number(2, "runs"),
         Tell::Number(3, "tasks"),
@@ -273,8 +339,9 @@ pub(crate) const CALLS: &[Rule] = &[
         Tell::Number(8, "gpus"),
         Tell::Flag(9, "unlimited_gpus"),
     ]),
-    users("/runyard.v1.Fleet/Audit", Admin, Scope::All).noted(),
-    users("/runyard.v1.Fleet/Backup", Admin, Scope::All).noted(),
+    // Each coordinator has its own audit log.
+    users("/runyard.v1.Fleet/Audit", Admin, Scope::All).follower_read().noted(),
+    users("/runyard.v1.Fleet/Backup", Admin, Scope::All).follower_read().for_recovery().noted(),
     users("/runyard.v1.Fleet/MoveBlobs", Admin, Scope::All).about(1).noted(),
     users("/runyard.v1.Fleet/AddPeer", Admin, Scope::All)
         .about(1)
@@ -284,7 +351,7 @@ pub(crate) const CALLS: &[Rule] = &[
         .about(1)
         .noted()
         .tells(&[Tell::Text(2, "host")]),
-    users("/runyard.v1.Fleet/ListBackups", Admin, Scope::All),
+    users("/runyard.v1.Fleet/ListBackups", Admin, Scope::All).stale_read().for_recovery(),
     users("/runyard.v1.Fleet/ScheduleBackups", Admin, Scope::All).noted().tells(&[
         Tell::Number(1, "every_ms"),
         Tell::Number(2, "keep"),
@@ -304,15 +371,15 @@ pub(crate) const CALLS: &[Rule] = &[
         .noted()
         .tells(&[Tell::Text(1, "oldest_agent")]),
     Rule::new("/runyard.agent.v1.Enrol/Join", Whom::Newcomers).noted(),
-    Rule::new("/runyard.agent.v1.Agent/Session", Whom::Agents),
-    Rule::new("/runyard.agent.v1.Agent/Heartbeat", Whom::Agents),
+    Rule::new("/runyard.agent.v1.Agent/Session", Whom::Agents).traffic(Control),
+    Rule::new("/runyard.agent.v1.Agent/Heartbeat", Whom::Agents).traffic(Control),
     Rule::new("/runyard.agent.v1.Agent/Seal", Whom::Agents),
-    Rule::new("/runyard.agent.v1.Agent/Tail", Whom::Agents),
+    Rule::new("/runyard.agent.v1.Agent/Tail", Whom::Agents).traffic(Stream),
     Rule::new("/runyard.agent.v1.Agent/Checked", Whom::Agents),
     Rule::new("/runyard.agent.v1.Agent/Measure", Whom::Agents),
     Rule::new("/runyard.agent.v1.Agent/Cached", Whom::Agents),
     Rule::new("/runyard.agent.v1.Agent/Surveyed", Whom::Agents),
-    Rule::new("/runyard.agent.v1.Agent/Enter", Whom::Agents),
+    Rule::new("/runyard.agent.v1.Agent/Enter", Whom::Agents).traffic(Stream),
     Rule::new("/runyard.agent.v1.Agent/Renew", Whom::Agents),
     // Noted by the service, which knows for what worker they were.
     Rule::new("/runyard.agent.v1.Agent/Secrets", Whom::Agents),
@@ -348,11 +415,55 @@ pub(crate) const ROUTES: &[Rule] = &[
     users("/api/v1/deployments", Viewer, Scope::Project),
     users("/api/v1/deployments/{deployment}", Viewer, Scope::Project),
     users("/api/v1/events", Viewer, Scope::Project),
-    users("/api/v1/events/stream", Viewer, Scope::Project),
-    users("/api/v1/logs/{*target}", Viewer, Scope::Project),
+    users("/api/v1/events/stream", Viewer, Scope::Project).traffic(Stream),
+    users("/api/v1/logs/{*target}", Viewer, Scope::Project).traffic(Stream),
 ];
 
 /// The rule of a call or route.
-pub(super) fn find(rules: &'static [Rule], call: &str) -> Option<&'static Rule> {
+pub(crate) fn find(rules: &'static [Rule], call: &str) -> Option<&'static Rule> {
     rules.iter().find(|rule| rule.call == call)
+}
+
+/// Returns the rule for the path of a request that has not been routed yet.
+///
+/// A route that ends in `{*name}` matches every path below it. Routes with other parameters are not matched, so they
+/// must keep the default consistency and traffic class.
+pub(crate) fn for_path(path: &str) -> Option<&'static Rule> {
+    find(CALLS, path).or_else(|| {
+        ROUTES.iter().find(|rule| match rule.call.split_once("{*") {
+            Some((prefix, _)) => path.starts_with(prefix),
+            None => rule.call == path,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_path_finds_its_traffic_class() {
+        for (path, traffic) in [
+            ("/runyard.agent.v1.Agent/Heartbeat", Some(Control)),
+            ("/runyard.v1.Blobs/PutChunks", Some(Bulk)),
+            ("/runyard.v1.Blobs/ReadChunks", Some(Download)),
+            ("/runyard.v1.Runs/Submit", Some(TrafficClass::Default)),
+            ("/api/v1/events/stream", Some(Stream)),
+            ("/api/v1/logs/churn-1/train", Some(Stream)),
+            ("/runyard.v1.Runs/Unknown", None),
+        ] {
+            assert_eq!(for_path(path).map(|rule| rule.traffic), traffic, "{path}");
+        }
+    }
+
+    #[test]
+    fn routes_have_no_policy_that_would_be_ignored() {
+        for rule in ROUTES {
+            // Followers serve reads over gRPC only.
+            assert_eq!(rule.consistency, ReadConsistency::Leader, "{}", rule.call);
+            let path = rule.call.replace(['{', '*', '}'], "");
+            let traffic = for_path(&path).map_or(TrafficClass::Default, |found| found.traffic);
+            assert_eq!(traffic, rule.traffic, "{}", rule.call);
+        }
+    }
 }
