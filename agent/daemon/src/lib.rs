@@ -26,8 +26,6 @@ mod link;
 mod log;
 mod metrics;
 mod owners;
-#[doc(hidden)]
-pub mod planted;
 mod position;
 mod readable;
 mod reconciler;

@@ -255,8 +255,9 @@ fn lines(value: &Value) -> String {
     }
 }
 
-/// The wall clock; tests set RUNYARD_NOW_MS.
+/// Returns the wall clock in milliseconds. In debug builds, tests can fix it with RUNYARD_NOW_MS.
 pub(crate) fn now_ms() -> u64 {
+    #[cfg(debug_assertions)]
     if let Some(fixed) = std::env::var("RUNYARD_NOW_MS").ok().and_then(|text| text.parse().ok()) {
         return fixed;
     }

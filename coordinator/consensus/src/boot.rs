@@ -2,6 +2,8 @@
 
 use std::{io, path::Path, sync::Arc};
 
+use runyard_planted::{Bug, planted};
+
 use crate::{
     anew,
     config::{self, Config},
@@ -15,7 +17,6 @@ use crate::{
         segment,
     },
     members::Members,
-    planted::{Bug, planted},
     snapshot::{self, SnapshotMark},
 };
 

@@ -19,8 +19,6 @@ mod lockstep;
 mod log;
 mod machine;
 mod members;
-#[doc(hidden)]
-pub mod planted;
 mod room;
 mod shell;
 pub mod sim;

@@ -11,8 +11,6 @@ pub mod entity;
 mod event;
 mod held;
 mod invariants;
-#[doc(hidden)]
-pub mod planted;
 mod refusal;
 mod seldom;
 mod stamp;

@@ -1,9 +1,8 @@
 //! Time as the log carries it.
 
+use runyard_planted::{Bug, planted};
 use runyard_types::{DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
-
-use crate::planted::{Bug, planted};
 
 /// When the leader proposed an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

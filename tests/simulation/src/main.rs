@@ -35,7 +35,6 @@ fn main() -> ExitCode {
 }
 
 /// Looks for a seed that finds the bug, for ten minutes at most each. What fails without it as well finds nothing.
-#[cfg(debug_assertions)]
 #[expect(clippy::print_stdout, reason = "this is a command line tool")]
 fn planted(name: &str, campaign: &Campaign) -> ExitCode {
     use std::time::Instant;
@@ -69,13 +68,6 @@ fn planted(name: &str, campaign: &Campaign) -> ExitCode {
         }
     }
     if missed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
-}
-
-#[cfg(not(debug_assertions))]
-#[expect(clippy::print_stderr, reason = "this is a command line tool")]
-fn planted(name: &str, _: &Campaign) -> ExitCode {
-    eprintln!("{name} is not in this program: build it without --release");
-    ExitCode::from(2)
 }
 
 /// A seed that nobody has looked at, short enough to be typed.

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_planted::{Bug, planted};
 use runyard_types::{Cause, Outcome, WorkerKey};
 
 use super::node::{Step, Worker};
 use super::{Core, DesiredSet, DesiredWorker, Effect, Found, FoundStep, Input, Tombstone};
-use crate::planted::{Bug, planted};
 
 /// What is said of a worker that ran here and of which nothing is left.
 pub(super) const FOLDER_GONE: &str =

@@ -19,6 +19,7 @@ mod told;
 use std::{collections::VecDeque, sync::Arc};
 
 use raft::{RawNode, StateRole, eraftpb::Message};
+use runyard_planted::{Bug, planted};
 
 pub use io::{Answer, Applicable, Body, CoreConfig, CoreStatus, Envelope, Input, Outputs, Role};
 pub(crate) use io::{Boot, Write};
@@ -28,14 +29,7 @@ use self::{
     elections::Elections, membership::Membership, probes::Probes, proposals::Proposals,
     reads::Reads, tail::Tail, told::Told,
 };
-use crate::{
-    error::Fatal,
-    ids::PeerId,
-    log::Item,
-    members::Members,
-    planted::{Bug, planted},
-    snapshot::SnapshotMark,
-};
+use crate::{error::Fatal, ids::PeerId, log::Item, members::Members, snapshot::SnapshotMark};
 
 /// One peer's consensus. See [`Input`] and [`Outputs`] for its contract.
 pub struct Core {

@@ -1,13 +1,10 @@
 //! What the log says, folded from its items.
 
 use raft::eraftpb::Entry;
+use runyard_planted::{Bug, planted};
 
 use super::Item;
-use crate::{
-    members::Members,
-    planted::{Bug, planted},
-    snapshot::SnapshotMark,
-};
+use crate::{members::Members, snapshot::SnapshotMark};
 
 /// The entry that stands for the founding of the group: no log begins before it.
 pub(crate) const GENESIS_INDEX: u64 = 1;

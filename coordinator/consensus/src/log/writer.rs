@@ -2,6 +2,8 @@
 
 use std::{collections::VecDeque, io, path::PathBuf, sync::Arc};
 
+use runyard_planted::{Bug, planted};
+
 use super::{
     Head, Item,
     record::{self, RECORD_HEADER},
@@ -12,7 +14,6 @@ use crate::{
     disk::{Disk, DiskFile},
     error::Fatal,
     ids::{GroupId, PeerId},
-    planted::{Bug, planted},
 };
 
 /// How much the log can still take.

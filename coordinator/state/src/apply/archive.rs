@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use runyard_planted::{Bug, planted};
 use runyard_types::{Digest, DurationMs, ProjectName, RunName, encode};
 
 use crate::command::ArchiveRuns;
 use crate::entity::{Archive, Attempt, Run, Sealed, Task};
 use crate::event::Event;
-use crate::planted::{Bug, planted};
 use crate::refusal::Refusal;
 use crate::state::{Reply, State};
 

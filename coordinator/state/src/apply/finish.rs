@@ -3,12 +3,12 @@
 use std::cmp::Ordering;
 
 use runyard_pipeline::RetryOn;
+use runyard_planted::{Bug, planted};
 use runyard_types::{AttemptKey, Cause, DurationMs, ExitReport, Outcome, Parent, WorkerKey};
 
 use crate::command::{EvictAttempt, FinishAttempt, StopAttempt};
 use crate::entity::{RevisionState, Stop, TaskState, WorkerPhase};
 use crate::event::EventKind;
-use crate::planted::{Bug, planted};
 use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 

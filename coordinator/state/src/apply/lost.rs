@@ -1,11 +1,11 @@
 //! Attempts on lost nodes. What runs there may run on, so it is kept until another has its place.
 
+use runyard_planted::{Bug, planted};
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, TaskKey};
 
 use crate::command::LoseAttempt;
 use crate::entity::Liveness;
 use crate::event::EventKind;
-use crate::planted::{Bug, planted};
 use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 

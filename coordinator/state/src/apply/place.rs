@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use runyard_planted::{Bug, planted};
 use runyard_types::{AttemptKey, WorkerKey};
 
 use super::checkpoint::newest_checkpoint;
@@ -11,7 +12,6 @@ use crate::entity::{
     Attempt, Eligibility, Liveness, Progress, Sealed, TaskState, Worker, WorkerPhase,
 };
 use crate::event::EventKind;
-use crate::planted::{Bug, planted};
 use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 

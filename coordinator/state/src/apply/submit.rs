@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_pipeline::{Pipeline, Point, Stage, expand_matrix};
+use runyard_planted::{Bug, planted};
 use runyard_types::{DurationMs, Parent, ProjectName, RunName, TaskKey, TimestampMs, Uid};
 
 use crate::command::SubmitRun;
 use crate::entity::{Run, RunState, StageProgress, Task, TaskState};
 use crate::event::EventKind;
-use crate::planted::{Bug, planted};
 use crate::refusal::Refusal;
 use crate::state::{Ctx, Remembered, Reply, State};
 
