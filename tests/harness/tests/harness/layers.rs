@@ -13,10 +13,14 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         ("runyard-transport", &["runyard-proto", "runyard-types"]),
         ("runyard-telemetry", &["runyard-proto"]),
         ("runyard-blobs", &["runyard-transport", "runyard-proto", "runyard-types"]),
-        ("runyard-state", &["runyard-pipeline", "runyard-evaluation", "runyard-types"]),
+        ("runyard-planted", &[]),
+        (
+            "runyard-state",
+            &["runyard-planted", "runyard-pipeline", "runyard-evaluation", "runyard-types"],
+        ),
         ("runyard-scheduler", &["runyard-types"]),
         ("runyard-tuning", &["runyard-types"]),
-        ("runyard-consensus", &[]),
+        ("runyard-consensus", &["runyard-planted"]),
         (
             "runyard-server",
             &[
@@ -42,6 +46,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         (
             "runyard-daemon",
             &[
+                "runyard-planted",
                 "runyard-devices",
                 "runyard-runtime",
                 "runyard-gateway",
@@ -86,6 +91,7 @@ const IMPURE: &[&str] = &[
     "tracing",
 ];
 const PURE: &[&str] = &[
+    "runyard-planted",
     "runyard-types",
     "runyard-pipeline",
     "runyard-evaluation",
@@ -103,7 +109,7 @@ fn cargo_run_is_the_command_line() {
 }
 
 /// Features that make what only tests need.
-const FOR_TESTS: [&str; 1] = ["next-version"];
+const FOR_TESTS: [&str; 2] = ["next-version", "planted-bugs"];
 
 #[test]
 fn a43_what_is_only_for_tests_is_in_no_program_by_default() {
@@ -123,11 +129,19 @@ fn a43_what_is_only_for_tests_is_in_no_program_by_default() {
         for dependency in package["dependencies"].as_array().expect("dependencies") {
             let asked = dependency["features"].as_array().into_iter().flatten();
             let bad: Vec<_> = asked.filter(|one| FOR_TESTS.iter().any(|bad| *one == bad)).collect();
-            assert!(bad.is_empty(), "{} of {}: {bad:?}", dependency["name"], package["name"]);
+            let is_allowed = package["name"] == "runyard-simulation" && bad == ["planted-bugs"];
+            assert!(
+                bad.is_empty() || is_allowed,
+                "{} of {}: {bad:?}",
+                dependency["name"],
+                package["name"]
+            );
+            // A dependency on the simulation would enable its features too.
+            assert_ne!(dependency["name"], "runyard-simulation", "of {}", package["name"]);
         }
     }
     assert!(FOR_TESTS.iter().all(|name| known.contains(*name)), "{known:?}");
-    // With assertions, bugs can be put in on purpose.
+    // With debug assertions, RUNYARD_NOW_MS sets the CLI's clock.
     let workspace = include_str!("../../../../Cargo.toml");
     assert!(!workspace.contains("debug-assertions"), "releases are built without, as by default");
 }
