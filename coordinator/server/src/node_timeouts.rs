@@ -134,6 +134,6 @@ mod tests {
     fn a_rejection_states_cause_and_remedy() {
         let error = UnreachableTooShort(DurationMs(1_000));
         assert!(error.to_string().contains("1s is too short: agents send a heartbeat every 2s"));
-        assert!(error.remedy().ends_with("between 5s and 10m; the default is 10s"));
+        assert!(error.remedy().ends_with("between 5s and 10m00s; the default is 10s"));
     }
 }

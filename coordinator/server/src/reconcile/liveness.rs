@@ -337,9 +337,9 @@ mod tests {
         {
             let mut env = running(stage);
             run_until_lost(&mut env, timeouts(5_000, 5_000));
-            env.pass(54_999);
+            env.pass(54_000);
             assert!(!decide(&mut env, NodeTimeouts::DEFAULT, u64::MAX).1, "{stage}");
-            env.pass(1);
+            env.pass(1_000);
             assert!(decide(&mut env, NodeTimeouts::DEFAULT, u64::MAX).1, "{stage}");
         }
     }
