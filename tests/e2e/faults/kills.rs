@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_soak::{Containers, Plan, TOGETHER, Until, run};
 
-use runyard_harness::exclusive_host;
+use runyard_harness::{exclusive_host, skip_without};
 
 use super::BINARY;
 use crate::containers::podman::{IMAGE, Podman};
@@ -27,6 +27,9 @@ fn f25_f32_after_hundreds_of_kills_at_any_moment_nothing_is_left() {
 
 /// Kills this many attempts at random moments, and checks that nothing of them is left on the host.
 fn kill_attempts(kills: u64) {
+    if skip_without(&["ps"]) {
+        return;
+    }
     let podman = Podman::here();
     let containers = podman.as_ref().map(|podman| {
         let told = podman.command();

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_harness::{Group, Surroundings, write_files};
+use runyard_harness::{Group, Surroundings, skip_without, write_files};
 
 use super::*;
 
@@ -74,6 +74,9 @@ fn text(path: &Path) -> String {
 
 #[test]
 fn a_group_goes_by_an_authority_that_another_one_signed() {
+    if skip_without(&["openssl", "curl"]) {
+        return;
+    }
     let office = Office::new();
     office.root("root", "rsa:2048");
     office.below("gpus", "root");
@@ -111,6 +114,9 @@ fn a_group_goes_by_an_authority_that_another_one_signed() {
 
 #[test]
 fn authorities_of_all_kinds_sign_for_a_group_and_what_will_not_do_is_refused_with_the_reason() {
+    if skip_without(&["openssl", "curl"]) {
+        return;
+    }
     let office = Office::new();
     let kinds = [
         ("rsa", "rsa:3072"),

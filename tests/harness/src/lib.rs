@@ -49,7 +49,7 @@ pub use network::{Network, Way, with_network};
 pub use power::OnMains;
 pub use processes::{Begun, Sweep, processes_of, program_copy, wait_none_left};
 pub use running::Cluster;
-pub use runyard_testkit::skip;
+pub use runyard_testkit::{skip, skip_without};
 pub use wait::{patient, wait_for};
 
 /// The coordinator's name among the processes.

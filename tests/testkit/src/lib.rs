@@ -6,4 +6,4 @@ mod process;
 mod skip;
 
 pub use process::{delegate_to_own_process, test_name};
-pub use skip::{AllowedSkip, skip, skip_allowed};
+pub use skip::{AllowedSkip, skip, skip_allowed, skip_without};

@@ -31,6 +31,18 @@ pub fn skip(reason: impl Display) {
     report(reason);
 }
 
+/// Returns `true`, and reports a [`skip`], if one of these programs is not on the `PATH`.
+#[must_use = "the test must return if it is skipped"]
+#[track_caller]
+pub fn skip_without(programs: &[&str]) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed =
+        |name: &str| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+    let Some(missing) = programs.iter().find(|name| !is_installed(name)) else { return false };
+    skip(format_args!("`{missing}` is not installed"));
+    true
+}
+
 /// Reports a skip that is acceptable even under `RUNYARD_TEST_STRICT=1`.
 pub fn skip_allowed(allowed: AllowedSkip, reason: impl Display) {
     report(format_args!("{reason} (allowed: {allowed:?})"));
