@@ -6,9 +6,9 @@
 //! **Versions 1 to 3 are frozen.** Release 0.1.0 has version 3, so what `apply` does under these versions never changes, not even
 //! to fix a bug. New behaviour of `apply` goes under version 4:
 //!
-//! 1. If `V4` does not exist yet, add `const V4: u32 = 4` below `V3` and set `NEWEST` to it. List the change in its doc comment.
-//! 2. For a new command, or a new field of an existing one, make `Command::since` return `V4`. [`State::admits`] then refuses it
-//!    until `runyard cluster finalize` has raised the version.
+//! 1. If `V4` does not exist yet, add `pub(crate) const V4: u32 = 4` below `V3` and set `NEWEST` to it. List the change in its doc comment.
+//! 2. Give a new command `since V4` in the table in `command/mod.rs`. For a new field of an existing command, add an arm to
+//!    `Command::fields_version`. [`State::admits`] then refuses it until `runyard cluster finalize` has raised the version.
 //! 3. For a different effect of an existing command, add a predicate `self.version >= V4` to [`State`] below, and keep the old
 //!    code for when it is false.
 //! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 3 state encodes to the same bytes.
@@ -26,7 +26,7 @@ use crate::state::State;
 /// Users, roles and their tokens are of it, too, though an older build can't read their commands: none was released.
 pub(crate) const V1: u32 = 1;
 /// Projects have secrets and quotas.
-const V2: u32 = 2;
+pub(crate) const V2: u32 = 2;
 /// The version of release 0.1.0. It adds:
 ///
 /// * Stages may be exclusive, run in containers, save checkpoints, ask for drivers, architectures and tainted nodes, and say what
@@ -46,7 +46,7 @@ const V2: u32 = 2;
 /// * Quotas bound stored bytes and GPUs, too, and it is noted who has stored all that he may.
 /// * A deploy stage that failed says what serves in place of its revision.
 /// * An alias keeps its last move, and no others.
-const V3: u32 = 3;
+pub(crate) const V3: u32 = 3;
 /// The newest version. It stays [`V3`] until a change needs version 4.
 const NEWEST: u32 = V3;
 /// The newest state version that this program knows. The feature `next-version` makes one that claims to be the next.
@@ -55,37 +55,14 @@ pub const STATE_VERSION: u32 = if cfg!(feature = "next-version") { NEWEST + 1 } 
 impl Command {
     /// The state version that it came with: an older program can't read it, or would make something else of it.
     fn since(&self) -> u32 {
+        self.variant_version().max(self.fields_version())
+    }
+
+    /// Returns the state version that the command's fields need. Fields that came later than their variant are listed here.
+    fn fields_version(&self) -> u32 {
         match self {
             Self::SetQuota(set) if set.quota.stored.is_some() || set.quota.gpus.is_some() => V3,
-            Self::SetSecret(_) | Self::RemoveSecret(_) | Self::SetQuota(_) => V2,
-            Self::Once(once) => once.command.since().max(V3),
-            Self::HaltPeer(_)
-            | Self::BindToken(_)
-            | Self::DeleteRun(_)
-            | Self::ReplacePeer(_)
-            | Self::RewriteArchive(_)
-            | Self::SetSettings(_)
-            | Self::NoteBackup(_)
-            | Self::NoteStored(_)
-            | Self::SetAuthorities(_)
-            | Self::SetSealingKey(_)
-            | Self::SealAnew(_)
-            | Self::SetDevices(_)
-            | Self::SetApart(_)
-            | Self::SaveCheckpoint(_)
-            | Self::LoseCheckpoint(_)
-            | Self::EvictAttempt(_)
-            | Self::DrainNode(_)
-            | Self::BeginUpgrade(_)
-            | Self::SteerUpgrade(_)
-            | Self::StepUpgrade(_)
-            | Self::TaintNode(_)
-            | Self::LabelNode(_)
-            | Self::PlanMaintenance(_)
-            | Self::CancelMaintenance(_)
-            | Self::BeginMaintenance(_)
-            | Self::EndMaintenance(_)
-            | Self::Preempt(_) => V3,
+            Self::Once(once) => once.command.since(),
             Self::ReportWorkers(report) if report.items.iter().any(|(_, step)| is_idle(step)) => V3,
             Self::NodeHello(hello)
                 if hello

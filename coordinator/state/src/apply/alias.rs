@@ -11,7 +11,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn set_alias(
+    pub(crate) fn set_alias(
         &mut self,
         ctx: &mut Ctx,
         command: &SetAlias,

@@ -19,7 +19,7 @@ const GATHERED_MAX: usize = 5_000;
 
 impl State {
     /// All of them go, or none: they are in one segment.
-    pub(super) fn archive_runs(&mut self, command: ArchiveRuns) -> Result<Reply, Refusal> {
+    pub(crate) fn archive_runs(&mut self, command: ArchiveRuns) -> Result<Reply, Refusal> {
         let ArchiveRuns { project, runs, copies, events_to, from, to, manifest, replicas, behind } =
             command;
         let known = self.archives.get(&project);

@@ -6,7 +6,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn set_authorities(
+    pub(crate) fn set_authorities(
         &mut self,
         ctx: &mut Ctx,
         command: SetAuthorities,

@@ -9,7 +9,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn cancel_run(
+    pub(crate) fn cancel_run(
         &mut self,
         ctx: &mut Ctx,
         command: &CancelRun,

@@ -15,7 +15,7 @@ use crate::state::{Ctx, Reply, State};
 const STEP_BYTES_MAX: usize = 255;
 
 impl State {
-    pub(super) fn save_checkpoint(&mut self, command: SaveCheckpoint) -> Result<Reply, Refusal> {
+    pub(crate) fn save_checkpoint(&mut self, command: SaveCheckpoint) -> Result<Reply, Refusal> {
         let SaveCheckpoint { worker, step, saved_at, root, bytes } = command;
         let key = &worker.attempt;
         self.check_current(key)?;
@@ -81,7 +81,7 @@ impl State {
     }
 
     /// The next attempt begins from the one before it, and that this one found nothing to begin from was no try.
-    pub(super) fn lose_checkpoint(
+    pub(crate) fn lose_checkpoint(
         &mut self,
         ctx: &mut Ctx,
         command: &LoseCheckpoint,

@@ -12,7 +12,7 @@ use crate::state::{Ctx, Reply, State};
 
 impl State {
     /// What the archive's log has of it stays there until that is written anew, and is not found meanwhile.
-    pub(super) fn delete_run(
+    pub(crate) fn delete_run(
         &mut self,
         ctx: &mut Ctx,
         command: DeleteRun,
@@ -69,7 +69,7 @@ impl State {
         }
     }
 
-    pub(super) fn rewrite_archive(&mut self, command: RewriteArchive) -> Result<Reply, Refusal> {
+    pub(crate) fn rewrite_archive(&mut self, command: RewriteArchive) -> Result<Reply, Refusal> {
         let RewriteArchive { project, from, to, deleted } = command;
         let archive = self.archives.get_mut(&project).map(Arc::make_mut);
         let Some(archive) = archive.filter(|archive| archive.manifest == Some(from)) else {

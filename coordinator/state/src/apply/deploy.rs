@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn deploy(&mut self, ctx: &mut Ctx, command: Deploy) -> Result<Reply, Refusal> {
+    pub(crate) fn deploy(&mut self, ctx: &mut Ctx, command: Deploy) -> Result<Reply, Refusal> {
         let Deploy { project, deployment: name, spec, task } = command;
         if spec.replicas == 0 {
             return Err(Refusal::Invalid {
@@ -135,7 +135,7 @@ impl State {
         (stays && replicas.any(|task| is_up(task))).then_some(serving.number)
     }
 
-    pub(super) fn remove_deployment(
+    pub(crate) fn remove_deployment(
         &mut self,
         ctx: &mut Ctx,
         command: &RemoveDeployment,

@@ -27,7 +27,7 @@ pub(super) struct Ended {
 }
 
 impl State {
-    pub(super) fn finish_attempt(
+    pub(crate) fn finish_attempt(
         &mut self,
         ctx: &mut Ctx,
         command: FinishAttempt,
@@ -85,7 +85,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn stop_attempt(
+    pub(crate) fn stop_attempt(
         &mut self,
         ctx: &mut Ctx,
         command: &StopAttempt,
@@ -106,7 +106,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn evict_attempt(
+    pub(crate) fn evict_attempt(
         &mut self,
         ctx: &mut Ctx,
         command: &EvictAttempt,

@@ -15,7 +15,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn decide_gate(
+    pub(crate) fn decide_gate(
         &mut self,
         ctx: &mut Ctx,
         command: DecideGate,
@@ -79,7 +79,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn approve_gate(
+    pub(crate) fn approve_gate(
         &mut self,
         ctx: &mut Ctx,
         command: ApproveGate,
@@ -138,7 +138,7 @@ impl State {
     }
 
     /// Ends a gate or deploy stage that has no attempts and could not be carried out.
-    pub(super) fn fail_task(
+    pub(crate) fn fail_task(
         &mut self,
         ctx: &mut Ctx,
         command: &FailTask,

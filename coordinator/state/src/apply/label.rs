@@ -11,7 +11,7 @@ use super::taint::from_token;
 const LABELS_MAX: usize = 64;
 
 impl State {
-    pub(super) fn label_node(
+    pub(crate) fn label_node(
         &mut self,
         ctx: &mut Ctx,
         command: LabelNode,

@@ -11,7 +11,7 @@ use crate::state::{Ctx, Reply, State};
 
 impl State {
     /// The time for which an attempt on a lost node is waited is over: another may take its place.
-    pub(super) fn lose_attempt(
+    pub(crate) fn lose_attempt(
         &mut self,
         ctx: &mut Ctx,
         command: LoseAttempt,

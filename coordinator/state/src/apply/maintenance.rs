@@ -18,7 +18,7 @@ const LASTS_MAX: DurationMs = DurationMs(366 * 86_400_000);
 const PLANNED_MAX: usize = 1_000;
 
 impl State {
-    pub(super) fn plan_maintenance(
+    pub(crate) fn plan_maintenance(
         &mut self,
         ctx: &mut Ctx,
         command: PlanMaintenance,
@@ -75,7 +75,7 @@ impl State {
         Ok(Reply::Maintenance(number))
     }
 
-    pub(super) fn cancel_maintenance(
+    pub(crate) fn cancel_maintenance(
         &mut self,
         ctx: &mut Ctx,
         command: CancelMaintenance,
@@ -88,7 +88,7 @@ impl State {
     }
 
     /// Drains its nodes that are open; also those that came since it had begun.
-    pub(super) fn begin_maintenance(
+    pub(crate) fn begin_maintenance(
         &mut self,
         ctx: &mut Ctx,
         number: u64,
@@ -145,7 +145,7 @@ impl State {
         }
     }
 
-    pub(super) fn end_maintenance(&mut self, ctx: &mut Ctx, number: u64) -> Result<Reply, Refusal> {
+    pub(crate) fn end_maintenance(&mut self, ctx: &mut Ctx, number: u64) -> Result<Reply, Refusal> {
         let planned = self.planned(number)?;
         let wall = self.clock.wall;
         if wall < planned.until {

@@ -15,7 +15,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn join_node(&mut self, ctx: &mut Ctx, command: JoinNode) -> Result<Reply, Refusal> {
+    pub(crate) fn join_node(&mut self, ctx: &mut Ctx, command: JoinNode) -> Result<Reply, Refusal> {
         let JoinNode { name, fingerprint, token, secret_hash } = command;
         self.check_token(TokenKind::AgentJoin, &token, &secret_hash)?;
         if let Some(node) = self.nodes.get(&name) {
@@ -72,7 +72,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn node_hello(
+    pub(crate) fn node_hello(
         &mut self,
         ctx: &mut Ctx,
         command: NodeHello,
@@ -125,7 +125,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn set_health(
+    pub(crate) fn set_health(
         &mut self,
         ctx: &mut Ctx,
         command: SetHealth,
@@ -135,7 +135,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn set_devices(
+    pub(crate) fn set_devices(
         &mut self,
         ctx: &mut Ctx,
         command: SetDevices,
@@ -148,7 +148,7 @@ impl State {
     }
 
     /// What runs there runs on: a gang that has found together may not notice.
-    pub(super) fn set_apart(&mut self, ctx: &mut Ctx, command: SetApart) -> Result<Reply, Refusal> {
+    pub(crate) fn set_apart(&mut self, ctx: &mut Ctx, command: SetApart) -> Result<Reply, Refusal> {
         let SetApart { node: name, apart } = command;
         let node = self.node_mut(&name)?;
         let before = std::mem::replace(&mut node.apart, apart.clone());
@@ -219,7 +219,7 @@ impl State {
         }
     }
 
-    pub(super) fn set_liveness(
+    pub(crate) fn set_liveness(
         &mut self,
         ctx: &mut Ctx,
         command: SetLiveness,
@@ -244,7 +244,7 @@ impl State {
     }
 
     /// Who leaves when is the leader's to say.
-    pub(super) fn drain_node(
+    pub(crate) fn drain_node(
         &mut self,
         ctx: &mut Ctx,
         command: DrainNode,
@@ -259,7 +259,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn set_eligibility(
+    pub(crate) fn set_eligibility(
         &mut self,
         ctx: &mut Ctx,
         command: SetEligibility,

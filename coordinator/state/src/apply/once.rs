@@ -20,7 +20,7 @@ const TASKS_MAX: usize = 1_000;
 const LOOKED_AT: usize = 16;
 
 impl State {
-    pub(super) fn once(&mut self, ctx: &mut Ctx, once: Once) -> Result<Reply, Refusal> {
+    pub(crate) fn once(&mut self, ctx: &mut Ctx, once: Once) -> Result<Reply, Refusal> {
         if let Some(answered) = self.answers.get(&once.key) {
             return Ok(answered.reply.clone());
         }

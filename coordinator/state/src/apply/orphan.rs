@@ -11,7 +11,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn set_orphans(
+    pub(crate) fn set_orphans(
         &mut self,
         ctx: &mut Ctx,
         command: SetOrphans,
@@ -55,7 +55,7 @@ impl State {
         unstopped.map(|(key, _)| key).filter(|key| is_forgotten(key)).cloned().collect()
     }
 
-    pub(super) fn stop_orphan(
+    pub(crate) fn stop_orphan(
         &mut self,
         ctx: &mut Ctx,
         command: StopOrphan,

@@ -7,7 +7,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn enter_peer(
+    pub(crate) fn enter_peer(
         &mut self,
         ctx: &mut Ctx,
         command: &EnterPeer,
@@ -30,7 +30,7 @@ impl State {
     }
 
     /// The founder of a group enters by this, too.
-    pub(super) fn set_peer(&mut self, command: SetPeer) -> Result<Reply, Refusal> {
+    pub(crate) fn set_peer(&mut self, command: SetPeer) -> Result<Reply, Refusal> {
         let SetPeer { peer, address, addresses, version, state_version } = command;
         let known = self.peers.get(&peer);
         if known.is_some_and(|known| known.removed) {
@@ -51,7 +51,7 @@ impl State {
     }
 
     /// The peer itself never comes this far: its program stops before the entry.
-    pub(super) fn halt_peer(
+    pub(crate) fn halt_peer(
         &mut self,
         ctx: &mut Ctx,
         command: &HaltPeer,
@@ -64,7 +64,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn remove_peer(
+    pub(crate) fn remove_peer(
         &mut self,
         ctx: &mut Ctx,
         command: &RemovePeer,
@@ -95,7 +95,7 @@ impl State {
     }
 
     /// Asked again with another token, only that one counts.
-    pub(super) fn replace_peer(&mut self, command: ReplacePeer) -> Result<Reply, Refusal> {
+    pub(crate) fn replace_peer(&mut self, command: ReplacePeer) -> Result<Reply, Refusal> {
         let ReplacePeer { peer, token, principal } = command;
         let known = self.peers.get_mut(&peer).filter(|known| !known.removed);
         let known = known.ok_or_else(|| Refusal::not_found("peer", format!("{peer:016x}")))?;

@@ -16,7 +16,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn place(&mut self, ctx: &mut Ctx, placements: Vec<Placement>) -> Reply {
+    pub(crate) fn place(&mut self, ctx: &mut Ctx, placements: Vec<Placement>) -> Reply {
         Reply::Placed(
             placements.into_iter().map(|placement| self.place_one(ctx, placement)).collect(),
         )

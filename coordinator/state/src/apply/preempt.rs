@@ -24,7 +24,7 @@ impl Task {
 }
 
 impl State {
-    pub(super) fn preempt(&mut self, ctx: &mut Ctx, command: Preempt) -> Result<Reply, Refusal> {
+    pub(crate) fn preempt(&mut self, ctx: &mut Ctx, command: Preempt) -> Result<Reply, Refusal> {
         let Preempt { task: key, nodes, victims } = command;
         let task = self.tasks.get(&key).filter(|_| self.queued.contains(&key));
         let class = task.ok_or_else(|| Refusal::not_found("queued task", &key))?.class();

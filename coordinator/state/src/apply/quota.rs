@@ -57,7 +57,7 @@ impl State {
         self.live_runs.keys().chain(self.project_tasks.keys())
     }
 
-    pub(super) fn set_quota(&mut self, ctx: &mut Ctx, command: SetQuota) -> Result<Reply, Refusal> {
+    pub(crate) fn set_quota(&mut self, ctx: &mut Ctx, command: SetQuota) -> Result<Reply, Refusal> {
         let SetQuota { project, quota, principal } = command;
         if self.quotas.get(&project).copied().unwrap_or_default() == quota {
             return Ok(Reply::Done);
@@ -76,7 +76,7 @@ impl State {
     }
 
     /// Tells once that a project has stored all that its quota gives it. When it has room again, that is forgotten.
-    pub(super) fn note_stored(&mut self, ctx: &mut Ctx, command: NoteStored) -> Reply {
+    pub(crate) fn note_stored(&mut self, ctx: &mut Ctx, command: NoteStored) -> Reply {
         let NoteStored { project, stored } = command;
         let most = self.quotas.get(&project).and_then(|quota| quota.stored);
         match most.filter(|most| stored >= *most) {

@@ -10,7 +10,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn add_reference_task(
+    pub(crate) fn add_reference_task(
         &mut self,
         _ctx: &mut Ctx,
         command: AddReferenceTask,

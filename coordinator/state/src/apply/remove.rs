@@ -11,7 +11,7 @@ use crate::state::{Ctx, Reply, State};
 impl State {
     /// Nothing of a removed node may come back: what it held is free, and what it ran is given up. The rest of its
     /// logs is lost: the leader closes them, with the cut in them.
-    pub(super) fn remove_node(
+    pub(crate) fn remove_node(
         &mut self,
         ctx: &mut Ctx,
         command: &RemoveNode,

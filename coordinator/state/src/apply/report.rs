@@ -9,7 +9,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn report_workers(&mut self, ctx: &mut Ctx, command: ReportWorkers) -> Reply {
+    pub(crate) fn report_workers(&mut self, ctx: &mut Ctx, command: ReportWorkers) -> Reply {
         let node = command.node;
         let items =
             command.items.into_iter().map(|(key, step)| self.report_worker(ctx, &node, &key, step));

@@ -11,7 +11,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn resolve_tasks(&mut self, ctx: &mut Ctx, command: ResolveTasks) -> Reply {
+    pub(crate) fn resolve_tasks(&mut self, ctx: &mut Ctx, command: ResolveTasks) -> Reply {
         let items = command
             .items
             .into_iter()

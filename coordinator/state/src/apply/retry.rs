@@ -12,7 +12,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn retry_run(
+    pub(crate) fn retry_run(
         &mut self,
         ctx: &mut Ctx,
         command: &RetryRun,

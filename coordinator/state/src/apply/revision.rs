@@ -10,7 +10,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn advance_revision(
+    pub(crate) fn advance_revision(
         &mut self,
         ctx: &mut Ctx,
         command: &AdvanceRevision,
@@ -88,7 +88,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn report_revision(
+    pub(crate) fn report_revision(
         &mut self,
         ctx: &mut Ctx,
         command: ReportRevision,

@@ -9,7 +9,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn rollback(&mut self, ctx: &mut Ctx, command: &Rollback) -> Result<Reply, Refusal> {
+    pub(crate) fn rollback(&mut self, ctx: &mut Ctx, command: &Rollback) -> Result<Reply, Refusal> {
         let Rollback { project, deployment: name, to, principal, reason } = command;
         let deployment = self
             .deployment(project, name)

@@ -7,7 +7,7 @@ use crate::state::{Reply, State};
 
 impl State {
     /// Logs belong to their attempt: its node may seal them however old the attempt is.
-    pub(super) fn seal(&mut self, command: &Seal) -> Result<Reply, Refusal> {
+    pub(crate) fn seal(&mut self, command: &Seal) -> Result<Reply, Refusal> {
         let (attempt, worker) = self
             .worker(&command.worker)
             .ok_or_else(|| Refusal::not_found("worker", &command.worker))?;

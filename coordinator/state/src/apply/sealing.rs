@@ -47,7 +47,7 @@ impl State {
         Err(Refusal::conflict("the group has had another sealing key since; try again"))
     }
 
-    pub(super) fn set_sealing_key(
+    pub(crate) fn set_sealing_key(
         &mut self,
         ctx: &mut Ctx,
         command: SetSealingKey,
@@ -72,7 +72,7 @@ impl State {
     }
 
     /// The secret is what it was, so nobody is told.
-    pub(super) fn seal_anew(&mut self, command: SealAnew) -> Result<Reply, Refusal> {
+    pub(crate) fn seal_anew(&mut self, command: SealAnew) -> Result<Reply, Refusal> {
         let SealAnew { project, name, sealed, key } = command;
         self.check_sealing_key(key)?;
         let known = self.secrets.get_mut(&(project, name.clone()));

@@ -10,7 +10,7 @@ use crate::state::{Ctx, Reply, State};
 pub const SECRETS_MAX: usize = 256;
 
 impl State {
-    pub(super) fn set_secret(
+    pub(crate) fn set_secret(
         &mut self,
         ctx: &mut Ctx,
         command: SetSecret,
@@ -41,7 +41,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn remove_secret(
+    pub(crate) fn remove_secret(
         &mut self,
         ctx: &mut Ctx,
         command: RemoveSecret,

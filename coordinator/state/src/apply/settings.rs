@@ -28,7 +28,7 @@ fn check(schedule: &BackupSchedule) -> Result<(), Refusal> {
 }
 
 impl State {
-    pub(super) fn set_settings(
+    pub(crate) fn set_settings(
         &mut self,
         ctx: &mut Ctx,
         command: SetSettings,
@@ -61,7 +61,7 @@ impl State {
     }
 
     /// A leader may tell again what the one before it told, or come too late.
-    pub(super) fn note_backup(&mut self, ctx: &mut Ctx, command: NoteBackup) -> Reply {
+    pub(crate) fn note_backup(&mut self, ctx: &mut Ctx, command: NoteBackup) -> Reply {
         match command {
             NoteBackup::Made(made) => {
                 if self.backups.made.as_ref() == Some(&made) {

@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Remembered, Reply, State};
 
 impl State {
-    pub(super) fn submit_run(
+    pub(crate) fn submit_run(
         &mut self,
         ctx: &mut Ctx,
         command: SubmitRun,

@@ -20,7 +20,7 @@ pub(super) fn from_token(what: &str, node: &NodeName) -> Refusal {
 }
 
 impl State {
-    pub(super) fn taint_node(
+    pub(crate) fn taint_node(
         &mut self,
         ctx: &mut Ctx,
         command: TaintNode,

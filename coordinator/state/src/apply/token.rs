@@ -16,7 +16,7 @@ const REMEMBERED: DurationMs = DurationMs(30 * 86_400_000);
 const LOOKED_AT: usize = 16;
 
 impl State {
-    pub(super) fn create_token(
+    pub(crate) fn create_token(
         &mut self,
         ctx: &mut Ctx,
         command: CreateToken,
@@ -123,7 +123,7 @@ impl State {
     }
 
     /// Says what is true of the node that a join token will let in. It comes with the token, before anybody has that.
-    pub(super) fn bind_token(&mut self, command: BindToken) -> Result<Reply, Refusal> {
+    pub(crate) fn bind_token(&mut self, command: BindToken) -> Result<Reply, Refusal> {
         let BindToken { id, binding } = command;
         let open = self
             .tokens
@@ -141,7 +141,7 @@ impl State {
 
     /// Tells of somebody who has the secret of a join token that is over. Whoever only guesses has none, and makes
     /// no event.
-    pub(super) fn raise_token_alarm(
+    pub(crate) fn raise_token_alarm(
         &mut self,
         ctx: &mut Ctx,
         command: RaiseTokenAlarm,
@@ -160,7 +160,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn revoke_token(
+    pub(crate) fn revoke_token(
         &mut self,
         ctx: &mut Ctx,
         command: &RevokeToken,

@@ -9,7 +9,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn begin_upgrade(
+    pub(crate) fn begin_upgrade(
         &mut self,
         ctx: &mut Ctx,
         command: BeginUpgrade,
@@ -54,7 +54,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn steer_upgrade(
+    pub(crate) fn steer_upgrade(
         &mut self,
         ctx: &mut Ctx,
         command: SteerUpgrade,
@@ -90,7 +90,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn step_upgrade(
+    pub(crate) fn step_upgrade(
         &mut self,
         ctx: &mut Ctx,
         command: StepUpgrade,

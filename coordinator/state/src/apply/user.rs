@@ -43,7 +43,7 @@ impl State {
         self.users.insert_mut(name.to_owned(), user);
     }
 
-    pub(super) fn set_user(&mut self, ctx: &mut Ctx, command: SetUser) -> Result<Reply, Refusal> {
+    pub(crate) fn set_user(&mut self, ctx: &mut Ctx, command: SetUser) -> Result<Reply, Refusal> {
         let SetUser { name, grant, disabled, principal } = command;
         let asker = self.asker(&principal);
         let known = self.users.get(&name).cloned();
@@ -97,7 +97,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn remove_user(
+    pub(crate) fn remove_user(
         &mut self,
         ctx: &mut Ctx,
         command: RemoveUser,
@@ -122,7 +122,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn issue_token(
+    pub(crate) fn issue_token(
         &mut self,
         ctx: &mut Ctx,
         command: IssueToken,

@@ -6,7 +6,7 @@ use crate::refusal::Refusal;
 use crate::state::{Ctx, Reply, State};
 
 impl State {
-    pub(super) fn set_version(
+    pub(crate) fn set_version(
         &mut self,
         ctx: &mut Ctx,
         command: SetVersion,

@@ -12,7 +12,10 @@ mod upgrade;
 
 use serde::{Deserialize, Serialize};
 
+use crate::refusal::Refusal;
 use crate::stamp::Stamp;
+use crate::state::{Ctx, Reply, State};
+use crate::version::{V1, V2, V3};
 
 pub use access::*;
 pub use archive::*;
@@ -33,77 +36,112 @@ pub struct Entry {
     pub commands: Vec<Command>,
 }
 
-/// A change of the truth.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Command {
-    SubmitRun(Box<SubmitRun>),
-    CancelRun(CancelRun),
-    RetryRun(RetryRun),
-    ResolveTasks(ResolveTasks),
-    AddReferenceTask(AddReferenceTask),
-    Place(Vec<Placement>),
-    ReportWorkers(ReportWorkers),
-    FinishAttempt(Box<FinishAttempt>),
-    LoseAttempt(LoseAttempt),
-    StopAttempt(StopAttempt),
-    FailTask(FailTask),
-    Seal(Seal),
-    DecideGate(Box<DecideGate>),
-    ApproveGate(ApproveGate),
-    SetAlias(SetAlias),
-    Deploy(Box<Deploy>),
-    AdvanceRevision(AdvanceRevision),
-    ReportRevision(ReportRevision),
-    Rollback(Rollback),
-    RemoveDeployment(RemoveDeployment),
-    JoinNode(JoinNode),
-    NodeHello(Box<NodeHello>),
-    SetLiveness(SetLiveness),
-    SetEligibility(SetEligibility),
-    SetHealth(SetHealth),
-    SetOrphans(SetOrphans),
-    StopOrphan(StopOrphan),
-    RemoveNode(RemoveNode),
-    EnterPeer(EnterPeer),
-    SetPeer(SetPeer),
-    RemovePeer(RemovePeer),
-    CreateToken(CreateToken),
-    RevokeToken(RevokeToken),
-    RaiseTokenAlarm(RaiseTokenAlarm),
-    SetVersion(SetVersion),
-    ArchiveRuns(ArchiveRuns),
-    SetUser(SetUser),
-    RemoveUser(RemoveUser),
-    IssueToken(IssueToken),
-    SetSecret(SetSecret),
-    RemoveSecret(RemoveSecret),
-    SetQuota(SetQuota),
-    HaltPeer(HaltPeer),
-    BindToken(BindToken),
-    DeleteRun(DeleteRun),
-    RewriteArchive(RewriteArchive),
-    ReplacePeer(ReplacePeer),
-    SetSettings(SetSettings),
-    NoteBackup(NoteBackup),
-    SetDevices(SetDevices),
-    SaveCheckpoint(SaveCheckpoint),
-    LoseCheckpoint(LoseCheckpoint),
-    EvictAttempt(EvictAttempt),
-    DrainNode(DrainNode),
-    TaintNode(TaintNode),
-    PlanMaintenance(PlanMaintenance),
-    CancelMaintenance(CancelMaintenance),
-    BeginMaintenance(u64),
-    EndMaintenance(u64),
-    Preempt(Preempt),
-    BeginUpgrade(BeginUpgrade),
-    SteerUpgrade(SteerUpgrade),
-    StepUpgrade(StepUpgrade),
-    LabelNode(LabelNode),
-    SetAuthorities(Box<SetAuthorities>),
-    SetSealingKey(Box<SetSealingKey>),
-    SealAnew(SealAnew),
-    NoteStored(NoteStored),
-    Once(Box<Once>),
-    SetApart(SetApart),
+/// Generates [`Command`], its state versions and its dispatch from one row per command.
+macro_rules! commands {
+    (
+        |$state:ident, $ctx:ident, $command:ident|
+        $($variant:ident($payload:ty) since $version:ident => $apply:expr;)*
+    ) => {
+        /// A change of the truth.
+        #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+        pub enum Command {
+            $($variant($payload),)*
+        }
+
+        impl Command {
+            /// Returns the state version that introduced this variant.
+            pub(crate) fn variant_version(&self) -> u32 {
+                match self {
+                    $(Self::$variant(_) => $version,)*
+                }
+            }
+
+            /// Calls the command's handler. The caller has checked [`State::admits`].
+            pub(crate) fn apply_to(
+                self,
+                $state: &mut State,
+                $ctx: &mut Ctx,
+            ) -> Result<Reply, Refusal> {
+                match self {
+                    $(Self::$variant($command) => $apply,)*
+                }
+            }
+        }
+    };
+}
+
+// Each row: the variant, the state version that introduced it, and its handler in `apply`.
+// Variants are stored in the log. Add new ones at the end, and never rename or reorder them.
+commands! {
+    |state, ctx, command|
+    SubmitRun(Box<SubmitRun>) since V1 => state.submit_run(ctx, *command);
+    CancelRun(CancelRun) since V1 => state.cancel_run(ctx, &command);
+    RetryRun(RetryRun) since V1 => state.retry_run(ctx, &command);
+    ResolveTasks(ResolveTasks) since V1 => Ok(state.resolve_tasks(ctx, command));
+    AddReferenceTask(AddReferenceTask) since V1 => state.add_reference_task(ctx, command);
+    Place(Vec<Placement>) since V1 => Ok(state.place(ctx, command));
+    ReportWorkers(ReportWorkers) since V1 => Ok(state.report_workers(ctx, command));
+    FinishAttempt(Box<FinishAttempt>) since V1 => state.finish_attempt(ctx, *command);
+    LoseAttempt(LoseAttempt) since V1 => state.lose_attempt(ctx, command);
+    StopAttempt(StopAttempt) since V1 => state.stop_attempt(ctx, &command);
+    FailTask(FailTask) since V1 => state.fail_task(ctx, &command);
+    Seal(Seal) since V1 => state.seal(&command);
+    DecideGate(Box<DecideGate>) since V1 => state.decide_gate(ctx, *command);
+    ApproveGate(ApproveGate) since V1 => state.approve_gate(ctx, command);
+    SetAlias(SetAlias) since V1 => state.set_alias(ctx, &command);
+    Deploy(Box<Deploy>) since V1 => state.deploy(ctx, *command);
+    AdvanceRevision(AdvanceRevision) since V1 => state.advance_revision(ctx, &command);
+    ReportRevision(ReportRevision) since V1 => state.report_revision(ctx, command);
+    Rollback(Rollback) since V1 => state.rollback(ctx, &command);
+    RemoveDeployment(RemoveDeployment) since V1 => state.remove_deployment(ctx, &command);
+    JoinNode(JoinNode) since V1 => state.join_node(ctx, command);
+    NodeHello(Box<NodeHello>) since V1 => state.node_hello(ctx, *command);
+    SetLiveness(SetLiveness) since V1 => state.set_liveness(ctx, command);
+    SetEligibility(SetEligibility) since V1 => state.set_eligibility(ctx, command);
+    SetHealth(SetHealth) since V1 => state.set_health(ctx, command);
+    SetOrphans(SetOrphans) since V1 => state.set_orphans(ctx, command);
+    StopOrphan(StopOrphan) since V1 => state.stop_orphan(ctx, command);
+    RemoveNode(RemoveNode) since V1 => state.remove_node(ctx, &command);
+    EnterPeer(EnterPeer) since V1 => state.enter_peer(ctx, &command);
+    SetPeer(SetPeer) since V1 => state.set_peer(command);
+    RemovePeer(RemovePeer) since V1 => state.remove_peer(ctx, &command);
+    CreateToken(CreateToken) since V1 => state.create_token(ctx, command);
+    RevokeToken(RevokeToken) since V1 => state.revoke_token(ctx, &command);
+    RaiseTokenAlarm(RaiseTokenAlarm) since V1 => state.raise_token_alarm(ctx, command);
+    SetVersion(SetVersion) since V1 => state.set_version(ctx, command);
+    ArchiveRuns(ArchiveRuns) since V1 => state.archive_runs(command);
+    SetUser(SetUser) since V1 => state.set_user(ctx, command);
+    RemoveUser(RemoveUser) since V1 => state.remove_user(ctx, command);
+    IssueToken(IssueToken) since V1 => state.issue_token(ctx, command);
+    SetSecret(SetSecret) since V2 => state.set_secret(ctx, command);
+    RemoveSecret(RemoveSecret) since V2 => state.remove_secret(ctx, command);
+    SetQuota(SetQuota) since V2 => state.set_quota(ctx, command);
+    HaltPeer(HaltPeer) since V3 => state.halt_peer(ctx, &command);
+    BindToken(BindToken) since V3 => state.bind_token(command);
+    DeleteRun(DeleteRun) since V3 => state.delete_run(ctx, command);
+    RewriteArchive(RewriteArchive) since V3 => state.rewrite_archive(command);
+    ReplacePeer(ReplacePeer) since V3 => state.replace_peer(command);
+    SetSettings(SetSettings) since V3 => state.set_settings(ctx, command);
+    NoteBackup(NoteBackup) since V3 => Ok(state.note_backup(ctx, command));
+    SetDevices(SetDevices) since V3 => state.set_devices(ctx, command);
+    SaveCheckpoint(SaveCheckpoint) since V3 => state.save_checkpoint(command);
+    LoseCheckpoint(LoseCheckpoint) since V3 => state.lose_checkpoint(ctx, &command);
+    EvictAttempt(EvictAttempt) since V3 => state.evict_attempt(ctx, &command);
+    DrainNode(DrainNode) since V3 => state.drain_node(ctx, command);
+    TaintNode(TaintNode) since V3 => state.taint_node(ctx, command);
+    PlanMaintenance(PlanMaintenance) since V3 => state.plan_maintenance(ctx, command);
+    CancelMaintenance(CancelMaintenance) since V3 => state.cancel_maintenance(ctx, command);
+    BeginMaintenance(u64) since V3 => state.begin_maintenance(ctx, command);
+    EndMaintenance(u64) since V3 => state.end_maintenance(ctx, command);
+    Preempt(Preempt) since V3 => state.preempt(ctx, command);
+    BeginUpgrade(BeginUpgrade) since V3 => state.begin_upgrade(ctx, command);
+    SteerUpgrade(SteerUpgrade) since V3 => state.steer_upgrade(ctx, command);
+    StepUpgrade(StepUpgrade) since V3 => state.step_upgrade(ctx, command);
+    LabelNode(LabelNode) since V3 => state.label_node(ctx, command);
+    SetAuthorities(Box<SetAuthorities>) since V3 => state.set_authorities(ctx, *command);
+    SetSealingKey(Box<SetSealingKey>) since V3 => state.set_sealing_key(ctx, *command);
+    SealAnew(SealAnew) since V3 => state.seal_anew(command);
+    NoteStored(NoteStored) since V3 => Ok(state.note_stored(ctx, command));
+    Once(Box<Once>) since V3 => state.once(ctx, *command);
+    SetApart(SetApart) since V3 => state.set_apart(ctx, command);
 }

@@ -1,0 +1,612 @@
+//! Every kind of event in one table: its fields, its stable name, its subject, its run and its message.
+
+use runyard_types::{ByteSize, DeploymentName, DurationMs, ModelName, NodeName, RunName, TaskKey};
+use serde::{Deserialize, Serialize};
+
+use crate::entity::{Newcomer, ProgramVersion};
+
+/// Generates [`EventKind`] and its accessors from one row per kind.
+///
+/// A row's expressions see its fields by reference. `run` is left out where the event belongs to no run.
+macro_rules! event_kinds {
+    (@run) => { None };
+    (@run $run:expr) => { $run };
+    ($(
+        $(#[$meta:meta])*
+        $variant:ident { $($(#[$field_meta:meta])* $field:ident: $type:ty),* $(,)? } => {
+            name: $name:literal,
+            subject: $subject:expr,
+            $(run: $run:expr,)?
+            message: $message:expr,
+        }
+    )*) => {
+        /// What happened.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum EventKind {
+            $($(#[$meta])* $variant { $($(#[$field_meta])* $field: $type,)* },)*
+        }
+
+        #[expect(unused_variables, reason = "each arm binds all fields of its variant")]
+        impl EventKind {
+            /// The stable name of the kind, `noun.verb`.
+            pub fn name(&self) -> &'static str {
+                match self {
+                    $(Self::$variant { .. } => $name,)*
+                }
+            }
+
+            /// The entity that it is about, as people name it.
+            pub fn subject(&self) -> String {
+                match self {
+                    $(Self::$variant { $($field),* } => $subject,)*
+                }
+            }
+
+            /// The run whose watchers care, if there is one.
+            pub fn run(&self) -> Option<&RunName> {
+                match self {
+                    $(Self::$variant { $($field),* } => event_kinds!(@run $($run)?),)*
+                }
+            }
+
+            /// One sentence for people, without the subject.
+            pub fn message(&self) -> String {
+                match self {
+                    $(Self::$variant { $($field),* } => $message,)*
+                }
+            }
+        }
+    };
+}
+
+/// Formats a reason as the suffix of a message, or as nothing if it is empty.
+fn because(reason: &str) -> String {
+    if reason.is_empty() { String::new() } else { format!(": {reason}") }
+}
+
+// Events are stored in archives. Add new kinds at the end, and never rename or reorder variants or fields.
+event_kinds! {
+    RunSubmitted { run: RunName, principal: String } => {
+        name: "run.submitted",
+        subject: run.to_string(),
+        run: Some(run),
+        message: format!("submitted by {principal}"),
+    }
+    RunStarted { run: RunName } => {
+        name: "run.started",
+        subject: run.to_string(),
+        run: Some(run),
+        message: "started".into(),
+    }
+    RunFinished { run: RunName, state: String, reason: String } => {
+        name: "run.finished",
+        subject: run.to_string(),
+        run: Some(run),
+        message: format!("{state}{}", because(reason)),
+    }
+    RunCancelled { run: RunName, principal: String, reason: String } => {
+        name: "run.cancelled",
+        subject: run.to_string(),
+        run: Some(run),
+        message: format!("cancelled by {principal}{}", because(reason)),
+    }
+    RunRetried { run: RunName, principal: String, tasks: u32 } => {
+        name: "run.retried",
+        subject: run.to_string(),
+        run: Some(run),
+        message: format!("{tasks} tasks retried by {principal}"),
+    }
+    // It has no `run`: it is what is left of the run, and no part of it.
+    RunDeleted { run: RunName, principal: String } => {
+        name: "run.deleted",
+        subject: run.to_string(),
+        message: format!("deleted by {principal}"),
+    }
+    TaskQueued { task: TaskKey, reason: String } => {
+        name: "task.queued",
+        subject: task.to_string(),
+        run: task.run(),
+        message: format!("queued{}", because(reason)),
+    }
+    TaskRestored { task: TaskKey, reason: String } => {
+        name: "task.restored",
+        subject: task.to_string(),
+        run: task.run(),
+        message: format!("restored from the cache{}", because(reason)),
+    }
+    TaskStarted { task: TaskKey } => {
+        name: "task.started",
+        subject: task.to_string(),
+        run: task.run(),
+        message: "started".into(),
+    }
+    TaskSkipped { task: TaskKey, reason: String } => {
+        name: "task.skipped",
+        subject: task.to_string(),
+        run: task.run(),
+        message: format!("skipped{}", because(reason)),
+    }
+    TaskFinished { task: TaskKey, state: String, reason: String } => {
+        name: "task.finished",
+        subject: task.to_string(),
+        run: task.run(),
+        message: format!("{state}{}", because(reason)),
+    }
+    AttemptPlaced {
+        attempt: String,
+        task: TaskKey,
+        nodes: Vec<NodeName>,
+        devices: u32,
+        /// The checkpoint that it begins from; empty: it begins from the beginning.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        from: String,
+    } => {
+        name: "attempt.placed",
+        subject: attempt.clone(),
+        run: task.run(),
+        message: {
+            let nodes: Vec<_> = nodes.iter().map(NodeName::as_str).collect();
+            let placed = match devices {
+                0 => format!("placed on {}", nodes.join(", ")),
+                n => format!("placed on {} with {n} device(s)", nodes.join(", ")),
+            };
+            match from.as_str() {
+                "" => placed,
+                from => format!("{placed}, goes on from checkpoint {from}"),
+            }
+        },
+    }
+    AttemptStarted { attempt: String, task: TaskKey } => {
+        name: "attempt.started",
+        subject: attempt.clone(),
+        run: task.run(),
+        message: "started".into(),
+    }
+    AttemptFinished { attempt: String, task: TaskKey, outcome: String, reason: String } => {
+        name: "attempt.finished",
+        subject: attempt.clone(),
+        run: task.run(),
+        message: format!("{outcome}{}", because(reason)),
+    }
+    /// Another may take its place; until then it is kept.
+    AttemptLost { attempt: String, task: TaskKey, reason: String } => {
+        name: "attempt.lost",
+        subject: attempt.clone(),
+        run: task.run(),
+        message: format!("another may take its place{}", because(reason)),
+    }
+    /// Its node is back before another took its place.
+    AttemptKept { attempt: String, task: TaskKey } => {
+        name: "attempt.kept",
+        subject: attempt.clone(),
+        run: task.run(),
+        message: "its node is back, and it goes on".into(),
+    }
+    AttemptStopping { attempt: String, task: TaskKey, reason: String } => {
+        name: "attempt.stopping",
+        subject: attempt.clone(),
+        run: task.run(),
+        message: format!("asked to stop{}", because(reason)),
+    }
+    /// It gives its place to a task that goes first.
+    AttemptPreempted {
+        attempt: String,
+        task: TaskKey,
+        /// That task, or that it is another project's.
+        by: String,
+    } => {
+        name: "attempt.preempted",
+        subject: attempt.clone(),
+        run: task.run(),
+        message: format!("gives its place to {by}"),
+    }
+    WorkerWedged { worker: String, task: TaskKey, reason: String } => {
+        name: "worker.wedged",
+        subject: worker.clone(),
+        run: task.run(),
+        message: format!("can't be killed, keeps its devices{}", because(reason)),
+    }
+    /// Which of its devices it leaves idle for longer than its stage's rule allows; empty when that is over.
+    WorkerIdle { worker: String, task: TaskKey, reason: String } => {
+        name: "worker.idle",
+        subject: worker.clone(),
+        run: task.run(),
+        message: match reason.as_str() {
+            "" => "uses its devices again".into(),
+            reason => format!("leaves devices idle: {reason}"),
+        },
+    }
+    GateDecided { task: TaskKey, verdict: String, decision: String, summary: String } => {
+        name: "gate.decided",
+        subject: task.to_string(),
+        run: task.run(),
+        message: format!("{verdict}, {decision}{}", because(summary)),
+    }
+    GateApproved { task: TaskKey, principal: String, approve: bool, reason: String } => {
+        name: "gate.approved",
+        subject: task.to_string(),
+        run: task.run(),
+        message: format!(
+            "{} by {principal}{}",
+            if *approve { "approved" } else { "refused" },
+            because(reason)
+        ),
+    }
+    VersionRegistered { model: ModelName, version: u64, task: TaskKey } => {
+        name: "version.registered",
+        subject: format!("{model}@{version}"),
+        run: task.run(),
+        message: format!("registered from {task}"),
+    }
+    AliasMoved {
+        model: ModelName,
+        alias: String,
+        from: Option<u64>,
+        to: Option<u64>,
+        by: String,
+    } => {
+        name: "alias.moved",
+        subject: format!("{model}@{alias}"),
+        message: match (from, to) {
+            (Some(from), Some(to)) => format!("moved from version {from} to {to} by {by}"),
+            (None, Some(to)) => format!("set to version {to} by {by}"),
+            (Some(from), None) => format!("removed from version {from} by {by}"),
+            (None, None) => format!("unchanged by {by}"),
+        },
+    }
+    RevisionCreated {
+        deployment: DeploymentName,
+        revision: u32,
+        model: ModelName,
+        version: u64,
+    } => {
+        name: "revision.created",
+        subject: format!("{deployment} revision {revision}"),
+        message: format!("created for {model} version {version}"),
+    }
+    RevisionMoved { deployment: DeploymentName, revision: u32, state: String, reason: String } => {
+        name: "revision.moved",
+        subject: format!("{deployment} revision {revision}"),
+        message: format!("{state}{}", because(reason)),
+    }
+    RolledBack {
+        deployment: DeploymentName,
+        from: u32,
+        to: Option<u32>,
+        by: String,
+        reason: String,
+        affected: u64,
+    } => {
+        name: "deployment.rolled_back",
+        subject: deployment.to_string(),
+        message: {
+            let to = to.map_or_else(|| "nothing".to_owned(), |to| format!("revision {to}"));
+            format!(
+                "rolled back from revision {from} to {to} by {by}; {affected} requests were affected{}",
+                because(reason)
+            )
+        },
+    }
+    DeploymentRemoved { deployment: DeploymentName, principal: String } => {
+        name: "deployment.removed",
+        subject: deployment.to_string(),
+        message: format!("removed by {principal}"),
+    }
+    NodeJoined { node: NodeName } => {
+        name: "node.joined",
+        subject: node.to_string(),
+        message: "joined".into(),
+    }
+    NodeLiveness { node: NodeName, liveness: String } => {
+        name: "node.liveness",
+        subject: node.to_string(),
+        message: liveness.clone(),
+    }
+    NodeEligibility { node: NodeName, eligibility: String, reason: String, principal: String } => {
+        name: "node.eligibility",
+        subject: node.to_string(),
+        message: format!("{eligibility} by {principal}{}", because(reason)),
+    }
+    /// What operators have put on it now.
+    NodeTainted { node: NodeName, taints: Vec<String>, principal: String } => {
+        name: "node.tainted",
+        subject: node.to_string(),
+        message: match taints.as_slice() {
+            [] => format!("has no taint any more, by {principal}"),
+            taints => format!("tainted {}, by {principal}", taints.join(", ")),
+        },
+    }
+    /// What operators say that it is known by, now.
+    NodeLabelled { node: NodeName, labels: Vec<String>, principal: String } => {
+        name: "node.labelled",
+        subject: node.to_string(),
+        message: match labels.as_slice() {
+            [] => format!("has no label of operators any more, by {principal}"),
+            labels => format!("labelled {}, by {principal}", labels.join(", ")),
+        },
+    }
+    MaintenancePlanned {
+        number: u64,
+        /// Nodes, as people name them.
+        whom: String,
+        ahead: DurationMs,
+        lasts: DurationMs,
+        principal: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        every: Option<DurationMs>,
+    } => {
+        name: "maintenance.planned",
+        subject: format!("maintenance {number}"),
+        message: {
+            let again = every.map_or_else(String::new, |every| format!(", again every {every}"));
+            format!("planned for {whom}, in {ahead} and for {lasts}{again}, by {principal}")
+        },
+    }
+    MaintenanceCancelled { number: u64, principal: String } => {
+        name: "maintenance.cancelled",
+        subject: format!("maintenance {number}"),
+        message: format!("cancelled by {principal}"),
+    }
+    /// Why it takes no new work, as its agent sees it; empty when that is over.
+    NodeHealth { node: NodeName, trouble: String } => {
+        name: "node.health",
+        subject: node.to_string(),
+        message: match trouble.as_str() {
+            "" => "is well, and takes new work again".into(),
+            trouble => format!("takes no new work: {trouble}"),
+        },
+    }
+    /// What is wrong with one of its devices; empty when that is over.
+    DeviceHealth {
+        node: NodeName,
+        /// Its uuid.
+        device: String,
+        trouble: String,
+        /// It is offered all the same.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        offered: bool,
+    } => {
+        name: "device.health",
+        subject: node.to_string(),
+        message: match (trouble.as_str(), offered) {
+            ("", false) => format!("its device {device} is well, and is offered again"),
+            ("", true) => format!("its device {device} shows no sign any more"),
+            (trouble, false) => format!("its device {device} is not offered: {trouble}"),
+            (trouble, true) => format!("its device {device} shows a sign: {trouble}"),
+        },
+    }
+    /// Why no gang spans it, as it and its neighbours do not reach each other; empty when that is over.
+    NodeApart { node: NodeName, why: String } => {
+        name: "node.apart",
+        subject: node.to_string(),
+        message: match why.as_str() {
+            "" => "reaches its neighbours, and gangs may span it again".into(),
+            why => format!("is in no gang: {why}"),
+        },
+    }
+    NodeOrphans { node: NodeName, workers: Vec<String> } => {
+        name: "node.orphans",
+        subject: node.to_string(),
+        message: match workers.as_slice() {
+            [] => "has no unknown worker any more".into(),
+            [first, ..] => format!(
+                "has {} worker(s) that nobody knows, such as {first}; they run until `runyard nodes stop-orphan`",
+                workers.len()
+            ),
+        },
+    }
+    OrphanStopping { node: NodeName, worker: String, principal: String, reason: String } => {
+        name: "node.orphan_stopping",
+        subject: node.to_string(),
+        message: format!("its orphan {worker} is stopped by {principal}{}", because(reason)),
+    }
+    NodeRemoved { node: NodeName, principal: String, gave_up: u32 } => {
+        name: "node.removed",
+        subject: node.to_string(),
+        message: match gave_up {
+            0 => format!("removed by {principal}"),
+            n => format!("removed by {principal}; {n} workers were given up"),
+        },
+    }
+    PeerJoined { peer: u64 } => {
+        name: "peer.joined",
+        subject: format!("{peer:016x}"),
+        message: "joined the group of coordinators".into(),
+    }
+    PeerRemoved { peer: u64, principal: String } => {
+        name: "peer.removed",
+        subject: format!("{peer:016x}"),
+        message: format!("removed by {principal}"),
+    }
+    PeerHalted {
+        peer: u64,
+        /// The entry at which its state differed from that of the others.
+        at_index: u64,
+    } => {
+        name: "peer.halted",
+        subject: format!("{peer:016x}"),
+        message: format!(
+            "stopped: at entry {at_index} its state was not that of the others; `runyard cluster replace {peer:016x}` puts another one in its place"
+        ),
+    }
+    TokenCreated { id: String, kind: String, principal: String } => {
+        name: "token.created",
+        subject: id.clone(),
+        message: format!("{kind} token created by {principal}"),
+    }
+    TokenRevoked { id: String, principal: String } => {
+        name: "token.revoked",
+        subject: id.clone(),
+        message: format!("revoked by {principal}"),
+    }
+    /// A join token came that lets nobody in any more: one of two who have it is a thief, or comes too late.
+    TokenAlarm {
+        id: String,
+        /// `used`, `revoked` or `expired`.
+        why: String,
+        first: Option<Newcomer>,
+        /// The node that it was to be; `None` for a coordinator.
+        asked: Option<NodeName>,
+        address: String,
+        times: u32,
+    } => {
+        name: "token.alarm",
+        subject: id.clone(),
+        message: {
+            let asked = match asked {
+                Some(node) => format!("to join as node {node}"),
+                None => "to join as a coordinator".to_owned(),
+            };
+            let first = first.as_ref().map(|one| format!("; it had let in {one}"));
+            let first = first.unwrap_or_default();
+            let more = if *times > 1 { format!(" ({times} times)") } else { String::new() };
+            format!("{why}, and shown by {address}{more} {asked}{first}")
+        },
+    }
+    /// What changed of a user; nothing for one that is new and may do nothing.
+    UserChanged { name: String, change: String, principal: String } => {
+        name: "user.changed",
+        subject: name.clone(),
+        message: match change.as_str() {
+            "" => format!("made known by {principal}"),
+            change => format!("{change}, by {principal}"),
+        },
+    }
+    UserRemoved { name: String, principal: String } => {
+        name: "user.removed",
+        subject: name.clone(),
+        message: format!("removed by {principal}"),
+    }
+    SecretSet { name: String, revision: u64, principal: String } => {
+        name: "secret.set",
+        subject: name.clone(),
+        message: match revision {
+            1 => format!("set by {principal}"),
+            n => format!("set anew by {principal}, to its revision {n}"),
+        },
+    }
+    SecretRemoved { name: String, principal: String } => {
+        name: "secret.removed",
+        subject: name.clone(),
+        message: format!("removed by {principal}"),
+    }
+    /// What a project may hold at one time; `None`: as much as any may.
+    QuotaSet {
+        runs: Option<u32>,
+        tasks: Option<u32>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stored: Option<ByteSize>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        gpus: Option<u32>,
+        principal: String,
+    } => {
+        name: "quota.set",
+        subject: "quota".to_owned(),
+        message: {
+            let bound = |bound: &Option<u32>| {
+                bound.map_or_else(|| "any number of".to_owned(), |bound| bound.to_string())
+            };
+            let gpus = gpus.map(|most| format!(", {most} GPUs"));
+            let stored = stored.map(|most| format!(", and {most} in the blob store"));
+            format!(
+                "now {} runs and {} tasks{}{}, by {principal}",
+                bound(runs),
+                bound(tasks),
+                gpus.unwrap_or_default(),
+                stored.unwrap_or_default()
+            )
+        },
+    }
+    /// A project has as much in the blob store as its quota gives it, or more.
+    QuotaFilled { stored: ByteSize, most: ByteSize } => {
+        name: "quota.filled",
+        subject: "quota".to_owned(),
+        message: format!(
+            "{stored} are in the blob store, and its quota is {most}: nothing new is taken there; what runs still stores logs and results"
+        ),
+    }
+    /// How often the group saves its state from now on; `None`: never.
+    BackupsScheduled { every: Option<DurationMs>, keep: u32, principal: String } => {
+        name: "backup.scheduled",
+        subject: "backup".to_owned(),
+        message: match every {
+            Some(every) => {
+                format!("one every {every} from now on, of which {keep} stay, by {principal}")
+            }
+            None => format!("none by schedule from now on, by {principal}"),
+        },
+    }
+    /// Agents of an older program get no new work from now on; `None`: any does.
+    OldestAgentSet { oldest: Option<ProgramVersion>, principal: String } => {
+        name: "agent.required",
+        subject: "group".to_owned(),
+        message: match oldest {
+            Some(oldest) => {
+                format!("agents older than {oldest} get no new work from now on, by {principal}")
+            }
+            None => format!("agents of any version get work from now on, by {principal}"),
+        },
+    }
+    /// How far another certificate authority is in taking the place of the group's.
+    AuthorityChanged { change: String, principal: String } => {
+        name: "authority.changed",
+        subject: "authority".to_owned(),
+        message: format!("{change}, by {principal}"),
+    }
+    /// The group has another sealing key.
+    SealingKeyReplaced { principal: String } => {
+        name: "sealing_key.replaced",
+        subject: "sealing key".to_owned(),
+        message: format!(
+            "by {principal}: backups from now on open with the `sealing.key` that coordinators have now"
+        ),
+    }
+    BackupMade { file: String, bytes: u64 } => {
+        name: "backup.made",
+        subject: "backup".to_owned(),
+        message: format!("{file}, {}", ByteSize(*bytes)),
+    }
+    /// It is tried again; told anew when the reason changes.
+    BackupFailed { reason: String } => {
+        name: "backup.failed",
+        subject: "backup".to_owned(),
+        message: format!("could not be made: {reason}"),
+    }
+    /// The state's version rose: older programs can't keep this state any more.
+    VersionRaised { from: u32, to: u32, principal: String } => {
+        name: "group.finalized",
+        subject: "group".to_owned(),
+        message: format!("state version {to} instead of {from}, by {principal}"),
+    }
+    /// An upgrade of agents began, rests, goes on, or is over.
+    UpgradeMoved {
+        version: String,
+        state: String,
+        nodes: u32,
+        reason: String,
+        principal: String,
+    } => {
+        name: "upgrade.moved",
+        subject: "agents".to_owned(),
+        message: format!(
+            "the upgrade of {nodes} nodes to {version} by {principal} is {state}{}",
+            because(reason)
+        ),
+    }
+    /// What became of a node in an upgrade.
+    NodeUpgraded {
+        node: NodeName,
+        version: String,
+        /// `done`, `failed` or `left`.
+        outcome: String,
+        reason: String,
+    } => {
+        name: "node.upgraded",
+        subject: node.to_string(),
+        message: match outcome.as_str() {
+            "done" => format!("its agent is version {version} now"),
+            "left" => format!("its agent was left as it is{}", because(reason)),
+            _ => format!("its agent did not become version {version}{}", because(reason)),
+        },
+    }
+}
