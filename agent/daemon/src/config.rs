@@ -10,7 +10,10 @@ use runyard_types::{ByteSize, CpuMilli, NodeName, Taint};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::{NewProgram, OwnLog, StageUsers, SyncFile};
+use crate::agent_log::OwnLog;
+use crate::host::SyncFile;
+use crate::stage_users::StageUsers;
+use crate::upgrade::NewProgram;
 
 /// How far an agent has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -120,7 +123,7 @@ impl Config {
             leave: CancellationToken::new(),
             phase: watch::Sender::default(),
             log: OwnLog::default(),
-            sync: crate::syncs::sync,
+            sync: crate::host::sync,
             upgrades: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             exe: None,

@@ -1,64 +1,63 @@
-//! The agent: session, reconciler, spool, adoption.
+//! The agent daemon: runs workers on one node as the coordinator directs.
 //!
-//! [`core`] decides, without I/O or a clock; the rest carries out what it decides. Whatever
-//! happens to an agent, its workers run on: each belongs to its shim, and is adopted by the next
-//! start.
+//! [`runyard_agent_core`] decides what to do, without I/O or a clock; this crate executes its
+//! decisions. Workers survive any failure of the agent: each belongs to its shim, and the next
+//! agent process adopts it.
+//!
+//! The modules form layers, and a test rejects import cycles. From top to bottom:
+//!
+//! | Modules | Role |
+//! |---|---|
+//! | `run` | Startup and shutdown; gives each subsystem its context |
+//! | `session`, `reconciler` | Receive desired sets and requests; execute the state machine's effects |
+//! | `health`, `diagnostics`, `cache`, `exec`, `logs` | Services that act on the workers and the host |
+//! | `worker` | The worker registry and each step of a worker's life cycle |
+//! | `config`, `upgrade`, `stores`, `containers`, `mounts`, `gpus` | Settings and resources of the node |
+//! | `client`, `inbox`, `outbox`, `tasks`, `state_dir`, `host` and the rest | Shared infrastructure |
 //!
 //! Invariant: a worker stops only because a tombstone names it, or by itself; nothing is ever
 //! concluded from its absence in a desired set.
 
-mod board;
-mod checks;
-pub mod checkup;
+mod agent_log;
+mod cache;
+mod client;
 mod config;
 mod containers;
-mod control;
-pub mod core;
-mod enter;
+pub mod diagnostics;
 mod error;
-mod evict;
-mod idle;
-mod images;
-mod interfaces;
-mod kept;
-mod leave;
-mod link;
-mod log;
-mod metrics;
-mod owners;
-#[doc(hidden)]
-pub mod planted;
-mod position;
-mod readable;
+mod exec;
+mod fault;
+mod gpus;
+mod health;
+mod host;
+mod inbox;
+mod logs;
+mod mounts;
+mod outbox;
 mod reconciler;
-mod room;
-mod routes;
 mod run;
-mod shared;
-mod signals;
+mod session;
 mod stage_users;
 mod state_dir;
-mod survey;
-mod syncs;
-mod telemetry;
-mod transfer;
+mod stores;
+mod tasks;
 mod upgrade;
 mod worker;
 
+pub use agent_log::OwnLog;
 pub use config::{Config, Phase};
+pub use diagnostics as checkup;
 pub use error::AgentError;
-pub use link::{Desired, desired, host_memory_bytes};
-pub use log::OwnLog;
-pub use reconciler::note;
+pub use host::{Extent, SyncFile, host_memory_bytes};
+pub use join_agent_cgroup as settle;
 pub use run::run;
 pub use runyard_runtime::Account;
 pub use stage_users::StageUsers;
-pub use syncs::{Extent, SyncFile};
 pub use upgrade::{NewProgram, Upgraded};
 
 /// Goes into the part of its control group in which an agent works, and so do all that this process starts: for who looks
 /// after an agent. Where there is no such part, nothing happens.
-pub fn settle() {
+pub fn join_agent_cgroup() {
     let _ = runyard_runtime::cgroup::Layout::detect();
 }
 

@@ -14,13 +14,15 @@ use runyard_blobs::{Downloader, RelPath, TransferError};
 use runyard_proto::agent::{UpgradeOrder, UpgradeReport};
 use runyard_types::{Digest, ProjectName};
 use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, watch};
 
-use crate::shared::Shared;
+use crate::client::CoordinatorClient;
+use crate::fault::chain;
 use crate::state_dir::{Paths, replace};
-use crate::worker::chain;
+use crate::tasks::TaskSpawner;
 
 /// How often it is looked whether there is word of an order.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A program that the group wants here, fetched and verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,25 +70,37 @@ impl Upgraded {
     }
 }
 
+/// What is needed to download a new binary and to report the result of the upgrade.
+#[derive(Debug)]
+pub(crate) struct UpgradeContext {
+    pub(crate) paths: Paths,
+    /// Receives downloaded binaries; see [`crate::Config::upgrades`].
+    pub(crate) installer: Option<mpsc::Sender<NewProgram>>,
+    /// The state of the latest upgrade order. The session reports its changes.
+    pub(crate) status: watch::Sender<Option<UpgradeReport>>,
+    pub(crate) client: Arc<CoordinatorClient>,
+    pub(crate) tasks: TaskSpawner,
+}
+
 /// What is known of the last order, as an agent begins.
-pub(crate) fn last(paths: &Paths) -> Option<UpgradeReport> {
+pub(crate) fn load_status(paths: &Paths) -> Option<UpgradeReport> {
     Upgraded::read(&paths.root).map(Upgraded::report)
 }
 
 /// Goes on waiting for word of an order that this agent began under.
-pub(crate) fn resume(shared: &Arc<Shared>) {
-    let known = shared.upgrade.borrow().clone();
+pub(crate) fn resume(ctx: &Arc<UpgradeContext>) {
+    let known = ctx.status.borrow().clone();
     if let Some(known) = known.filter(|known| !known.done && known.failed.is_empty()) {
-        let one = shared.clone();
-        shared.spawn("upgrade", async move { follow(&one, known.order).await });
+        let one = ctx.clone();
+        ctx.tasks.spawn("upgrade", async move { wait_for_result(&one, known.order).await });
     }
 }
 
 /// Does what the group wants, unless it was heard before.
-pub(crate) fn obey(shared: &Arc<Shared>, order: UpgradeOrder) {
-    let Some(install) = shared.config.upgrades.clone() else { return };
+pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
+    let Some(install) = ctx.installer.clone() else { return };
     let number = order.order;
-    let is_new = shared.upgrade.send_if_modified(|known| {
+    let is_new = ctx.status.send_if_modified(|known| {
         let is_new = known.as_ref().is_none_or(|known| known.order != number);
         if is_new {
             *known = Some(UpgradeReport { order: number, ..UpgradeReport::default() });
@@ -97,14 +111,14 @@ pub(crate) fn obey(shared: &Arc<Shared>, order: UpgradeOrder) {
         return;
     }
     tracing::info!(order = number, version = order.version, "the group wants another program here");
-    let one = shared.clone();
-    shared.spawn_aside("upgrade", async move {
+    let one = ctx.clone();
+    ctx.tasks.spawn_io("upgrade", async move {
         match fetch(&one, &order).await {
             Ok(file) => {
                 let (version, within) = (order.version, Duration::from_millis(order.within_ms));
                 let program = NewProgram { order: number, file, version, within };
                 let _ = install.send(program).await;
-                follow(&one, number).await;
+                wait_for_result(&one, number).await;
             }
             Err(why) => {
                 tracing::warn!(order = number, why, "the new program cannot be had");
@@ -112,20 +126,20 @@ pub(crate) fn obey(shared: &Arc<Shared>, order: UpgradeOrder) {
                 let word = Upgraded { order: number, done: false, failed };
                 // A later start of the agent is not to begin anew with it.
                 let _ = word.note(&one.paths.root);
-                tell(&one, word);
+                publish_status(&one, word);
             }
         }
     });
 }
 
 /// Brings the program here: its bytes are verified on their way.
-async fn fetch(shared: &Shared, order: &UpgradeOrder) -> Result<PathBuf, String> {
+async fn fetch(ctx: &UpgradeContext, order: &UpgradeOrder) -> Result<PathBuf, String> {
     let root = Digest::parse(&order.root).map_err(|error| error.to_string())?;
     let project = ProjectName::new(&order.project).map_err(|error| error.to_string())?;
-    let (dir, remote) = (shared.paths.upgrade(), shared.remote(&project));
+    let (dir, remote) = (ctx.paths.upgrade(), ctx.client.remote(&project));
     clear(&dir).map_err(|error| error.to_string())?;
     let to = dir.clone();
-    let fetched = shared.transfers.data(&shared.stop, move || async move {
+    let fetched = ctx.client.transfers.data(&ctx.tasks.stop, move || async move {
         let downloader = Downloader::new(remote);
         let tree = downloader.tree(root).await?;
         downloader.fetch_tree(&tree, &RelPath::default(), &to).await?;
@@ -137,22 +151,22 @@ async fn fetch(shared: &Shared, order: &UpgradeOrder) -> Result<PathBuf, String>
 }
 
 /// Waits until it is known what came of an order, and tells that.
-async fn follow(shared: &Shared, order: u64) {
+async fn wait_for_result(ctx: &UpgradeContext, order: u64) {
     let word = loop {
-        let word = Upgraded::read(&shared.paths.root).filter(|word| word.order == order);
+        let word = Upgraded::read(&ctx.paths.root).filter(|word| word.order == order);
         match word.filter(|word| word.done || !word.failed.is_empty()) {
             Some(word) => break word,
-            None => tokio::time::sleep(LOOK_EVERY).await,
+            None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
-    if let Err(error) = clear(&shared.paths.upgrade()) {
+    if let Err(error) = clear(&ctx.paths.upgrade()) {
         tracing::warn!(%error, "the file of the new program stays in the agent's folder");
     }
-    tell(shared, word);
+    publish_status(ctx, word);
 }
 
-fn tell(shared: &Shared, word: Upgraded) {
-    shared.upgrade.send_replace(Some(word.report()));
+fn publish_status(ctx: &UpgradeContext, word: Upgraded) {
+    ctx.status.send_replace(Some(word.report()));
 }
 
 fn clear(dir: &Path) -> std::io::Result<()> {

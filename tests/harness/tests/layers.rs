@@ -33,6 +33,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
                 "runyard-types",
             ],
         ),
+        ("runyard-agent-core", &["runyard-proto", "runyard-types"]),
         ("runyard-devices", &["runyard-types"]),
         ("runyard-runtime", &["runyard-blobs", "runyard-types"]),
         (
@@ -42,6 +43,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         (
             "runyard-daemon",
             &[
+                "runyard-agent-core",
                 "runyard-devices",
                 "runyard-runtime",
                 "runyard-gateway",

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use runyard_daemon::Desired;
-use runyard_daemon::core::{Core, DesiredSet, Effect, Found, FoundStep, Input, Phase};
+use runyard_agent_core::{Core, Desired, DesiredSet, Effect, Found, FoundStep, Input, Phase};
 use runyard_proto::agent::{DesiredWorker, Report, SealRequest, WorkerSpec};
 use runyard_types::{Cause, NodeName, Outcome, WorkerKey};
 
@@ -230,7 +229,7 @@ impl Agent {
             ToAgent::Desired(session, _) if session != self.disk.session => {}
             ToAgent::Desired(_, mut set) => {
                 let routes = std::mem::take(&mut set.routes);
-                let Desired { set, specs, .. } = runyard_daemon::desired(set);
+                let Desired { set, specs, .. } = runyard_agent_core::parse_desired_set(set);
                 if set.at >= memory.core.seen() {
                     memory.told.extend(specs);
                     self.note_doomed(&set);

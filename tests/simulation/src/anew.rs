@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use runyard_agent_core::Input;
 use runyard_consensus::PeerId;
-use runyard_daemon::core::Input;
 use runyard_state::entity::WorkerPhase;
 use runyard_state::{Command, State, StopOrphan};
 use runyard_types::{NodeName, WorkerKey, encode};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_daemon::core::Position;
+use runyard_agent_core::Position;
 use runyard_proto::agent::SavedCheckpoint;
 use runyard_proto::v1::Output;
 use runyard_types::WorkerKey;

@@ -13,8 +13,8 @@ pub(crate) fn run_as(_is_next: bool) {}
 mod with {
     use std::cell::Cell;
 
+    use runyard_agent_core::planted::{Bug as InAgent, plant as in_agent};
     use runyard_consensus::planted::{Bug as InConsensus, plant as in_consensus};
-    use runyard_daemon::planted::{Bug as InAgent, plant as in_agent};
     use runyard_state::planted::{Bug as InState, plant as in_state};
 
     #[derive(Debug, Clone, Copy)]

@@ -1,6 +1,6 @@
 //! What an agent tells of its host and its workers, in the product's own messages.
 
-use runyard_daemon::core::Status;
+use runyard_agent_core::Status;
 use runyard_proto::agent::{Exit, Hello, Inventory, SavedCheckpoint, WorkerReport, WorkerSpec};
 use runyard_proto::v1::{Device, Output};
 use runyard_types::{Digest, WorkerKey};
@@ -61,7 +61,7 @@ impl Agent {
             lost_checkpoint: self.lost_checkpoint(key),
             ..WorkerReport::default()
         };
-        runyard_daemon::note(&mut report, status);
+        runyard_agent_core::write_status(&mut report, status);
         let Some(process) = self.processes.get(key).filter(|process| !process.wiped) else {
             return report;
         };

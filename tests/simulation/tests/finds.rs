@@ -1,6 +1,6 @@
 //! What was found in the agent's core, see docs/decisions/simulation-finds.md.
 
-use runyard_daemon::core::{
+use runyard_agent_core::{
     Core, DesiredSet, DesiredWorker, Effect, Found, FoundStep, Input, Position,
 };
 use runyard_types::{AttemptKey, Parent, ProjectName, RunName, StageName, TaskKey, WorkerKey};

@@ -8,26 +8,29 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
+use runyard_agent_core::Input;
 use runyard_proto::agent::WorkerSpec as Wanted;
 use runyard_runtime::container::{Bind, Container, Engine, Network};
 use runyard_runtime::{Account, ExitStatus, Isolate, Limits, Reason, WorkerSpec};
 use runyard_types::ImageRef;
 
-use super::environ::{listens_on, own_port};
+use super::env_vars::{listens_on, own_port};
 use super::prepare::Prepared;
 use super::start::{PIDS_MAX, share};
-use super::{Fault, blocking, folder};
-use crate::core::Input;
-use crate::shared::{Job, Shared};
+use super::{Job, WorkerContext, directory};
+use crate::containers::Containers;
+use crate::fault::{Fault, blocking};
+use crate::host::host_memory_bytes;
+use crate::state_dir::Paths;
 
 /// Exit statuses of the engine's client itself: it failed, or the image has no shell.
 const CLIENTS_OWN: std::ops::RangeInclusive<i32> = 125..=127;
 /// That of a client whose daemon went away.
 const LOST: i32 = 125;
 /// Between tries at removing a container.
-const AGAIN_AFTER: Duration = Duration::from_secs(2);
+const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The result of a worker does not wait longer than this for its container to be gone.
-const RESULT_AFTER: Duration = Duration::from_secs(10);
+const RESULT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The image that a worker runs in; `None`: it is a process of this host.
 pub(super) fn image(spec: &Wanted) -> Result<Option<ImageRef>, Fault> {
@@ -39,39 +42,39 @@ pub(super) fn image(spec: &Wanted) -> Result<Option<ImageRef>, Fault> {
 
 /// What the shim runs in place of the stage, which has these variables and this command.
 pub(super) fn shim_spec(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     prepared: &Prepared,
     image: &ImageRef,
     (argv, mut inner): (Vec<OsString>, Vec<(OsString, OsString)>),
     limits: Limits,
 ) -> Result<WorkerSpec, Fault> {
-    let engine = shared.containers.engine()?;
-    let space = job.workspace(&shared.paths);
-    let other = other_user(shared, job, prepared);
+    let engine = ctx.stores.containers.engine()?;
+    let space = job.workspace(&ctx.paths);
+    let other = other_user(ctx, job, prepared);
     if let Some(account) = other {
         tracing::info!(worker = %job.key, user = account.name, "a file server refuses root one of its mounts");
         space.give_to(&account.user).map_err(|error| Fault::caused(&error))?;
         introduce(&mut inner, &account.name);
     }
-    let own = Bind { path: job.folder(&shared.paths).join(folder::SPACE), read_only: false };
-    let doors = Bind { path: doors(shared, job), read_only: true };
+    let own = Bind { path: job.folder(&ctx.paths).join(directory::SPACE), read_only: false };
+    let doors = Bind { path: exec_env_dir(&ctx.paths, job), read_only: true };
     fs_err::create_dir_all(&doors.path).map_err(|error| Fault::caused(&error))?;
     let mounts = prepared.mounts.iter();
     // A link in the workspace leads to the host's own path, which is there as well.
     let mounts = mounts.map(|(host, _)| Bind { path: host.clone(), read_only: true });
     let spec = job.spec();
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
-    let is_real = |uuid: &&String| !shared.devices.is_simulated(uuid);
-    let cgroups = shared.isolation.cgroups.plan(&job.uid, &limits, true);
+    let is_real = |uuid: &&String| !ctx.devices.is_simulated(uuid);
+    let cgroups = ctx.host.isolation.cgroups.plan(&job.uid, &limits, true);
     let network = own_port(&spec).map_or(Network::Host, |port| Network::Own {
         port,
-        at: SocketAddrV4::new(listens_on(shared.config.reached_at()), prepared.port),
+        at: SocketAddrV4::new(listens_on(ctx.config.reached_at()), prepared.port),
     });
     let work = space.work();
     let container = Container {
         uid: &job.uid,
-        agent: &shared.agent,
+        agent: &ctx.registry.agent_id,
         image,
         argv,
         // An image's own command is made for its own folder.
@@ -86,8 +89,8 @@ pub(super) fn shim_spec(
         cpu_milli: share(&spec),
         pids: limits.pids.unwrap_or(PIDS_MAX),
         // As much as a stage without a container has.
-        shm_bytes: crate::host_memory_bytes() / 2,
-        cgroups: (&cgroups, &job.folder(&shared.paths).join("hooks")),
+        shm_bytes: host_memory_bytes() / 2,
+        cgroups: (&cgroups, &job.folder(&ctx.paths).join("hooks")),
     };
     let argv = engine.command(&container).map_err(|error| Fault::caused(&error))?;
     Ok(WorkerSpec {
@@ -104,9 +107,9 @@ pub(super) fn shim_spec(
 
 /// The user of the project's other stages, if a container has to be that one: root, who it is else, can install what it likes,
 /// but may be nobody to a file server.
-fn other_user<'a>(shared: &'a Shared, job: &Job, prepared: &Prepared) -> Option<&'a Account> {
+fn other_user<'a>(ctx: &'a WorkerContext, job: &Job, prepared: &Prepared) -> Option<&'a Account> {
     let mounts = || prepared.mounts.iter().map(|(host, _)| host);
-    shared.stage_user(job).filter(|_| mounts().any(|path| refuses_root(path)))
+    ctx.stage_user(job).filter(|_| mounts().any(|path| refuses_root(path)))
 }
 
 /// Whether a file system takes root for one like others. What lies in a folder that all may read can still be closed to him,
@@ -126,8 +129,8 @@ fn introduce(variables: &mut Vec<(OsString, OsString)>, name: &str) {
 }
 
 /// The folder by which those who enter the worker's container get their variables.
-pub(crate) fn doors(shared: &Shared, job: &Job) -> PathBuf {
-    job.folder(&shared.paths).join(folder::DOORS)
+pub(crate) fn exec_env_dir(paths: &Paths, job: &Job) -> PathBuf {
+    job.folder(paths).join(directory::EXEC_ENV)
 }
 
 /// What the engine's client goes by: nothing that a stage could set.
@@ -193,28 +196,32 @@ pub(super) fn status(seen: ExitStatus, began: bool, told: Option<Told>) -> ExitS
 }
 
 /// The engine that has the worker's container.
-pub(crate) fn engine_of(shared: &Shared, job: &Job) -> Result<Engine, Fault> {
-    let shim = job.shim(&shared.paths).map_err(|error| Fault::caused(&error))?;
+pub(crate) fn engine_of(
+    paths: &Paths,
+    containers: &Containers,
+    job: &Job,
+) -> Result<Engine, Fault> {
+    let shim = job.shim(paths).map_err(|error| Fault::caused(&error))?;
     let spec = shim.map(|shim| shim.spec()).transpose().map_err(|error| Fault::caused(&error))?;
     match spec.and_then(|spec| Engine::of_command(&spec.argv)) {
         Some(engine) => Ok(engine),
-        None => shared.containers.engine(),
+        None => containers.engine(),
     }
 }
 
 /// What was told of a worker's container, if its engine has a daemon.
-pub(super) fn told(shared: &Shared, job: &Job) -> Option<Told> {
-    let has_daemon = engine_of(shared, job).is_ok_and(|engine| engine.has_daemon());
-    let ran_out_of_memory = job.folder(&shared.paths).join(folder::OOM).exists();
+pub(super) fn told(paths: &Paths, containers: &Containers, job: &Job) -> Option<Told> {
+    let has_daemon = engine_of(paths, containers, job).is_ok_and(|engine| engine.has_daemon());
+    let ran_out_of_memory = job.folder(paths).join(directory::OOM).exists();
     has_daemon.then_some(Told { ran_out_of_memory })
 }
 
 /// Removes a worker's container; what its engine has to tell of it is noted before.
-fn remove(shared: &Shared, job: &Job) -> Result<(), Fault> {
-    let engine = engine_of(shared, job)?;
+fn remove(ctx: &WorkerContext, job: &Job) -> Result<(), Fault> {
+    let engine = engine_of(&ctx.paths, &ctx.stores.containers, job)?;
     // One that does not say it is gone, or its engine is away, and then it is not removed either.
     if engine.has_daemon() && engine.ran_out_of_memory(&job.uid).unwrap_or(false) {
-        let noted = fs_err::write(job.folder(&shared.paths).join(folder::OOM), "");
+        let noted = fs_err::write(job.folder(&ctx.paths).join(directory::OOM), "");
         if let Err(error) = noted {
             tracing::warn!(worker = %job.key, %error, "that memory had run out is not noted");
         }
@@ -223,28 +230,29 @@ fn remove(shared: &Shared, job: &Job) -> Result<(), Fault> {
 }
 
 /// Sees to it that nothing of a worker's container is left, unless podman has ended by itself and so removed it.
-pub(super) async fn clear(shared: &Arc<Shared>, job: &Arc<Job>) {
-    let status = job.status(&shared.paths).ok().flatten();
+pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+    let status = job.status(&ctx.paths).ok().flatten();
     let is_clean = |status: &ExitStatus| {
         status.reason == Reason::Exit
             && status.code.is_some_and(|code| !CLIENTS_OWN.contains(&code))
     };
-    let has_daemon = engine_of(shared, job).is_ok_and(|engine| engine.has_daemon());
+    let has_daemon =
+        engine_of(&ctx.paths, &ctx.stores.containers, job).is_ok_and(|engine| engine.has_daemon());
     if !has_daemon && status.as_ref().is_some_and(is_clean) {
         return;
     }
     let begun = Instant::now();
     loop {
-        let (agent, one) = (shared.clone(), job.clone());
+        let (agent, one) = (ctx.clone(), job.clone());
         let removed = blocking(move || remove(&agent, &one));
         let Err(fault) = removed.await else { return };
         tracing::warn!(worker = %job.key, reason = fault.reason, "its container is not gone yet");
-        if begun.elapsed() >= RESULT_AFTER {
+        if begun.elapsed() >= RESULT_DELAY_MAX {
             let text = format!("its container cannot be removed: {}", fault.reason);
-            shared.board.now(&job.key, |report| report.wedged = text);
-            shared.tell(Input::Wedged { key: job.key.clone() }).await;
+            ctx.outbox.update_now(&job.key, |report| report.wedged = text);
+            ctx.inbox.send_input(Input::Wedged { key: job.key.clone() }).await;
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(REMOVE_RETRY_INTERVAL).await;
     }
 }
 

@@ -7,8 +7,9 @@ use runyard_proto::agent::{Input, OutputSpec, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 
 use super::prepare::{digest, downloader, refused};
-use super::{Fault, blocking};
-use crate::shared::{Job, Shared};
+use super::{Job, WorkerContext};
+use crate::fault::{Fault, blocking};
+use crate::mounts::real_path;
 
 /// What was placed.
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ pub(super) struct Placed {
 
 /// Places all inputs.
 pub(super) async fn place(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     spec: &WorkerSpec,
     space: &Workspace,
@@ -29,10 +30,10 @@ pub(super) async fn place(
     let mut placed = Placed::default();
     for input in &spec.inputs {
         let path = if input.mount.is_empty() {
-            tree(shared, job, input, space).await?
+            tree(ctx, job, input, space).await?
         } else {
             no_output_in(input, &spec.outputs)?;
-            let (host, path) = mount(shared, job, input, space).await?;
+            let (host, path) = mount(ctx, job, input, space).await?;
             placed.mounts.push((host, path.clone()));
             path
         };
@@ -56,13 +57,13 @@ pub(super) async fn place(
 }
 
 async fn tree(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     input: &Input,
     space: &Workspace,
 ) -> Result<PathBuf, Fault> {
     let what = format!("input `{}`", input.name);
-    let downloader = downloader(shared, job, &what);
+    let downloader = downloader(ctx, job, &what);
     let tree = downloader
         .tree(digest(&what, &input.root)?)
         .await
@@ -118,13 +119,13 @@ fn at(input: &Input) -> Result<RelPath, Fault> {
 /// are not copied. Answers its real path and where the stage finds it: a link, in whose place the
 /// shim mounts it read-only where it can.
 async fn mount(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     input: &Input,
     space: &Workspace,
 ) -> Result<(PathBuf, PathBuf), Fault> {
     let (name, wanted) = (input.name.clone(), PathBuf::from(&input.mount));
-    let (allowed, user) = (shared.config.mounts.clone(), shared.stage_user(job).cloned());
+    let (allowed, user) = (ctx.config.mounts.clone(), ctx.stage_user(job).cloned());
     let link = match input.at.is_empty() {
         true => None,
         false => {
@@ -133,7 +134,7 @@ async fn mount(
             Some(space.work().join(at.as_str()))
         }
     };
-    if !shared.isolation.read_only_mounts {
+    if !ctx.host.isolation.read_only_mounts {
         let path = &input.mount;
         tracing::warn!(input = name, path, "a stage could write into it: no read-only mounts here");
     }
@@ -202,34 +203,6 @@ pub(super) fn through_no_link(name: &str, at: &RelPath, work: &Path) -> Result<(
 
 fn check_mount(name: &str, wanted: &Path, allowed: &[PathBuf]) -> Result<PathBuf, Fault> {
     real_path(wanted, allowed).map_err(|why| Fault::error(format!("input `{name}`: {why}")))
-}
-
-/// The real path of a mount, if it is below a folder that this node gives; else why it is not given.
-pub(crate) fn real_path(wanted: &Path, allowed: &[PathBuf]) -> Result<PathBuf, String> {
-    let shown = wanted.display();
-    let refused = |why: String| format!("this node does not give `mount:{shown}`: {why}");
-    let remedy = format!(
-        "start its agent with `--mount {}`",
-        wanted.parent().filter(|parent| parent.as_os_str().len() > 1).unwrap_or(wanted).display()
-    );
-    if !wanted.is_absolute() {
-        return Err(refused("the path is not absolute".into()));
-    }
-    // By what it really is: a link may lead anywhere.
-    let below = |path: &Path| {
-        allowed.iter().any(|one| one.canonicalize().is_ok_and(|one| path.starts_with(one)))
-    };
-    match wanted.canonicalize() {
-        Ok(real) if below(&real) => Ok(real),
-        Ok(_) if allowed.is_empty() => Err(refused(format!("it allows no mounts; {remedy}"))),
-        Ok(real) => {
-            let list: Vec<String> = allowed.iter().map(|one| one.display().to_string()).collect();
-            let list = list.join(", ");
-            let real = real.display();
-            Err(refused(format!("`{real}` is not below what it allows ({list}); {remedy}")))
-        }
-        Err(error) => Err(refused(error.to_string())),
-    }
 }
 
 #[cfg(test)]

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{Fault, blocking};
-use crate::shared::{Job, Shared};
+use super::Job;
+use crate::fault::{Fault, blocking, chain};
+use crate::state_dir::Paths;
 
 /// Passes on each deadline, the latest first, until the worker has ended. What the shim does not hear of keeps its
 /// deadline: it stops by itself then.
-pub(crate) async fn keep_lease(shared: &Arc<Shared>, job: &Arc<Job>) {
-    let mut until = job.until();
+pub(crate) async fn renew_lease(paths: &Paths, job: &Arc<Job>) {
+    let mut until = job.lease_deadline();
     loop {
         // Cancel-safe: both observe values.
         tokio::select! {
@@ -16,11 +17,11 @@ pub(crate) async fn keep_lease(shared: &Arc<Shared>, job: &Arc<Job>) {
             () = job.ended() => return,
         }
         let at = *until.borrow_and_update();
-        let shim = match job.shim(&shared.paths) {
+        let shim = match job.shim(paths) {
             Ok(Some(shim)) => shim,
             Ok(None) => return,
             Err(error) => {
-                tracing::warn!(worker = %job.key, error = super::chain(&error), "its lease is not renewed");
+                tracing::warn!(worker = %job.key, error = chain(&error), "its lease is not renewed");
                 continue;
             }
         };

@@ -1,92 +1,53 @@
 //! A worker's life on this node, from its spec to its result.
 
+mod adoption;
 mod checkpoints;
 mod container;
-mod devices;
-mod environ;
-mod folder;
+mod context;
+mod device_release;
+mod device_usage;
+mod directory;
+mod directory_pool;
+mod env_vars;
+mod handle;
 mod inputs;
 mod lease;
 mod metrics;
 mod outcome;
-mod own_files;
+mod output_values;
 mod prepare;
-mod project;
 mod publish;
+mod pyproject;
 mod python;
+mod registry;
 mod requirements;
-mod results;
-mod scan;
+mod result_files;
 mod secrets;
-mod spare;
+mod stage_files;
 mod start;
 mod stop;
+mod stray_containers;
 mod supervise;
-mod values;
+mod sync_batcher;
+mod watcher;
 
-pub(crate) use checkpoints::{Shelf, before_limit, keep_checkpoints};
-pub(crate) use container::{client_environment, doors, engine_of};
-pub(crate) use folder::{keep_uses, remove_gone};
-pub(crate) use inputs::real_path;
-pub(crate) use lease::keep_lease;
+pub(crate) use adoption::{is_expired, scan};
+pub(crate) use checkpoints::{checkpoint_before_time_limit, watch_checkpoints};
+pub(crate) use container::{client_environment, engine_of, exec_env_dir};
+pub(crate) use context::{ProcessHost, WorkerContext};
+pub(crate) use device_usage::DeviceUsageRecorder;
+pub(crate) use directory::clean_up_directories;
+pub(crate) use directory_pool::SpareSpaces;
+pub(crate) use handle::{End, Job};
+pub(crate) use lease::renew_lease;
 pub(crate) use metrics::{Metrics, SERIES_BYTES_MAX};
 pub(crate) use outcome::duration;
-pub(crate) use own_files::open_own;
-pub(crate) use prepare::{Prepared, prepare, prepare_at_once};
-pub(crate) use publish::{publish, publish_at_once};
-pub(crate) use scan::{is_expired, scan};
-pub(crate) use spare::SpareSpaces;
+pub(crate) use prepare::{prepare, try_prepare_inline};
+pub(crate) use publish::{publish, try_publish_inline};
+pub(crate) use registry::WorkerRegistry;
+pub(crate) use stage_files::open_stage_file;
 pub(crate) use start::start;
 pub(crate) use stop::stop;
+pub(crate) use stray_containers::remove_stray_containers;
 pub(crate) use supervise::supervise;
-
-use runyard_types::{Cause, Outcome};
-
-/// A worker that did not get on: who is answerable, and why.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
-    pub(crate) cause: Cause,
-    pub(crate) reason: String,
-}
-
-impl Fault {
-    /// The user's code or file is the cause.
-    pub(crate) fn failure(reason: impl Into<String>) -> Self {
-        Self { cause: Cause::Failure, reason: reason.into() }
-    }
-    /// The machine or Runyard is the cause.
-    pub(crate) fn error(reason: impl Into<String>) -> Self {
-        Self { cause: Cause::Error, reason: reason.into() }
-    }
-    /// As [`Self::error`], with the whole chain of causes.
-    pub(crate) fn caused(error: &dyn std::error::Error) -> Self {
-        Self::error(chain(error))
-    }
-    pub(crate) fn outcome(self) -> Outcome {
-        Outcome::Ended { cause: self.cause, reason: self.reason }
-    }
-}
-
-/// An error with its causes, in one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let said = error.to_string();
-        if !text.ends_with(&said) {
-            text = format!("{text}: {said}");
-        }
-        cause = error.source();
-    }
-    text
-}
-
-/// Runs something that blocks.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
-) -> Result<T, Fault> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => Err(Fault::error(format!("the agent failed on the way: {error}"))),
-    }
-}
+pub(crate) use sync_batcher::Syncs;

@@ -5,8 +5,8 @@ use runyard_proto::agent::{Exit, WorkerSpec};
 use runyard_runtime::{ExitStatus, Reason};
 use runyard_types::{Cause, Outcome};
 
-use super::Fault;
 use super::checkpoints::Asked;
+use crate::fault::Fault;
 
 /// The exit as it is reported.
 pub(super) fn exit(status: &ExitStatus) -> Exit {

@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use runyard_agent_core::Input;
 use runyard_blobs::client::OnProgress;
 use runyard_blobs::{Downloader, Progress};
 use runyard_proto::agent as wire;
@@ -12,10 +13,9 @@ use runyard_runtime::environment::Built;
 use runyard_runtime::workspace::Workspace;
 use runyard_types::{Digest, Outcome};
 
-use super::{Fault, blocking, checkpoints, container, folder, inputs, python};
-use crate::containers;
-use crate::core::Input;
-use crate::shared::{Job, Shared};
+use super::{Job, WorkerContext, checkpoints, container, directory, inputs, python};
+use crate::containers::PullRequester;
+use crate::fault::{Fault, blocking, chain};
 
 /// What a worker is started with.
 #[derive(Debug, Default)]
@@ -47,16 +47,16 @@ impl Prepared {
 
 /// Prepares a worker that needs nothing but a folder, if there is a spare one: a write and a rename.
 /// `None`: it needs more, and nothing was done.
-pub(crate) fn prepare_at_once(shared: &Shared, job: &Job) -> Option<Input> {
+pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &Job) -> Option<Input> {
     let spec = job.spec();
     let needs_more = spec.python.is_some() || !spec.image.is_empty();
     if needs_fetching(&spec) || needs_more || job.cancel.is_cancelled() {
         return None;
     }
-    let Ok(None) = job.shim(&shared.paths) else { return None };
+    let Ok(None) = job.shim(&ctx.paths) else { return None };
     let (port, listener) = port(&spec, job.wanted().master_port).ok()?;
-    let folder = job.folder(&shared.paths);
-    let (_, marks) = folder::take_spare(&shared.spaces, &folder, &job.wanted())?;
+    let folder = job.folder(&ctx.paths);
+    let (_, marks) = directory::take_spare(&ctx.host.workspace_pool, &folder, &job.wanted())?;
     job.set_marks(Some(marks));
     Some(is_prepared(job, Prepared { port, holds_port: listener, ..Prepared::default() }))
 }
@@ -70,33 +70,33 @@ fn is_prepared(job: &Job, prepared: Prepared) -> Input {
 }
 
 /// Prepares a worker and says how it went.
-pub(crate) async fn prepare(shared: &Arc<Shared>, job: &Arc<Job>) {
+pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
     let key = job.key.clone();
     let stop = Fault { cause: runyard_types::Cause::Cancelled, reason: "stopped".into() };
     // Cancel-safe: what a dropped preparation leaves is removed with the worker's folder. Only the
     // build of an environment can't be dropped; it looks at the token itself.
     let prepared = tokio::select! {
-        prepared = materialise(shared, job) => prepared,
+        prepared = materialise(ctx, job) => prepared,
         () = job.cancel.cancelled() => Err(stop),
     };
     match prepared {
         Ok(prepared) => {
-            shared.tell(is_prepared(job, prepared)).await;
+            ctx.inbox.send_input(is_prepared(job, prepared)).await;
         }
         Err(fault) => {
             tracing::info!(worker = %key, reason = fault.reason, "not prepared");
             let outcome: Outcome = fault.outcome();
-            shared.tell(Input::NotStarted { key, outcome }).await;
+            ctx.inbox.send_input(Input::NotStarted { key, outcome }).await;
         }
     }
 }
 
-async fn materialise(shared: &Arc<Shared>, job: &Arc<Job>) -> Result<Prepared, Fault> {
+async fn materialise(ctx: &Arc<WorkerContext>, job: &Arc<Job>) -> Result<Prepared, Fault> {
     let spec = job.spec();
-    let (folder, wanted) = (job.folder(&shared.paths), job.wanted());
-    let old_shim = job.shim(&shared.paths).map_err(|error| Fault::caused(&error))?;
+    let (folder, wanted) = (job.folder(&ctx.paths), job.wanted());
+    let old_shim = job.shim(&ctx.paths).map_err(|error| Fault::caused(&error))?;
     let quick = match old_shim {
-        None => folder::take_spare(&shared.spaces, &folder, &wanted),
+        None => directory::take_spare(&ctx.host.workspace_pool, &folder, &wanted),
         Some(_) => None,
     };
     let (space, marks) = match quick {
@@ -107,7 +107,7 @@ async fn materialise(shared: &Arc<Shared>, job: &Arc<Job>) -> Result<Prepared, F
                 if let Some(shim) = old_shim {
                     shim.remove().map_err(|error| Fault::caused(&error))?;
                 }
-                folder::make(&folder, &wanted).map(|space| (space, None))
+                directory::make(&folder, &wanted).map(|space| (space, None))
             })
             .await?
         }
@@ -115,23 +115,26 @@ async fn materialise(shared: &Arc<Shared>, job: &Arc<Job>) -> Result<Prepared, F
     job.set_marks(marks);
     let mut prepared = match needs_fetching(&spec) {
         true => {
-            let (agent, one, own) = (shared.clone(), job.clone(), space.clone());
+            let (agent, one, own) = (ctx.clone(), job.clone(), space.clone());
             let fetched = move || async move { fetch_all(&agent, &one, &own).await };
             let cut = || Fault::error("fetching its code and inputs was cut off");
-            shared.transfers.data(&job.cancel, fetched).await.ok_or_else(cut)??
+            ctx.client.transfers.data(&job.cancel, fetched).await.ok_or_else(cut)??
         }
         false => Prepared::default(),
     };
     if let Some(python) = &spec.python {
-        let environment = python::environment(shared, job, python, &space).await?;
+        let environment = python::environment(ctx, job, python, &space).await?;
         prepared.venv = Some(environment.path);
         prepared.built = environment.built;
         prepared.sources = environment.sources;
     }
     if let Some(image) = container::image(&spec)? {
-        shared.containers.get(shared, job, &image).await?;
+        let (key, cancel) = (job.key.clone(), job.cancel.clone());
+        let requester = PullRequester { key, cancel, outbox: ctx.outbox.clone() };
+        let containers = &ctx.stores.containers;
+        containers.ensure_image(&ctx.stores.images, &requester, &image).await?;
         if spec.command.is_empty() && spec.argv.is_empty() {
-            prepared.program = Some(containers::program(shared, job, &image).await?);
+            prepared.program = Some(containers.image_program(&requester, &image).await?);
         }
     }
     let (port, listener) = port(&spec, job.wanted().master_port)?;
@@ -146,56 +149,56 @@ fn needs_fetching(spec: &wire::WorkerSpec) -> bool {
 }
 
 /// Code, inputs, model and checkpoint into the workspace.
-async fn fetch_all(shared: &Shared, job: &Job, space: &Workspace) -> Result<Prepared, Fault> {
+async fn fetch_all(ctx: &WorkerContext, job: &Job, space: &Workspace) -> Result<Prepared, Fault> {
     let spec = job.spec();
     let mut prepared = Prepared::default();
     if !spec.code_root.is_empty() {
-        fetch(shared, job, "code", &spec.code_root, &space.work()).await?;
+        fetch(ctx, job, "code", &spec.code_root, &space.work()).await?;
     }
-    let placed = inputs::place(shared, job, &spec, space).await?;
+    let placed = inputs::place(ctx, job, &spec, space).await?;
     (prepared.inputs, prepared.mounts) = (placed.inputs, placed.mounts);
     if let Some(serve) = spec.serve.as_ref().filter(|serve| !serve.model_root.is_empty()) {
-        let model = job.folder(&shared.paths).join("space/model");
+        let model = job.folder(&ctx.paths).join("space/model");
         let what = format!("model {} version {}", serve.model, serve.model_version);
-        fetch(shared, job, &what, &serve.model_root, &model).await?;
+        fetch(ctx, job, &what, &serve.model_root, &model).await?;
         prepared.model = Some(model);
     }
     if let Some(rule) = &spec.checkpoints {
-        checkpoints::restore(shared, job, rule, space).await?;
+        checkpoints::restore(ctx, job, rule, space).await?;
     }
     Ok(prepared)
 }
 
 /// Fetches a tree into a folder, with its progress as the worker's detail.
 pub(super) async fn fetch(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     what: &str,
     root: &str,
     dest: &std::path::Path,
 ) -> Result<(), Fault> {
-    let downloader = downloader(shared, job, what);
+    let downloader = downloader(ctx, job, what);
     let root = digest(what, root)?;
     let fetched = downloader.fetch(root, dest).await;
     fetched.map(drop).map_err(|error| refused(what, &error))
 }
 
 /// What fetches for a worker.
-pub(super) fn downloader(shared: &Shared, job: &Job, what: &str) -> Downloader {
+pub(super) fn downloader(ctx: &WorkerContext, job: &Job, what: &str) -> Downloader {
     let project = &job.key.attempt.task.project;
-    Downloader::new(shared.remote(project))
-        .with_cache(shared.cache.clone())
+    Downloader::new(ctx.client.remote(project))
+        .with_cache(ctx.stores.files.clone())
         .with_progress(progress(job, what))
 }
 
 /// Rare enough that nobody is flooded.
-const TELL_EVERY_BYTES: u64 = 16 << 20;
+const PROGRESS_INTERVAL_BYTES: u64 = 16 << 20;
 
 fn progress(job: &Job, what: &str) -> OnProgress {
     let told = std::sync::atomic::AtomicU64::new(0);
     let (key, what) = (job.key.clone(), what.to_owned());
     Arc::new(move |now: Progress| {
-        let step = now.wire_bytes / TELL_EVERY_BYTES;
+        let step = now.wire_bytes / PROGRESS_INTERVAL_BYTES;
         if told.swap(step, std::sync::atomic::Ordering::Relaxed) != step {
             let (done, all) = (now.bytes >> 20, now.bytes_total >> 20);
             tracing::info!(worker = %key, what, done, all, "fetching, MiB");
@@ -208,7 +211,7 @@ pub(super) fn digest(what: &str, root: &str) -> Result<Digest, Fault> {
 }
 
 pub(super) fn refused(what: &str, error: &dyn std::error::Error) -> Fault {
-    Fault::error(format!("cannot fetch {what}: {}", super::chain(error)))
+    Fault::error(format!("cannot fetch {what}: {}", chain(error)))
 }
 
 /// A free port, held so that nobody else on this host is given it meanwhile. A gang's first worker

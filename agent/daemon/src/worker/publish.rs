@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use runyard_agent_core::Input;
 use runyard_blobs::client::TransferError;
 use runyard_blobs::files::FileError;
 use runyard_blobs::{Published, RelPath, Uploader};
@@ -13,41 +14,40 @@ use runyard_runtime::workspace::Workspace;
 use runyard_types::{ByteSize, Cause, Outcome};
 
 use super::{
-    Fault, Metrics, SERIES_BYTES_MAX, blocking, chain, checkpoints, container, folder, outcome,
-    own_files, results, values,
+    Job, Metrics, SERIES_BYTES_MAX, WorkerContext, checkpoints, container, device_usage, directory,
+    outcome, output_values, result_files, stage_files,
 };
-use crate::core::Input;
-use crate::shared::{Job, Shared};
-use crate::survey;
-use crate::telemetry;
+use crate::fault::{Fault, blocking, chain};
+use crate::mounts;
+use crate::state_dir::Paths;
 
 /// The name under which results files are published.
 const RESULTS: &str = "results";
 /// Bytes of a summary; what is beyond is cut.
 const SUMMARY_BYTES_MAX: u64 = 64 << 10;
 /// A store that fails for so long, while the group can be reached, is not waited for.
-const STORE_PATIENCE: Duration = Duration::from_secs(600);
+const STORE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Between tries at a store that fails.
-const STORE_PAUSE: Duration = Duration::from_secs(5);
+const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Takes the result of a worker that left nothing but its exit status, which is that of most small
 /// ones, in four small looks at the disk. `None`: there is more to take, or it can't be known so.
-pub(crate) fn publish_at_once(shared: &Shared, job: &Job, stopped: bool) -> Option<Input> {
+pub(crate) fn try_publish_inline(ctx: &WorkerContext, job: &Job, stopped: bool) -> Option<Input> {
     let (spec, mut report) = (job.spec(), WorkerReport::default());
     if spec.checkpoints.is_some() {
         return None;
     }
-    let outcome = ended(shared, job, &spec, stopped, &mut report).ok()?;
-    if told_bytes(&job.workspace(&shared.paths)) != [0; 3] {
+    let outcome = ended(ctx, job, &spec, stopped, &mut report).ok()?;
+    if stage_file_sizes(&job.workspace(&ctx.paths)) != [0; 3] {
         return None;
     }
-    let no_outputs = spec.serve.is_some() || !has_outputs(shared, job, &spec);
+    let no_outputs = spec.serve.is_some() || !has_outputs(&ctx.paths, job, &spec);
     let surveyed = !stopped && spec.inputs.iter().any(|input| !input.mount_digest.is_empty());
     if outcome == Outcome::Succeeded && (surveyed || !no_outputs) {
         return None;
     }
     note_left(job, &report);
-    shared.board.later(&job.key, |board| merge(board, report));
+    ctx.outbox.update_later(&job.key, |board| merge(board, report));
     Some(Input::Published { key: job.key.clone(), outcome })
 }
 
@@ -60,15 +60,15 @@ pub(super) fn note_left(job: &Job, report: &WorkerReport) {
 }
 
 /// Takes a worker's result and says it.
-pub(crate) async fn publish(shared: &Arc<Shared>, job: &Arc<Job>, stopped: bool) {
+pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<Job>, stopped: bool) {
     // Nobody goes on from what was cancelled.
     let mut complaint = None;
     if !stopped || job.save_ms() > 0 {
-        checkpoints::save_checkpoints(shared, job).await;
+        checkpoints::save_checkpoints(ctx, job).await;
         complaint = checkpoints::complaint(job).await;
     }
     let mut report = WorkerReport::default();
-    let outcome = match take(shared, job, stopped, &mut report).await {
+    let outcome = match take(ctx, job, stopped, &mut report).await {
         Ok(()) => Outcome::Succeeded,
         Err(fault) => {
             report.outputs.clear();
@@ -83,11 +83,11 @@ pub(crate) async fn publish(shared: &Arc<Shared>, job: &Arc<Job>, stopped: bool)
         warn(&mut report, complaint);
     }
     if !report.outputs.is_empty() {
-        keep(shared, job, &report).await;
+        keep(&ctx.paths, job, &report).await;
     }
     note_left(job, &report);
-    shared.board.later(&job.key, |board| merge(board, report));
-    shared.tell(Input::Published { key: job.key.clone(), outcome }).await;
+    ctx.outbox.update_later(&job.key, |board| merge(board, report));
+    ctx.inbox.send_input(Input::Published { key: job.key.clone(), outcome }).await;
 }
 
 /// What was found out at the end, into what was known before.
@@ -113,15 +113,15 @@ pub(super) fn merge(board: &mut WorkerReport, found: WorkerReport) {
 }
 
 async fn take(
-    shared: &Arc<Shared>,
+    ctx: &Arc<WorkerContext>,
     job: &Arc<Job>,
     stopped: bool,
     report: &mut WorkerReport,
 ) -> Result<(), Fault> {
     let spec = job.spec();
-    let ended = ended(shared, job, &spec, stopped, report)?;
+    let ended = ended(ctx, job, &spec, stopped, report)?;
     // Metrics, values and summary help to see why something failed.
-    let told = what_it_told(shared, job, report).await;
+    let told = read_stage_files(&ctx.paths, job, report).await;
     if let Outcome::Ended { cause, reason } = ended {
         return Err(Fault { cause, reason });
     }
@@ -129,22 +129,23 @@ async fn take(
     if spec.serve.is_some() {
         return Ok(());
     }
-    if stopped && has_outputs(shared, job, &spec) {
+    if stopped && has_outputs(&ctx.paths, job, &spec) {
         let reason = "it was asked to stop as it ended, and its outputs were not taken";
         return Err(Fault { cause: Cause::Cancelled, reason: reason.into() });
     }
     if stopped {
         return Ok(());
     }
-    let user = shared.stage_user(job);
-    let held = survey::held(&shared.surveys, user, &spec.inputs, &job.hurry).await;
+    let user = ctx.stage_user(job);
+    let held =
+        mounts::verify_unchanged(&ctx.mount_scanner, user, &spec.inputs, &job.skip_optional).await;
     (report.mounts_held, report.mounts_unsure) = (held.all, held.unsure);
     if !held.why.is_empty() {
         tracing::info!(worker = %job.key, why = held.why, "its mounts are not what they were");
         warn(report, held.why);
     }
-    if has_outputs(shared, job, &spec) {
-        report.outputs = outputs(shared, job, &spec).await?;
+    if has_outputs(&ctx.paths, job, &spec) {
+        report.outputs = outputs(ctx, job, &spec).await?;
     }
     Ok(())
 }
@@ -158,32 +159,36 @@ fn warn(report: &mut WorkerReport, words: String) {
 
 /// How the stage ended, by its shim's word.
 fn ended(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     spec: &WorkerSpec,
     stopped: bool,
     report: &mut WorkerReport,
 ) -> Result<Outcome, Fault> {
     // Also of one that was lost.
-    report.used = telemetry::used(shared, job);
+    report.used = device_usage::to_wire(&ctx.devices, &ctx.config.node, job);
     if let Some(why) = job.lost() {
         return Err(Fault::error(format!("shim lost: {why}")));
     }
     // One small file: not worth another thread.
-    let status = job.status(&shared.paths).map_err(|error| Fault::caused(&error))?;
+    let status = job.status(&ctx.paths).map_err(|error| Fault::caused(&error))?;
     let status = status.ok_or_else(|| Fault::error("shim lost: it left no status"))?;
     let status = match spec.image.is_empty() {
         true => status,
         false => {
-            let began = job.workspace(&shared.paths).begun().exists();
-            container::status(status, began, container::told(shared, job))
+            let began = job.workspace(&ctx.paths).begun().exists();
+            container::status(
+                status,
+                began,
+                container::told(&ctx.paths, &ctx.stores.containers, job),
+            )
         }
     };
     report.exit = Some(outcome::exit(&status));
     report.warning = outcome::warning(&status, spec);
     report.log_end = status.log_end;
     report.started_ms = status.started_ms;
-    let struck = shared.devices.work(&job.key);
+    let struck = ctx.devices.work(&job.key);
     let ended = outcome::outcome(&status, spec, stopped);
     if let Some((Work::Excused | Work::Stopped, words)) = &struck {
         match ended {
@@ -193,21 +198,20 @@ fn ended(
         }
     }
     let ended = outcome::blamed(ended, struck);
-    let asked =
-        spec.checkpoints.as_ref().and_then(|_| checkpoints::asked(&job.folder(&shared.paths)));
+    let asked = spec.checkpoints.as_ref().and_then(|_| checkpoints::asked(&job.folder(&ctx.paths)));
     Ok(outcome::as_asked(ended, asked, spec))
 }
 
 /// Metrics, values and summary.
-async fn what_it_told(
-    shared: &Arc<Shared>,
+async fn read_stage_files(
+    paths: &Paths,
     job: &Arc<Job>,
     report: &mut WorkerReport,
 ) -> Result<(), Fault> {
-    let space = job.workspace(&shared.paths);
-    let root = job.folder(&shared.paths).join("space");
+    let space = job.workspace(paths);
+    let root = job.folder(paths).join("space");
     let told = blocking(move || {
-        let [metrics, summaries, values] = told_bytes(&space);
+        let [metrics, summaries, values] = stage_file_sizes(&space);
         let mut told = WorkerReport::default();
         let mut refused = None;
         if metrics > 0 {
@@ -236,9 +240,9 @@ async fn what_it_told(
             }
         }
         if values > 0 {
-            let read = own_files::read(&root, "run/output", values::FILE_BYTES_MAX);
+            let read = stage_files::read(&root, "run/output", output_values::FILE_BYTES_MAX);
             let read = read.map_err(|why| format!("$RUNYARD_OUTPUT cannot be read: {why}"));
-            match read.and_then(|bytes| values::read(&bytes)) {
+            match read.and_then(|bytes| output_values::read(&bytes)) {
                 Ok(values) => told.values = values,
                 Err(why) => refused = Some(why),
             }
@@ -255,14 +259,14 @@ async fn what_it_told(
 }
 
 /// How much stands in its metrics, its summary and its values: most stages tell nothing.
-fn told_bytes(space: &Workspace) -> [u64; 3] {
+fn stage_file_sizes(space: &Workspace) -> [u64; 3] {
     let size = |path: std::path::PathBuf| path.symlink_metadata().map_or(0, |meta| meta.len());
     [size(space.metrics()), size(space.summary()), size(space.output())]
 }
 
 fn all_metrics(root: &std::path::Path) -> Result<(Metrics, u64), String> {
     use std::io::Read as _;
-    let mut file = own_files::open_own(root, "run/metrics.jsonl")?;
+    let mut file = stage_files::open_stage_file(root, "run/metrics.jsonl")?;
     let (mut metrics, mut bytes) = (Metrics::default(), 0);
     let mut buffer = vec![0; 256 << 10];
     loop {
@@ -279,7 +283,7 @@ fn all_metrics(root: &std::path::Path) -> Result<(Metrics, u64), String> {
 fn summary(root: &std::path::Path) -> Result<String, String> {
     use std::io::Read as _;
     let mut bytes = Vec::new();
-    let file = own_files::open_own(root, "run/summary.md")?;
+    let file = stage_files::open_stage_file(root, "run/summary.md")?;
     let size = file.metadata().map_or(0, |meta| meta.len());
     file.take(SUMMARY_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     let mut text = String::from_utf8_lossy(&bytes).into_owned();
@@ -289,10 +293,10 @@ fn summary(root: &std::path::Path) -> Result<String, String> {
     Ok(text)
 }
 
-fn has_outputs(shared: &Shared, job: &Job, spec: &WorkerSpec) -> bool {
+fn has_outputs(paths: &Paths, job: &Job, spec: &WorkerSpec) -> bool {
     let declared = !spec.outputs.is_empty() && spec.collect_outputs;
     let results = !spec.results.is_empty() && spec.collect_results;
-    declared || results || wrote_results(spec, &job.workspace(&shared.paths))
+    declared || results || wrote_results(spec, &job.workspace(paths))
 }
 
 /// Something lies in `$RUNYARD_RESULTS` that is to be taken.
@@ -302,26 +306,26 @@ fn wrote_results(spec: &WorkerSpec, space: &Workspace) -> bool {
 }
 
 /// Publishes declared outputs and results.
-async fn outputs(shared: &Shared, job: &Job, spec: &WorkerSpec) -> Result<Vec<Output>, Fault> {
+async fn outputs(ctx: &WorkerContext, job: &Job, spec: &WorkerSpec) -> Result<Vec<Output>, Fault> {
     let mut published = Vec::new();
-    let space = job.workspace(&shared.paths);
+    let space = job.workspace(&ctx.paths);
     for output in spec.outputs.iter().filter(|_| spec.collect_outputs) {
         let what = format!("output `{}`", output.name);
         let path = RelPath::parse(&output.path)
             .map_err(|error| Fault::failure(format!("{what}: `path`: {error}")))?;
         let work = space.work();
         let publish = async move |to: Uploader| to.publish_dir(&work, &path).await;
-        let tree = until_stored(shared, job, &what, publish).await?;
+        let tree = until_stored(ctx, job, &what, publish).await?;
         published.push(wire(&output.name, &output.kind, &tree));
     }
-    if let Some(tree) = results_of(shared, job, spec, &space).await? {
+    if let Some(tree) = results_of(ctx, job, spec, &space).await? {
         published.push(wire(RESULTS, RESULTS, &tree));
     }
     Ok(published)
 }
 
 async fn results_of(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     spec: &WorkerSpec,
     space: &Workspace,
@@ -332,13 +336,13 @@ async fn results_of(
         }
         let folder = space.results();
         let publish = async move |to: Uploader| to.publish_dir(&folder, &RelPath::default()).await;
-        return until_stored(shared, job, "the files in $RUNYARD_RESULTS", publish).await.map(Some);
+        return until_stored(ctx, job, "the files in $RUNYARD_RESULTS", publish).await.map(Some);
     }
     if !spec.collect_results {
         return Ok(None);
     }
     let (work, patterns) = (space.work(), spec.results.clone());
-    let found = blocking(move || results::matching(&work, &patterns).map_err(Fault::failure));
+    let found = blocking(move || result_files::matching(&work, &patterns).map_err(Fault::failure));
     let found = found.await?;
     if found.is_empty() && spec.rank > 0 {
         // Those of its gang's first worker may be all.
@@ -352,13 +356,13 @@ async fn results_of(
     }
     let work = space.work();
     let publish = async move |to: Uploader| to.publish_paths(&work, &found).await;
-    until_stored(shared, job, "the results files", publish).await.map(Some)
+    until_stored(ctx, job, "the results files", publish).await.map(Some)
 }
 
 /// Publishes until it works: an outage of the group is waited out, however long; a store that
 /// fails though the group is there, for ten minutes. Each try has a place among the node's transfers, and the pauses none.
 pub(super) async fn until_stored<W>(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     what: &str,
     publish: W,
@@ -368,9 +372,9 @@ where
 {
     let mut failing_since: Option<Instant> = None;
     loop {
-        let uploader = Uploader::new(shared.remote(&job.key.attempt.task.project));
+        let uploader = Uploader::new(ctx.client.remote(&job.key.attempt.task.project));
         let one = publish.clone();
-        let tried = shared.transfers.data(&shared.stop, move || one(uploader)).await;
+        let tried = ctx.client.transfers.data(&ctx.tasks.stop, move || one(uploader)).await;
         let error = match tried {
             Some(Ok(published)) => return Ok(published),
             Some(Err(error)) => error,
@@ -381,15 +385,15 @@ where
         if let Some(fault) = users(what, &error) {
             return Err(fault);
         }
-        let connected = *shared.connected.borrow();
+        let connected = *ctx.client.connected.borrow();
         let since = *failing_since.get_or_insert_with(Instant::now);
         if !connected {
             failing_since = None;
-        } else if since.elapsed() >= STORE_PATIENCE || !is_remote(&error) {
+        } else if since.elapsed() >= STORE_TIMEOUT || !is_remote(&error) {
             return Err(Fault::error(format!("{what} could not be stored: {}", chain(&error))));
         }
         tracing::warn!(what, error = chain(&error), "not stored yet; trying again");
-        tokio::time::sleep(STORE_PAUSE).await;
+        tokio::time::sleep(STORE_RETRY_INTERVAL).await;
     }
 }
 
@@ -422,10 +426,10 @@ fn wire(name: &str, kind: &str, tree: &Published) -> Output {
 }
 
 /// Keeps what would cost something to find out again, before it is told.
-async fn keep(shared: &Shared, job: &Job, report: &WorkerReport) {
-    let (folder, report) = (job.folder(&shared.paths), report.clone());
+async fn keep(paths: &Paths, job: &Job, report: &WorkerReport) {
+    let (folder, report) = (job.folder(paths), report.clone());
     let kept = blocking(move || {
-        folder::keep_report(&folder, &report).map_err(|error| Fault::error(error.to_string()))
+        directory::save_report(&folder, &report).map_err(|error| Fault::error(error.to_string()))
     });
     if let Err(fault) = kept.await {
         tracing::warn!(worker = %job.key, reason = fault.reason, "its result is not kept");

@@ -10,11 +10,11 @@ use runyard_runtime::environment::{Built, EnvironmentError, EnvironmentSpec, Env
 use runyard_runtime::workspace::Workspace;
 
 use super::requirements::{self, Requirements};
-use super::{Fault, blocking, chain};
-use crate::shared::{Job, Shared};
+use super::{Job, WorkerContext};
+use crate::fault::{Fault, blocking, chain};
 
 /// A build says so many times a second, at most, how far it is.
-const TELL_EVERY: Duration = Duration::from_millis(300);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 
 /// An environment to run in.
 #[derive(Debug)]
@@ -27,21 +27,21 @@ pub(super) struct Environment {
 
 /// The environment that a stage asks for.
 pub(super) async fn environment(
-    shared: &Arc<Shared>,
+    ctx: &Arc<WorkerContext>,
     job: &Arc<Job>,
     python: &Python,
     space: &Workspace,
 ) -> Result<Environment, Fault> {
-    let (shared, job) = (shared.clone(), job.clone());
+    let (ctx, job) = (ctx.clone(), job.clone());
     let (python, work) = (python.clone(), space.work());
     blocking(move || {
         if !python.venv.is_empty() {
             return of_host(&python.venv, &work);
         }
-        let users = &shared.config.stage_users;
-        let builder = shared.stage_user(&job);
-        let builder = builder.map(|user| (user.clone(), shared.paths.home(user, users)));
-        let environments = shared.environments.clone().built_by(builder);
+        let users = &ctx.config.stage_users;
+        let builder = ctx.stage_user(&job);
+        let builder = builder.map(|user| (user.clone(), ctx.paths.home(user, users)));
+        let environments = ctx.stores.environments.clone().built_by(builder);
         let wanted = requirements(&environments, &python, &work)?;
         let Requirements { list, constraints, sources } = wanted;
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
@@ -55,11 +55,11 @@ pub(super) async fn environment(
         let built = environments.get(&spec, |line| {
             let line = line.trim();
             // An empty one only says that it goes on: at first that is news, too.
-            if told.is_none_or(|at| !line.is_empty() && at.elapsed() >= TELL_EVERY) {
+            if told.is_none_or(|at| !line.is_empty() && at.elapsed() >= PROGRESS_INTERVAL) {
                 told = Some(Instant::now());
                 let line: String = line.chars().take(200).collect();
                 let colon = if line.is_empty() { "" } else { ": " };
-                shared.board.now(&job.key, |report| {
+                ctx.outbox.update_now(&job.key, |report| {
                     report.phase = runyard_proto::agent::Phase::Preparing as i32;
                     report.detail = format!("building the Python environment{colon}{line}");
                 });
@@ -70,7 +70,7 @@ pub(super) async fn environment(
             }
         });
         let built = built.map_err(|error| fault(&error))?;
-        shared.board.later(&job.key, |report| {
+        ctx.outbox.update_later(&job.key, |report| {
             let how = if built.cached { "from the cache" } else { "built" };
             report.detail = format!("Python {} environment {how}", built.python.version);
         });
@@ -115,7 +115,7 @@ fn requirements(
     let read = match path.rsplit('/').next() {
         Some("uv.lock") => {
             // The file's own folder, through no link out of the snapshot.
-            super::own_files::open_own(work, path)
+            super::stage_files::open_stage_file(work, path)
                 .map_err(|why| Fault::failure(format!("`python: {path}`: {why}")))?;
             let folder = work.join(path).parent().map_or_else(|| work.into(), Path::to_path_buf);
             let exported = environments.export_uv_lock(&folder).map_err(|error| fault(&error))?;

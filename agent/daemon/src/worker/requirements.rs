@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::own_files;
-use super::project::Project;
+use super::pyproject::Project;
+use super::stage_files;
 
 /// All lists of a stage together are no larger, in bytes.
 const LISTS_BYTES_MAX: u64 = 16 << 20;
@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
     }
 
     fn text(&mut self, path: &str) -> Result<String, String> {
-        let bytes = own_files::read(self.work, path, self.bytes_left)
+        let bytes = stage_files::read(self.work, path, self.bytes_left)
             .map_err(|why| format!("`{path}`: {why}"))?;
         self.bytes_left -= bytes.len() as u64;
         String::from_utf8(bytes).map_err(|_| format!("`{path}` is not UTF-8"))

@@ -9,13 +9,14 @@ use runyard_proto::agent::agent_client::AgentClient;
 use runyard_transport::retry::{self, Backoff};
 use tonic::{Code, Status};
 
-use super::Fault;
-use crate::shared::{Job, Shared};
+use super::Job;
+use crate::client::Channels;
+use crate::fault::Fault;
 
 /// One call.
-const CALL_WITHIN: Duration = Duration::from_secs(15);
+const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 /// A group may choose a new leader meanwhile. What is given up is tried again, perhaps elsewhere.
-const PATIENCE: Backoff = Backoff {
+const RETRY_BACKOFF: Backoff = Backoff {
     base: Duration::from_millis(50),
     max: Duration::from_secs(5),
     budget: Duration::from_secs(120),
@@ -48,7 +49,7 @@ impl Secrets {
 }
 
 /// Asks the group for the values that the worker's stage names.
-pub(super) async fn fetch(shared: &Shared, job: &Job) -> Result<Secrets, Fault> {
+pub(super) async fn fetch(channels: &Channels, job: &Job) -> Result<Secrets, Fault> {
     let wanted = job.spec().secrets.clone();
     if wanted.is_empty() {
         return Ok(Secrets::default());
@@ -57,9 +58,9 @@ pub(super) async fn fetch(shared: &Shared, job: &Job) -> Result<Secrets, Fault> 
         project: job.key.attempt.task.project.to_string(),
         worker: job.key.to_string(),
     };
-    let answer = retry::retry(PATIENCE, || {
-        let (mut client, request) = (AgentClient::new(shared.channels.calls()), request.clone());
-        async move { client.secrets(retry::request(request, CALL_WITHIN)).await }
+    let answer = retry::retry(RETRY_BACKOFF, || {
+        let (mut client, request) = (AgentClient::new(channels.unary()), request.clone());
+        async move { client.secrets(retry::request(request, RPC_TIMEOUT)).await }
     });
     let answer = answer.await.map_err(|status| fault(&status))?.into_inner();
     let mut secrets = Secrets::default();

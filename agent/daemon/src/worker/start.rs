@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit};
+use runyard_agent_core::Input;
 use runyard_proto::agent as wire;
 use runyard_runtime::{
-    Isolate, LaunchError, Limits, PIDS_BY_NAMESPACE_MIN, SpoolLimits, User, WorkerSpec,
+    Isolate, Isolation, LaunchError, Limits, PIDS_BY_NAMESPACE_MIN, SpoolLimits, User, WorkerSpec,
 };
 
-use super::environ::{Here, argv, direct, variables};
+use super::env_vars::{Here, argv, direct, variables};
 use super::prepare::Prepared;
 use super::secrets::{self, Secrets};
-use super::{Fault, blocking, container};
-use crate::core::Input;
-use crate::shared::{Job, Shared};
+use super::{Job, WorkerContext, container};
+use crate::fault::{Fault, blocking};
+use crate::state_dir::Paths;
 
 /// Processes and threads of one worker; a fork bomb ends here.
 pub(super) const PIDS_MAX: u64 = 32_768;
@@ -28,16 +29,16 @@ const FILES: u64 = 65_536;
 /// says little of what it needs when it is asked something.
 const SERVER_CPU_MILLI: u64 = 1_000;
 /// A driver that was not heard of for so long hangs.
-const DRIVER_WITHIN: Duration = Duration::from_secs(60);
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a prepared worker and says how it went.
-pub(crate) async fn start(shared: &Arc<Shared>, job: &Arc<Job>) {
-    let started = begin(shared, job).await;
+pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+    let started = begin(ctx, job).await;
     let key = job.key.clone();
     let input = match started {
         Ok(()) => {
             let at = runyard_runtime::clock::utc_ms();
-            shared.board.later(&key, |report| {
+            ctx.outbox.update_later(&key, |report| {
                 report.started_ms = at;
                 report.detail.clear();
             });
@@ -48,31 +49,31 @@ pub(crate) async fn start(shared: &Arc<Shared>, job: &Arc<Job>) {
             Input::NotStarted { key, outcome: fault.outcome() }
         }
     };
-    shared.tell(input).await;
+    ctx.inbox.send_input(input).await;
 }
 
-async fn begin(shared: &Arc<Shared>, job: &Arc<Job>) -> Result<(), Fault> {
-    let secrets = secrets::fetch(shared, job).await?;
-    let (one, agent) = (job.clone(), shared.clone());
+async fn begin(ctx: &Arc<WorkerContext>, job: &Arc<Job>) -> Result<(), Fault> {
+    let secrets = secrets::fetch(&ctx.client.channels, job).await?;
+    let (one, agent) = (job.clone(), ctx.clone());
     blocking(move || launch(&agent, &one, &secrets)).await
 }
 
-fn launch(shared: &Shared, job: &Job, secrets: &Secrets) -> Result<(), Fault> {
+fn launch(ctx: &WorkerContext, job: &Job, secrets: &Secrets) -> Result<(), Fault> {
     let mut prepared = job
         .take_prepared()
         .ok_or_else(|| Fault::error("the agent lost what it had prepared; try again"))?;
     if !job.spec().devices.is_empty() {
         // An agent may have begun a moment ago: which devices are others', and which are real, is known from then on.
-        shared.devices.first_look(DRIVER_WITHIN).map_err(|error| Fault::caused(&error))?;
+        ctx.devices.first_look(DRIVER_TIMEOUT).map_err(|error| Fault::caused(&error))?;
     }
-    let spec = shim_spec(shared, job, &prepared)?;
-    close(shared, job, spec.user.as_ref())?;
-    let worker = shared.shims.create(&spec).map_err(|error| Fault::caused(&error))?;
-    shared.signals.watch(&worker);
+    let spec = shim_spec(ctx, job, &prepared)?;
+    close(ctx, job, spec.user.as_ref())?;
+    let worker = ctx.host.shim_pool.create(&spec).map_err(|error| Fault::caused(&error))?;
+    ctx.registry.watcher.watch(&worker);
     job.keep_environment(prepared.built.take().map(|built| (built.key, built.pin)));
     // The port is the stage's to take now.
     drop(prepared);
-    shared.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
+    ctx.host.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
         LaunchError::Refused { why, .. } => {
             Fault::error(format!("its shim refused to start: {why}"))
         }
@@ -82,15 +83,15 @@ fn launch(shared: &Shared, job: &Job, secrets: &Secrets) -> Result<(), Fault> {
 
 /// Leaves a worker's workspace to its user, and to no user of other stages: they learn its name from the cgroups as soon as it
 /// runs.
-fn close(shared: &Shared, job: &Job, user: Option<&User>) -> Result<(), Fault> {
+fn close(ctx: &WorkerContext, job: &Job, user: Option<&User>) -> Result<(), Fault> {
     match user {
         Some(user) => {
-            let space = job.workspace(&shared.paths);
+            let space = job.workspace(&ctx.paths);
             space.give_to(user).map_err(|error| Fault::caused(&error))
         }
         // Root passes, on the host as for a container, in which others may work there as well.
-        None if shared.config.stage_users.has_accounts() => {
-            let folder = job.folder(&shared.paths);
+        None if ctx.config.stage_users.has_accounts() => {
+            let folder = job.folder(&ctx.paths);
             fs_err::set_permissions(folder, Permissions::from_mode(0o700))
                 .map_err(|error| Fault::caused(&error))
         }
@@ -98,17 +99,17 @@ fn close(shared: &Shared, job: &Job, user: Option<&User>) -> Result<(), Fault> {
     }
 }
 
-fn shim_spec(shared: &Shared, job: &Job, prepared: &Prepared) -> Result<WorkerSpec, Fault> {
+fn shim_spec(ctx: &WorkerContext, job: &Job, prepared: &Prepared) -> Result<WorkerSpec, Fault> {
     let (spec, wanted) = (job.spec(), job.wanted());
-    let space = job.workspace(&shared.paths);
+    let space = job.workspace(&ctx.paths);
     let image = container::image(&spec)?;
     // The engine decides as whom a container runs.
-    let account = shared.stage_user(job).filter(|_| image.is_none());
-    let home = account.map(|account| shared.paths.home(account, &shared.config.stage_users));
+    let account = ctx.stage_user(job).filter(|_| image.is_none());
+    let home = account.map(|account| ctx.paths.home(account, &ctx.config.stage_users));
     let here = Here {
-        private_tmp: shared.isolation.private_tmp || image.is_some(),
+        private_tmp: ctx.host.isolation.private_tmp || image.is_some(),
         container: image.is_some(),
-        address: shared.config.reached_at(),
+        address: ctx.config.reached_at(),
         user: account.map(|account| account.name.as_str()).zip(home.as_deref()),
         own_addr: &wanted.own_addr,
         master_addr: &wanted.master_addr,
@@ -122,10 +123,10 @@ fn shim_spec(shared: &Shared, job: &Job, prepared: &Prepared) -> Result<WorkerSp
         true => (argv, direct(&spec)),
         false => (secrets::without_dumps(argv), Vec::new()),
     };
-    let limits = limits(shared, &spec);
+    let limits = limits(&ctx.host.isolation, &spec);
     let shim = match &image {
-        None => WorkerSpec { argv, direct, env, ..process(shared, job, prepared, home, limits) },
-        Some(image) => container::shim_spec(shared, job, prepared, image, (argv, env), limits)?,
+        None => WorkerSpec { argv, direct, env, ..process(ctx, job, prepared, home, limits) },
+        Some(image) => container::shim_spec(ctx, job, prepared, image, (argv, env), limits)?,
     };
     let half = spec.log_quota_bytes / 2;
     let spool = match half {
@@ -138,7 +139,7 @@ fn shim_spec(shared: &Shared, job: &Job, prepared: &Prepared) -> Result<WorkerSp
         limits,
         grace_ms: spec.grace_ms,
         timeout_ms: Some(spec.timeout_ms).filter(|ms| *ms > 0),
-        deadline_ms: (spec.lease_ms > 0).then(|| *job.until().borrow()),
+        deadline_ms: (spec.lease_ms > 0).then(|| *job.lease_deadline().borrow()),
         ..shim
     };
     // What the kernel could not carry is the user's to change, by its name.
@@ -148,26 +149,27 @@ fn shim_spec(shared: &Shared, job: &Job, prepared: &Prepared) -> Result<WorkerSp
 
 /// What a process of this host sees of it, and is held by. `home`: that of its user, if he is not the agent's own.
 fn process(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     prepared: &Prepared,
     home: Option<PathBuf>,
     limits: Limits,
 ) -> WorkerSpec {
-    let space = job.workspace(&shared.paths);
-    let to_kill = !shared.isolation.pid_namespace;
+    let space = job.workspace(&ctx.paths);
+    let to_kill = !ctx.host.isolation.pid_namespace;
     // A cgroup only for what nothing else can hold: making and entering one costs the most.
-    let in_cgroups = Limits { pids: limits.pids.filter(|n| !by_namespace(shared, *n)), ..limits };
+    let in_cgroups =
+        Limits { pids: limits.pids.filter(|n| !by_namespace(&ctx.host.isolation, *n)), ..limits };
     WorkerSpec {
         cwd: space.work(),
         isolation: Isolate::Auto,
-        user: shared.stage_user(job).map(|account| account.user.clone()),
-        tmp: shared.isolation.private_tmp.then(|| space.tmp()),
+        user: ctx.stage_user(job).map(|account| account.user.clone()),
+        tmp: ctx.host.isolation.private_tmp.then(|| space.tmp()),
         private_shm: true,
-        keep: keep(shared, job, prepared, home),
+        keep: keep(&ctx.paths, job, prepared, home),
         read_only: read_only(prepared),
-        closed: shared.devices.files_of_others(&job.spec().devices),
-        cgroups: shared.isolation.cgroups.plan(&job.uid, &in_cgroups, to_kill),
+        closed: ctx.devices.files_of_others(&job.spec().devices),
+        cgroups: ctx.host.isolation.cgroups.plan(&job.uid, &in_cgroups, to_kill),
         rlimits: rlimits(),
         ..WorkerSpec::default()
     }
@@ -188,11 +190,11 @@ fn rlimits() -> Vec<(i32, u64, u64)> {
     all.into_iter().filter_map(known).collect()
 }
 
-fn limits(shared: &Shared, spec: &wire::WorkerSpec) -> Limits {
-    let cgroups = &shared.isolation.cgroups;
+fn limits(isolation: &Isolation, spec: &wire::WorkerSpec) -> Limits {
+    let cgroups = &isolation.cgroups;
     let asked = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let memory_bytes = Some(asked).filter(|bytes| *bytes > 0 && cgroups.limits("memory"));
-    let holds_pids = cgroups.limits("pids") || by_namespace(shared, PIDS_MAX);
+    let holds_pids = cgroups.limits("pids") || by_namespace(isolation, PIDS_MAX);
     let pids = holds_pids.then_some(PIDS_MAX);
     let cpu_milli = cgroups.limits("cpu").then(|| share(spec));
     Limits { memory_bytes, pids, cpu_milli }
@@ -206,8 +208,8 @@ pub(super) fn share(spec: &wire::WorkerSpec) -> u64 {
 }
 
 /// The stage's PID namespace can hold this limit of processes by itself.
-fn by_namespace(shared: &Shared, pids: u64) -> bool {
-    shared.isolation.pids_by_namespace && pids >= PIDS_BY_NAMESPACE_MIN
+fn by_namespace(isolation: &Isolation, pids: u64) -> bool {
+    isolation.pids_by_namespace && pids >= PIDS_BY_NAMESPACE_MIN
 }
 
 /// What of the host the stage can't write to: its mounts, and the Python environment that others run in as well.
@@ -217,8 +219,8 @@ fn read_only(prepared: &Prepared) -> Vec<(PathBuf, PathBuf)> {
 }
 
 /// What must stay visible although the worker gets a `/tmp` of its own.
-fn keep(shared: &Shared, job: &Job, prepared: &Prepared, home: Option<PathBuf>) -> Vec<PathBuf> {
-    let mut keep = vec![job.folder(&shared.paths).join("space")];
+fn keep(paths: &Paths, job: &Job, prepared: &Prepared, home: Option<PathBuf>) -> Vec<PathBuf> {
+    let mut keep = vec![job.folder(paths).join("space")];
     keep.extend(home);
     keep.extend(prepared.venv.clone());
     keep.extend(prepared.inputs.iter().filter_map(|(_, path)| path.canonicalize().ok()));

@@ -5,25 +5,26 @@ use std::time::{Duration, Instant};
 
 use runyard_runtime::{State, WorkerDir, WorkerError};
 
-use super::{Fault, blocking, checkpoints};
-use crate::shared::{Job, Shared};
+use super::{Job, checkpoints};
+use crate::fault::{Fault, blocking};
+use crate::state_dir::Paths;
 
 /// Until a stop that a shim did not hear is said again.
-const STOP_AGAIN: Duration = Duration::from_secs(2);
+const STOP_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A shim that has left so many calls without an answer, one after another, hears nothing. One alone proves nothing:
 /// the agent, or the machine, may have stood still just then.
-const UNHEARD_MAX: u32 = 5;
+const UNANSWERED_STOPS_MAX: u32 = 5;
 
 /// Asks a worker's shim to stop it, until it has heard. One that hears nothing, as while its program's file server is
 /// gone, is killed in the end.
-pub(crate) async fn stop(shared: &Arc<Shared>, job: &Arc<Job>, grace_ms: u64) {
+pub(crate) async fn stop(paths: &Paths, job: &Arc<Job>, grace_ms: u64) {
     let save_ms = job.save_ms().min(grace_ms);
     if save_ms > 0 {
-        checkpoints::leave(shared, job, Duration::from_millis(save_ms)).await;
+        checkpoints::save_and_exit(paths, job, Duration::from_millis(save_ms)).await;
     }
     let (grace, mut silence) = (Duration::from_millis(grace_ms - save_ms), Silence::default());
     loop {
-        let fault = match job.shim(&shared.paths) {
+        let fault = match job.shim(paths) {
             Ok(None) => return,
             Ok(Some(worker)) => match blocking(move || Ok(silence.after(&worker, grace))).await {
                 Ok((_, Ok(()))) => return,
@@ -36,7 +37,7 @@ pub(crate) async fn stop(shared: &Arc<Shared>, job: &Arc<Job>, grace_ms: u64) {
             Err(error) => Fault::caused(&error),
         };
         tracing::warn!(worker = %job.key, reason = fault.reason, "it can't be stopped yet");
-        tokio::time::sleep(STOP_AGAIN).await;
+        tokio::time::sleep(STOP_RETRY_INTERVAL).await;
     }
 }
 
@@ -95,7 +96,7 @@ impl Silence {
     /// How long it has heard nothing, if that is too long: the stage had its grace, though nobody told it.
     fn deaf(&self, grace: Duration, now: Instant) -> Option<Duration> {
         let long = now.duration_since(self.since?);
-        (self.calls >= UNHEARD_MAX && long >= grace).then_some(long)
+        (self.calls >= UNANSWERED_STOPS_MAX && long >= grace).then_some(long)
     }
 }
 
@@ -121,7 +122,7 @@ mod tests {
     #[test]
     fn f33_a_shim_is_deaf_after_several_calls_and_the_grace() {
         let begun = Instant::now();
-        let silence = after((0..UNHEARD_MAX).map(|_| silent()), begun);
+        let silence = after((0..UNANSWERED_STOPS_MAX).map(|_| silent()), begun);
         assert_eq!(silence.deaf(GRACE, begun + GRACE / 2), None, "the stage has its grace");
         assert_eq!(silence.deaf(GRACE, begun + GRACE), Some(GRACE));
     }
@@ -135,7 +136,7 @@ mod tests {
         assert_eq!(after(errors, begun).deaf(GRACE, begun + day), None);
         let refused =
             WorkerError::Refused { uid: "w".into(), command: "stop 0".into(), why: "no".into() };
-        let errors = (1..UNHEARD_MAX).map(|_| silent()).chain([refused, silent()]);
+        let errors = (1..UNANSWERED_STOPS_MAX).map(|_| silent()).chain([refused, silent()]);
         assert_eq!(after(errors, begun).deaf(GRACE, begun + day), None, "it spoke");
     }
 }

@@ -3,40 +3,40 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use runyard_agent_core::Input;
 use runyard_runtime::{Remain, State, WorkerDir};
 use tokio::task::JoinHandle;
 
-use super::{Fault, blocking, container, devices};
-use crate::core::Input;
-use crate::shared::{Job, Shared};
+use super::{Job, WorkerContext, container, device_release};
+use crate::fault::{Fault, blocking, chain};
 
 /// A look at the folder whatever was heard: notices are hints, and may be dropped by the kernel.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// What is still there so long after the end can't be killed.
 const WEDGED_AFTER: Duration = Duration::from_secs(60);
 /// One round of killing what a lost shim left.
-const CLEAN_UP: Duration = Duration::from_secs(5);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The kernel may hold up who looks at a process that is stuck in it.
-const LOOK_MAX: Duration = Duration::from_secs(5);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits for a worker's end and says so.
-pub(crate) async fn supervise(shared: &Arc<Shared>, job: &Arc<Job>) {
-    let mut heard = job.heard.state.subscribe();
+pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+    let mut heard = job.events.state.subscribe();
     let mut finished: Option<Instant> = None;
     let mut look = Look::default();
     let mut blind = false;
     // One that this agent started was watched before it began: as long as nothing was heard, it runs.
     if !job.is_adopted() && *heard.borrow_and_update() == 0 {
         // Cancel-safe: it observes a counter and a clock.
-        let _ = tokio::time::timeout(LOOK_AGAIN, heard.changed()).await;
+        let _ = tokio::time::timeout(FALLBACK_POLL_INTERVAL, heard.changed()).await;
     }
     loop {
         heard.mark_unchanged();
-        let shim = job.shim(&shared.paths);
+        let shim = job.shim(&ctx.paths);
         let state = shim.and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose());
         if let (true, Ok(Some((_, worker)))) = (blind, &state) {
             // It may not have been watched from the beginning.
-            blind = !shared.signals.watch(worker);
+            blind = !ctx.registry.watcher.watch(worker);
         }
         match state {
             Ok(None) => {
@@ -45,13 +45,13 @@ pub(crate) async fn supervise(shared: &Arc<Shared>, job: &Arc<Job>) {
             }
             Ok(Some((State::Released, _))) => break,
             Ok(Some((State::Lost { rebooted }, worker))) => {
-                clear_away(shared, job, worker, rebooted).await;
+                clear_away(ctx, job, worker, rebooted).await;
                 break;
             }
             Ok(Some((State::Finished, worker))) => {
                 let since = *finished.get_or_insert_with(Instant::now);
                 if since.elapsed() >= WEDGED_AFTER {
-                    wedged(shared, job, look.remains(&worker).await).await;
+                    wedged(ctx, job, look.remains(&worker).await).await;
                 }
             }
             // It could not be looked at when it was taken up, and had not begun.
@@ -61,7 +61,7 @@ pub(crate) async fn supervise(shared: &Arc<Shared>, job: &Arc<Job>) {
                     break;
                 }
                 Err(error) => {
-                    tracing::warn!(worker = %job.key, error = super::chain(&error), "stays");
+                    tracing::warn!(worker = %job.key, error = chain(&error), "stays");
                 }
             },
             Ok(Some((State::Running | State::Prepared, worker))) => {
@@ -70,27 +70,27 @@ pub(crate) async fn supervise(shared: &Arc<Shared>, job: &Arc<Job>) {
                     && finished.get_or_insert_with(Instant::now).elapsed() >= WEDGED_AFTER
                 {
                     job.set_lost(why_lost(&worker));
-                    wedged(shared, job, look.remains(&worker).await).await;
+                    wedged(ctx, job, look.remains(&worker).await).await;
                 }
             }
             // Whether it lives is not known, so nothing is said of its end.
             Err(error) => {
                 blind = true;
-                tracing::warn!(worker = %job.key, error = super::chain(&error), "cannot be looked at");
+                tracing::warn!(worker = %job.key, error = chain(&error), "cannot be looked at");
             }
         }
         // Cancel-safe: it observes a counter and a clock.
-        let _ = tokio::time::timeout(LOOK_AGAIN, heard.changed()).await;
+        let _ = tokio::time::timeout(FALLBACK_POLL_INTERVAL, heard.changed()).await;
     }
     if !job.spec().image.is_empty() {
-        container::clear(shared, job).await;
+        container::clear(ctx, job).await;
     }
-    job.set_over();
+    job.set_finished();
     if !job.spec().devices.is_empty() {
-        devices::empty(shared, job).await;
+        device_release::wait_until_empty(ctx, job).await;
     }
-    shared.board.later(&job.key, |report| report.wedged.clear());
-    shared.tell(Input::Ended { key: job.key.clone() }).await;
+    ctx.outbox.update_later(&job.key, |report| report.wedged.clear());
+    ctx.inbox.send_input(Input::Ended { key: job.key.clone() }).await;
 }
 
 fn why_lost(worker: &WorkerDir) -> String {
@@ -99,7 +99,7 @@ fn why_lost(worker: &WorkerDir) -> String {
 }
 
 /// The shim is dead and has left no status: what it left running is killed.
-async fn clear_away(shared: &Arc<Shared>, job: &Arc<Job>, worker: WorkerDir, rebooted: bool) {
+async fn clear_away(ctx: &Arc<WorkerContext>, job: &Arc<Job>, worker: WorkerDir, rebooted: bool) {
     job.set_lost(match rebooted {
         true => "the machine went down while it ran".to_owned(),
         false => why_lost(&worker),
@@ -108,21 +108,21 @@ async fn clear_away(shared: &Arc<Shared>, job: &Arc<Job>, worker: WorkerDir, reb
     let mut look = Look::default();
     loop {
         let one = worker.clone();
-        let work = move || one.clean_up(CLEAN_UP).map_err(|error| Fault::caused(&error));
+        let work = move || one.clean_up(CLEANUP_TIMEOUT).map_err(|error| Fault::caused(&error));
         let mut left = std::pin::pin!(blocking(work));
         let left = loop {
             match tokio::time::timeout(WEDGED_AFTER, &mut left).await {
                 Ok(left) => break left,
-                Err(_) => wedged(shared, job, look.remains(&worker).await).await,
+                Err(_) => wedged(ctx, job, look.remains(&worker).await).await,
             }
         };
         match left {
             Ok(left) if left.is_empty() => return,
-            Ok(left) if begun.elapsed() >= WEDGED_AFTER => wedged(shared, job, left).await,
+            Ok(left) if begun.elapsed() >= WEDGED_AFTER => wedged(ctx, job, left).await,
             Ok(_) => {}
             Err(fault) => {
                 tracing::warn!(worker = %job.key, reason = fault.reason, "cannot be cleared away");
-                tokio::time::sleep(CLEAN_UP).await;
+                tokio::time::sleep(CLEANUP_TIMEOUT).await;
             }
         }
     }
@@ -136,7 +136,7 @@ impl Look {
     /// What is alive of a worker; nothing if that can't be seen in time.
     async fn remains(&mut self, worker: &WorkerDir) -> Vec<Remain> {
         let one = worker.clone();
-        self.at(LOOK_MAX, move || one.remains().unwrap_or_default()).await
+        self.at(INSPECT_TIMEOUT, move || one.remains().unwrap_or_default()).await
     }
 
     async fn at(
@@ -152,17 +152,17 @@ impl Look {
 }
 
 /// Tells that something can't be killed: the worker keeps its devices. Its result does not wait.
-async fn wedged(shared: &Shared, job: &Job, left: Vec<Remain>) {
+async fn wedged(ctx: &WorkerContext, job: &Job, left: Vec<Remain>) {
     let named: Vec<String> =
         left.iter().map(|one| format!("{} (pid {}, {})", one.name, one.pid, one.state)).collect();
     let text = match named.is_empty() {
         true => "its shim does not end".to_owned(),
         false => format!("{} outlived SIGKILL", named.join(", ")),
     };
-    if shared.board.get(&job.key).is_none_or(|report| report.wedged != text) {
-        shared.board.now(&job.key, |report| report.wedged = text);
+    if ctx.outbox.get(&job.key).is_none_or(|report| report.wedged != text) {
+        ctx.outbox.update_now(&job.key, |report| report.wedged = text);
     }
-    shared.tell(Input::Wedged { key: job.key.clone() }).await;
+    ctx.inbox.send_input(Input::Wedged { key: job.key.clone() }).await;
 }
 
 #[cfg(test)]

@@ -1,54 +1,54 @@
 //! What a stage leaves while it runs, for another attempt to go on from: saved as soon as it is complete, and laid down
 //! again before the next attempt starts.
 
-mod leave;
+mod directory;
 mod pin;
 mod restore;
-mod shelf;
+mod save_request;
 
-pub(crate) use leave::before_limit;
-pub(crate) use shelf::Shelf;
+pub(crate) use directory::Shelf;
+pub(crate) use save_request::checkpoint_before_time_limit;
 
-pub(super) use leave::{Asked, asked, leave};
 pub(super) use restore::restore;
+pub(super) use save_request::{Asked, asked, save_and_exit};
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use directory::Ripe;
 use pin::Pinned;
 use runyard_blobs::{RelPath, Uploader};
 use runyard_proto::agent::SavedCheckpoint;
-use shelf::Ripe;
 
 use super::publish::until_stored;
-use super::{Fault, blocking, chain};
-use crate::shared::{Job, Shared};
+use crate::fault::{Fault, blocking, chain};
+use crate::worker::{Job, WorkerContext};
 
 /// Between two looks. One costs a few system calls, whatever the checkpoints hold.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Saves a worker's checkpoints, each as soon as it is complete, until the worker has ended.
-pub(crate) async fn keep_checkpoints(shared: &Arc<Shared>, job: &Arc<Job>) {
+pub(crate) async fn watch_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
     loop {
         // Cancel-safe: a clock and a value.
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = job.ended() => return,
         }
-        save_checkpoints(shared, job).await;
+        save_checkpoints(ctx, job).await;
     }
 }
 
 /// Saves what is complete and not saved yet. One does so at a time; who comes later waits for the one before.
-pub(super) async fn save_checkpoints(shared: &Arc<Shared>, job: &Arc<Job>) {
+pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
     let keep = job.spec().checkpoints.as_ref().map_or(0, |rule| rule.keep as usize);
     if keep == 0 {
         return;
     }
-    let mut place = job.shelf.lock().await;
+    let mut place = job.checkpoint_dir.lock().await;
     let mut shelf = match place.take() {
         Some(shelf) => shelf,
-        None => match adopt(shared, job) {
+        None => match adopt(ctx, job) {
             Some(shelf) => shelf,
             None => return,
         },
@@ -75,12 +75,12 @@ pub(super) async fn save_checkpoints(shared: &Arc<Shared>, job: &Arc<Job>) {
     // A stage that saves faster than the store takes it is not followed through all of them.
     let late = ripe.len().saturating_sub(keep);
     for one in ripe.into_iter().skip(late) {
-        match publish(shared, job, &shelf, &one).await {
+        match publish(ctx, job, &shelf, &one).await {
             Ok(saved) => {
                 shelf.note_saved(&one, saved, keep);
-                shelf.remember(&job.folder(&shared.paths));
+                shelf.remember(&job.folder(&ctx.paths));
                 let told = shelf.told();
-                shared.board.soon(&job.key, |report| report.checkpoints = told);
+                ctx.outbox.update_soon(&job.key, |report| report.checkpoints = told);
             }
             // A stage removes its old ones as it likes; the next look finds what has taken its place.
             Err(fault) => {
@@ -97,31 +97,31 @@ pub(super) async fn save_checkpoints(shared: &Arc<Shared>, job: &Arc<Job>) {
 
 /// What is wrong with the checkpoints of a worker that has ended, in words for its user.
 pub(super) async fn complaint(job: &Job) -> Option<String> {
-    job.shelf.lock().await.as_ref()?.complaint()
+    job.checkpoint_dir.lock().await.as_ref()?.complaint()
 }
 
 /// What an earlier agent knew of the worker's checkpoints. What was completed since is found by its times.
-fn adopt(shared: &Shared, job: &Job) -> Option<Shelf> {
+fn adopt(ctx: &WorkerContext, job: &Job) -> Option<Shelf> {
     let rule = job.spec().checkpoints.clone()?;
     let path = RelPath::parse(&rule.path).ok()?;
-    let work = job.workspace(&shared.paths).work();
-    let shelf = Shelf::adopt(&work, path, &job.folder(&shared.paths));
+    let work = job.workspace(&ctx.paths).work();
+    let shelf = Shelf::adopt(&work, path, &job.folder(&ctx.paths));
     let told = shelf.told();
     if !told.is_empty() {
-        shared.board.later(&job.key, |report| report.checkpoints = told);
+        ctx.outbox.update_later(&job.key, |report| report.checkpoints = told);
     }
     Some(shelf)
 }
 
 async fn publish(
-    shared: &Arc<Shared>,
+    ctx: &Arc<WorkerContext>,
     job: &Arc<Job>,
     shelf: &Shelf,
     one: &Ripe,
 ) -> Result<SavedCheckpoint, Fault> {
     let name = RelPath::parse(&one.step).map_err(|error| Fault::failure(error.to_string()))?;
     let root = Arc::new(shelf.open().map_err(|error| Fault::failure(chain(&error)))?);
-    let (from, own, step) = (root.clone(), job.folder(&shared.paths), name.clone());
+    let (from, own, step) = (root.clone(), job.folder(&ctx.paths), name.clone());
     let pinned = blocking(move || Pinned::new(&from, &step, &own)).await?;
     let changed = || Fault::failure("it was replaced or removed");
     if !shelf.is_unchanged(one) {
@@ -135,7 +135,7 @@ async fn publish(
         let folder = place.unwrap_or_else(|| root.by_descriptor());
         to.publish_paths(&folder, &names).await
     };
-    let tree = until_stored(shared, job, &what, publish).await?;
+    let tree = until_stored(ctx, job, &what, publish).await?;
     if pinned.is_none() && !shelf.is_unchanged(one) {
         return Err(changed());
     }

@@ -8,7 +8,7 @@ use fs_err as fs;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{Root, ScanLimits, scan_paths};
 
-use crate::worker::{Fault, chain};
+use crate::fault::{Fault, chain};
 
 /// In the worker's own folder.
 const PINNED: &str = "pinned";

@@ -9,14 +9,14 @@ use runyard_proto::agent::Checkpoints;
 use runyard_runtime::workspace::Workspace;
 
 use super::Shelf;
-use crate::shared::{Job, Shared};
+use crate::fault::{Fault, blocking};
 use crate::worker::inputs::through_no_link;
 use crate::worker::prepare::{digest, downloader, refused};
-use crate::worker::{Fault, blocking};
+use crate::worker::{Job, WorkerContext};
 
 /// Makes the folder of the checkpoints, with the one that the worker goes on from.
 pub(in crate::worker) async fn restore(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     rule: &Checkpoints,
     space: &Workspace,
@@ -31,10 +31,10 @@ pub(in crate::worker) async fn restore(
     let folder = space.work().join(path.as_str());
     if !rule.step.is_empty() {
         let what = format!("checkpoint {}", rule.step);
-        let laid = lay_down(shared, job, &what, rule, &folder).await;
+        let laid = lay_down(ctx, job, &what, rule, &folder).await;
         if let Err(Failed { fault, is_lost: true }) = &laid {
             let why = fault.reason.clone();
-            shared.board.later(&job.key, |report| report.lost_checkpoint = why);
+            ctx.outbox.update_later(&job.key, |report| report.lost_checkpoint = why);
         }
         laid.map_err(|failed| failed.fault)?;
     }
@@ -43,7 +43,7 @@ pub(in crate::worker) async fn restore(
         let made = fs_err::create_dir_all(&folder).and_then(|()| Shelf::begin(&work, path));
         made.map_err(|error| Fault::error(format!("the folder of its checkpoints: {error}")))
     });
-    *job.shelf.lock().await = Some(shelf.await?);
+    *job.checkpoint_dir.lock().await = Some(shelf.await?);
     Ok(())
 }
 
@@ -54,7 +54,7 @@ struct Failed {
 }
 
 async fn lay_down(
-    shared: &Shared,
+    ctx: &WorkerContext,
     job: &Job,
     what: &str,
     rule: &Checkpoints,
@@ -63,7 +63,7 @@ async fn lay_down(
     let failed =
         |error: &TransferError| Failed { fault: refused(what, error), is_lost: is_lost(error) };
     let ours = |fault| Failed { fault, is_lost: false };
-    let downloader = downloader(shared, job, what);
+    let downloader = downloader(ctx, job, what);
     let mut trees = Vec::new();
     for root in &rule.roots {
         let root = digest(what, root).map_err(ours)?;

@@ -1,0 +1,117 @@
+//! Conversions between the session protocol's messages and the state machine's types.
+
+use std::sync::Arc;
+
+use runyard_proto::agent as wire;
+use runyard_types::{Cause, DurationMs, Outcome, ProjectName, WorkerKey, lease_holds};
+
+use crate::{DesiredSet, DesiredWorker, Phase, Position, Status, Tombstone};
+
+/// A set, and what of it is not the core's.
+#[derive(Debug)]
+pub struct Desired {
+    pub set: DesiredSet,
+    pub specs: Vec<(WorkerKey, Arc<wire::DesiredWorker>)>,
+    /// How long those that must stop may take to save a checkpoint, in ms.
+    pub saves: Vec<(WorkerKey, u64)>,
+}
+
+/// Takes a set apart.
+pub fn parse_desired_set(set: wire::DesiredSet) -> Desired {
+    let at = Position { generation: set.generation, index: set.index };
+    let mut specs = Vec::new();
+    let mut workers = Vec::new();
+    for worker in set.workers {
+        let Some(key) = key(&worker.project, &worker.key) else { continue };
+        let alone = worker.spec.as_ref().is_none_or(|spec| spec.nnodes <= 1);
+        // A worker that is alone waits for nobody: it starts as soon as it is prepared.
+        let go = worker.go || alone;
+        let after = match worker.after.as_str() {
+            "" => None,
+            after => match self::key(&worker.project, after) {
+                Some(after) => Some(after),
+                // To start it could give its room out twice.
+                None => continue,
+            },
+        };
+        let holds_ms = worker.spec.as_ref().and_then(holds_ms);
+        let started = worker.started;
+        workers.push(DesiredWorker { key: key.clone(), go, started, after, holds_ms });
+        specs.push((key, Arc::new(worker)));
+    }
+    let mut saves = Vec::new();
+    let tombstones = set.tombstones.into_iter().filter_map(|stop| {
+        let key = key(&stop.project, &stop.key)?;
+        saves.push((key.clone(), stop.save_ms));
+        Some(Tombstone { key, reason: stop.reason, grace_ms: stop.grace_ms })
+    });
+    let tombstones = tombstones.collect();
+    Desired { set: DesiredSet { at, workers, tombstones }, specs, saves }
+}
+
+/// See [`DesiredWorker::holds_ms`].
+fn holds_ms(spec: &wire::WorkerSpec) -> Option<u64> {
+    let holds = || lease_holds(DurationMs(spec.lease_ms), DurationMs(spec.grace_ms)).0;
+    (spec.lease_ms > 0).then(holds)
+}
+
+/// A key that is none is a coordinator's fault; the rest of its set is good.
+fn key(project: &str, text: &str) -> Option<WorkerKey> {
+    let parsed = ProjectName::new(project).map_err(|error| error.to_string());
+    let parsed = parsed
+        .and_then(|project| WorkerKey::parse(&project, text).map_err(|error| error.to_string()));
+    match parsed {
+        Ok(key) => Some(key),
+        Err(error) => {
+            tracing::error!(key = text, error, "a worker's key is malformed; passed over");
+            None
+        }
+    }
+}
+
+/// Puts into a worker's report where it stands.
+pub fn write_status(report: &mut wire::WorkerReport, status: &Status) {
+    report.phase = phase(status.phase) as i32;
+    if status.port != 0 {
+        report.port = u32::from(status.port);
+    }
+    report.result = status.outcome.as_ref().map(result);
+}
+
+fn phase(phase: Phase) -> wire::Phase {
+    match phase {
+        Phase::Preparing => wire::Phase::Preparing,
+        Phase::Prepared => wire::Phase::Prepared,
+        Phase::Running => wire::Phase::Running,
+        Phase::Publishing => wire::Phase::Publishing,
+        Phase::Finished => wire::Phase::Finished,
+        Phase::Released => wire::Phase::Released,
+    }
+}
+
+fn result(outcome: &Outcome) -> wire::Result {
+    match outcome {
+        Outcome::Succeeded => wire::Result { succeeded: true, ..wire::Result::default() },
+        Outcome::Ended { cause, reason } => {
+            let cause = match cause {
+                Cause::Failure => "failure",
+                Cause::Error => "error",
+                Cause::Cancelled => "cancelled",
+            };
+            wire::Result { succeeded: false, cause: cause.into(), reason: reason.clone() }
+        }
+    }
+}
+
+/// The outcome that a result on the wire says.
+pub fn outcome_from_wire(result: &wire::Result) -> Outcome {
+    if result.succeeded {
+        return Outcome::Succeeded;
+    }
+    let cause = match result.cause.as_str() {
+        "failure" => Cause::Failure,
+        "cancelled" => Cause::Cancelled,
+        _ => Cause::Error,
+    };
+    Outcome::Ended { cause, reason: result.reason.clone() }
+}

@@ -1,0 +1,24 @@
+//! The agent's decision logic: a state machine without I/O, clock or async runtime.
+//!
+//! [`Core::step`] takes one [`Input`] and returns the [`Effect`]s to execute. The caller executes
+//! them in order and passes their results back as further inputs. Any input may arrive twice or
+//! late. `runyard-daemon` drives the state machine in production, the simulation in tests.
+//!
+//! Invariant: a worker stops only because a tombstone names it, or by itself. Its absence from a
+//! desired set never stops it.
+
+mod convert;
+mod lease;
+mod message;
+#[doc(hidden)]
+pub mod planted;
+mod state;
+mod step;
+#[cfg(test)]
+mod tests;
+
+pub use convert::{Desired, outcome_from_wire, parse_desired_set, write_status};
+pub use message::{
+    DesiredSet, DesiredWorker, Effect, Found, FoundStep, Input, Phase, Position, Status, Tombstone,
+};
+pub use state::Core;

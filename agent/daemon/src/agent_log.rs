@@ -1,0 +1,134 @@
+//! The agent's own log: its last lines, kept in memory for who asks through the coordinator.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use runyard_proto::v1::LogPart;
+use runyard_runtime::clock;
+use tokio::sync::watch;
+
+/// Bytes that are kept; the oldest lines go first.
+const KEPT_BYTES: usize = 1 << 20;
+/// Bytes of one event that are kept.
+const EVENT_BYTES_MAX: usize = 16 << 10;
+
+/// Where an agent's log is also written to, an event at a time. Clones write to the same.
+#[derive(Debug, Clone)]
+pub struct OwnLog(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    kept: Mutex<Kept>,
+    /// Moves with each event.
+    written: watch::Sender<()>,
+}
+
+#[derive(Debug)]
+struct Kept {
+    parts: VecDeque<LogPart>,
+    bytes: usize,
+    end: u64,
+}
+
+impl Default for OwnLog {
+    fn default() -> Self {
+        // A reader that follows over a restart takes only what lies behind the place that it has reached: the
+        // new process begins further on than the old one, at under a megabyte a second, can have come.
+        let end = clock::utc_ms().saturating_mul(1_000);
+        let kept = Mutex::new(Kept { parts: VecDeque::new(), bytes: 0, end });
+        Self(Arc::new(Inner { kept, written: watch::Sender::new(()) }))
+    }
+}
+
+impl OwnLog {
+    /// What is kept at or behind an offset.
+    pub(crate) fn from(&self, offset: u64) -> Vec<LogPart> {
+        let kept = self.kept();
+        let begin = kept.parts.partition_point(|part| part.offset < offset);
+        kept.parts.range(begin..).cloned().collect()
+    }
+
+    /// Changes with each event.
+    pub(crate) fn written(&self) -> watch::Receiver<()> {
+        self.0.written.subscribe()
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl io::Write for OwnLog {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let mut data = event[..event.len().min(EVENT_BYTES_MAX)].to_vec();
+        if data.len() < event.len() {
+            data.extend_from_slice("…\n".as_bytes());
+        }
+        let mut kept = self.kept();
+        let (offset, len) = (kept.end, data.len());
+        let data = Bytes::from(data);
+        kept.parts.push_back(LogPart {
+            offset,
+            at_ms: clock::utc_ms(),
+            stderr: true,
+            data,
+            cut_bytes: 0,
+        });
+        kept.end += len as u64;
+        kept.bytes += len;
+        while kept.bytes > KEPT_BYTES
+            && let Some(oldest) = kept.parts.pop_front()
+        {
+            kept.bytes -= oldest.data.len();
+        }
+        drop(kept);
+        self.0.written.send_replace(());
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    fn text(parts: &[LogPart]) -> String {
+        parts.iter().map(|part| String::from_utf8_lossy(&part.data).into_owned()).collect()
+    }
+
+    #[test]
+    fn events_are_read_from_a_place_on_by_whoever_has_a_clone() {
+        let log = OwnLog::default();
+        let mut writer = log.clone();
+        writer.write_all(b"one\n").expect("kept");
+        writer.write_all(b"two\n").expect("kept");
+        let all = log.from(0);
+        assert_eq!(text(&all), "one\ntwo\n");
+        let next = all[0].offset + all[0].data.len() as u64;
+        assert_eq!(text(&log.from(next)), "two\n");
+        assert_eq!(text(&log.from(next + 4)), "");
+    }
+
+    #[test]
+    fn it_is_bounded_however_much_and_however_long_is_written() {
+        let log = OwnLog::default();
+        let mut writer = log.clone();
+        writer.write_all(&vec![b'x'; 1 << 20]).expect("cut");
+        let cut = log.from(0);
+        assert!(cut[0].data.len() < EVENT_BYTES_MAX + 8 && cut[0].data.ends_with(b"\n"));
+        for n in 0..20_000 {
+            writer.write_all(format!("{n:0100}\n").as_bytes()).expect("kept");
+        }
+        let kept = log.from(0);
+        let bytes: usize = kept.iter().map(|part| part.data.len()).sum();
+        assert!(bytes <= KEPT_BYTES && bytes > KEPT_BYTES / 2, "{bytes}");
+        assert!(text(&kept).ends_with("19999\n"));
+    }
+}

@@ -1,0 +1,63 @@
+//! Who has the most of a full disk.
+
+use std::path::PathBuf;
+
+use runyard_runtime::environment::bytes_on_disk;
+use runyard_types::ByteSize;
+
+use super::CacheContext;
+use crate::host::{disk_of, used_bytes};
+
+/// So many are named.
+const LISTED_MAX: usize = 5;
+
+/// The largest owners of what lies on the disk of the agent's folder, in words. Reads all folders of the workers.
+pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
+    let size = |folders: [PathBuf; 2]| folders.iter().map(|folder| bytes_on_disk(folder)).sum();
+    let workers = ctx.registry.directories(&ctx.paths).into_iter();
+    let mut sizes: Vec<(String, u64)> =
+        workers.map(|(worker, folders)| (worker, size(folders))).collect();
+    sizes.push(("the cache of code and inputs".into(), ctx.stores.files.bytes()));
+    let own = disk_of(&ctx.paths.root);
+    let environments = ctx.stores.environments.folder();
+    if disk_of(environments) == own {
+        sizes.push(("Python environments".into(), bytes_on_disk(environments)));
+    }
+    if let Ok(engine) = ctx.stores.containers.engine()
+        && engine.store().and_then(disk_of) == own
+    {
+        // What several have in common counts for each: it is a hint to who prunes them.
+        let (images, _) = ctx.stores.images.all(&engine);
+        let bytes = images.iter().map(|image| image.bytes).sum();
+        sizes.push(("container images of stages".into(), bytes));
+    }
+    in_words(sizes, used_bytes(&ctx.paths.root).unwrap_or(0))
+}
+
+fn in_words(mut sizes: Vec<(String, u64)>, used: u64) -> String {
+    let ours: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
+    sizes.push(("files that are not Runyard's".into(), used.saturating_sub(ours)));
+    sizes.retain(|(_, bytes)| *bytes > 0);
+    sizes.sort_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
+    sizes.truncate(LISTED_MAX);
+    let named = sizes.iter().map(|(owner, bytes)| format!("{} by {owner}", ByteSize(*bytes)));
+    named.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn f34_the_five_largest_owners_of_a_full_disk_are_named() {
+        let gib = |count: u64| count << 30;
+        let all = [("a", 1), ("b", 7), ("c", 0), ("d", 2), ("e", 3), ("g", 4)];
+        let all = all.map(|(name, size)| (name.to_owned(), gib(size))).to_vec();
+        let named = in_words(all, gib(30));
+        let order = ["not Runyard's", "by b", "by g", "by e", "by d"].map(|name| named.find(name));
+        assert!(order.iter().all(Option::is_some) && order.is_sorted(), "{named}");
+        assert!(!named.contains("by a") && !named.contains("by c"), "{named}");
+        // What was written meanwhile.
+        assert_eq!(in_words(vec![("x".into(), gib(2))], gib(1)).matches(" by ").count(), 1);
+    }
+}

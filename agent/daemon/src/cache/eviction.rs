@@ -1,0 +1,108 @@
+//! What goes by itself of all that is kept for the next stages: what is too old or too much, and on a full disk whatever nobody
+//! needs, the least recently used first.
+
+use std::path::Path;
+
+use runyard_runtime::clock;
+use runyard_types::ImageRef;
+
+use super::CacheContext;
+use super::inventory::ms;
+use crate::fault::chain;
+use crate::host::disk_of;
+use crate::stores::LocalStores;
+
+/// Something that nobody needs now, and of which there are few. Files of code and inputs are many, and go by their bytes.
+#[derive(Debug)]
+enum Idle {
+    Environment(String),
+    Image(ImageRef),
+}
+
+impl Idle {
+    /// Somebody may need it by now: then it stays.
+    fn remove(&self, stores: &LocalStores) {
+        let removed = match self {
+            Self::Environment(key) => {
+                stores.environments.remove(key).map_err(|error| chain(&error))
+            }
+            Self::Image(image) => match stores.containers.engine() {
+                Ok(engine) => stores.images.remove(&engine, image),
+                Err(_) => Ok(false),
+            },
+        };
+        match removed {
+            Ok(true) => tracing::info!(what = ?self, "removed: nobody has used it lately"),
+            Ok(false) => {}
+            Err(error) => tracing::warn!(what = ?self, error, "stays, and others go for it"),
+        }
+    }
+}
+
+/// Removes what nobody has used for too long, and Python environments beyond their bytes. Blocks.
+pub(crate) fn enforce_limits(ctx: &CacheContext) {
+    if let Some(age) = ctx.age_max {
+        let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        let before = clock::utc_ms().saturating_sub(age);
+        let (_, bytes) = ctx.stores.files.prune(before, 0, false);
+        if bytes > 0 {
+            tracing::info!(
+                bytes,
+                "files of code and inputs that were not used lately were removed"
+            );
+        }
+        let old = idle(ctx, |_| true).into_iter().take_while(|(used_ms, _)| *used_ms < before);
+        old.for_each(|(_, one)| one.remove(&ctx.stores));
+    }
+    let evicted = ctx.stores.environments.evict(ctx.bytes_max);
+    if !evicted.keys.is_empty() {
+        tracing::info!(
+            environments = evicted.keys.len(),
+            freed_bytes = evicted.freed_bytes,
+            left_bytes = evicted.left_bytes,
+            "Python environments that were not used lately were removed"
+        );
+    }
+}
+
+/// Has all kinds give way to what else fills the disk of the agent's folder. `missing`: the bytes that have still to go, if any.
+/// Blocks, and for long where an engine hangs.
+pub(crate) fn free_disk_space(ctx: &CacheContext, missing: impl Fn() -> Option<u64>) {
+    let own = disk_of(&ctx.paths.root);
+    let files = |before: u64| {
+        // What workspaces share with them frees nothing, so it is looked again.
+        while let Some(bytes) = missing() {
+            let keep = ctx.stores.files.bytes().saturating_sub(bytes);
+            if ctx.stores.files.prune(before, keep, false).1 == 0 {
+                return;
+            }
+        }
+    };
+    for (used_ms, one) in idle(ctx, |folder| disk_of(folder) == own) {
+        files(used_ms);
+        if missing().is_none() {
+            return;
+        }
+        one.remove(&ctx.stores);
+    }
+    files(u64::MAX);
+}
+
+/// Environments and images that nobody needs now, of folders that are meant, the least recently used first, with the time of that
+/// in UTC ms.
+fn idle(ctx: &CacheContext, is_meant: impl Fn(&Path) -> bool) -> Vec<(u64, Idle)> {
+    let mut all = Vec::new();
+    if is_meant(ctx.stores.environments.folder()) {
+        let idle = ctx.stores.environments.idle().into_iter();
+        all.extend(idle.map(|(used, key)| (ms(used), Idle::Environment(key))));
+    }
+    let engine = ctx.stores.containers.engine().ok();
+    if engine.as_ref().and_then(|engine| engine.store()).is_some_and(is_meant) {
+        let users = ctx.registry.image_users();
+        let used = ctx.stores.images.fetched().into_iter();
+        let idle = used.filter(|(image, _)| !users.contains_key(&image.to_string()));
+        all.extend(idle.map(|(image, used_ms)| (used_ms, Idle::Image(image))));
+    }
+    all.sort_by_key(|(used_ms, _)| *used_ms);
+    all
+}

@@ -1,0 +1,179 @@
+//! What this node keeps so that the next stages begin sooner, for who asks the coordinator, and less of it if he wants.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use runyard_proto::agent::agent_client::AgentClient;
+use runyard_proto::agent::{CacheReport, CacheRequest};
+use runyard_proto::v1::{CacheItem, CachePrune, NodeCacheResponse};
+use runyard_runtime::environment::Kept;
+use runyard_types::{ByteSize, ImageRef};
+
+use super::CacheContext;
+use crate::client::Channels;
+use crate::containers::Used;
+use crate::fault::chain;
+
+/// Answers the coordinator.
+pub(crate) async fn handle_cache_request(
+    ctx: &Arc<CacheContext>,
+    channels: &Channels,
+    request: CacheRequest,
+) {
+    let one = ctx.clone();
+    let looked = tokio::task::spawn_blocking(move || list_and_prune(&one, request.prune)).await;
+    let (found, refused) = match looked {
+        Ok(found) => (Some(found), String::new()),
+        Err(error) => (None, error.to_string()),
+    };
+    let report = CacheReport { ticket: request.ticket, found, refused };
+    let mut client = AgentClient::new(channels.unary());
+    if let Err(status) = client.cached(report).await {
+        tracing::debug!(%status, "nobody took what this node keeps");
+    }
+}
+
+/// What is to go.
+#[derive(Debug, Clone, Copy)]
+struct Rule {
+    /// Only what was used before.
+    before: SystemTime,
+    /// So many bytes of a kind stay.
+    keep: u64,
+    dry_run: bool,
+}
+
+impl Rule {
+    /// Without one nothing is that old.
+    fn of(prune: Option<CachePrune>) -> Self {
+        let Some(prune) = prune else {
+            return Self { before: UNIX_EPOCH, keep: u64::MAX, dry_run: true };
+        };
+        let unused = Duration::from_millis(prune.unused_ms.unwrap_or(0));
+        let before = SystemTime::now().checked_sub(unused).unwrap_or(UNIX_EPOCH);
+        Self { before, keep: prune.keep_bytes.unwrap_or(0), dry_run: prune.dry_run }
+    }
+}
+
+fn list_and_prune(ctx: &CacheContext, prune: Option<CachePrune>) -> NodeCacheResponse {
+    let rule = Rule::of(prune);
+    let mut items = vec![files(ctx, rule)];
+    items.extend(environments(ctx, rule));
+    items.extend(images(ctx, rule));
+    items.retain(|item| item.bytes > 0);
+    NodeCacheResponse { items, limit_bytes: ctx.bytes_max }
+}
+
+fn files(ctx: &CacheContext, rule: Rule) -> CacheItem {
+    let (usage, pruned_bytes) = ctx.stores.files.prune(ms(rule.before), rule.keep, rule.dry_run);
+    let held = ByteSize(usage.held_bytes);
+    CacheItem {
+        kind: "files".to_owned(),
+        bytes: usage.bytes,
+        count: usage.count,
+        used_ms: usage.used_ms,
+        held_by: match usage.held_bytes {
+            0 => String::new(),
+            _ => format!("{held} by workers that are being prepared"),
+        },
+        pruned_bytes,
+        ..CacheItem::default()
+    }
+}
+
+fn environments(ctx: &CacheContext, rule: Rule) -> Vec<CacheItem> {
+    let users = ctx.registry.environment_users();
+    let item = |one: Kept| CacheItem {
+        kind: "environment".to_owned(),
+        held_by: match users.get(&one.key) {
+            Some(workers) => workers.join(", "),
+            None if one.in_use => "another agent of this host, or its building".to_owned(),
+            None => String::new(),
+        },
+        name: one.key,
+        bytes: one.bytes,
+        count: 1,
+        used_ms: ms(one.used),
+        ..CacheItem::default()
+    };
+    let all = ctx.stores.environments.list().into_iter().map(item).collect();
+    pruned(all, rule, |key| ctx.stores.environments.remove(key).map_err(|error| chain(&error)))
+}
+
+/// Those that stages have used here. The engine keeps them, and whatever else it has.
+fn images(ctx: &CacheContext, rule: Rule) -> Vec<CacheItem> {
+    let Ok(engine) = ctx.stores.containers.engine() else { return Vec::new() };
+    let users = ctx.registry.image_users();
+    let (here, answers) = ctx.stores.images.all(&engine);
+    let item = |Used { image, used_ms, bytes }: Used| {
+        let name = image.to_string();
+        let held_by = match users.get(&name) {
+            Some(workers) => workers.join(", "),
+            None if answers => String::new(),
+            None => format!("{}, which does not answer", engine.name()),
+        };
+        let kind = "image".to_owned();
+        CacheItem { kind, name, bytes, count: 1, used_ms, held_by, ..CacheItem::default() }
+    };
+    pruned(here.into_iter().map(item).collect(), rule, |name| {
+        let image = ImageRef::parse(name).map_err(|error| chain(&error))?;
+        ctx.stores.images.remove(&engine, &image)
+    })
+}
+
+/// The items of a kind, the least recently used first, with what went by the rule. `remove` answers whether one is gone; what
+/// can't be removed says why, and others go for it.
+fn pruned(
+    mut items: Vec<CacheItem>,
+    rule: Rule,
+    remove: impl Fn(&str) -> Result<bool, String>,
+) -> Vec<CacheItem> {
+    let mut left: u64 = items.iter().map(|item| item.bytes).sum();
+    for item in &mut items {
+        let is_old = item.used_ms < ms(rule.before);
+        if !item.held_by.is_empty() || !is_old || left <= rule.keep {
+            continue;
+        }
+        match if rule.dry_run { Ok(true) } else { remove(&item.name) } {
+            Ok(true) => {
+                item.pruned_bytes = item.bytes;
+                left = left.saturating_sub(item.bytes);
+            }
+            Ok(false) => {}
+            Err(trouble) => item.trouble = trouble,
+        }
+    }
+    items
+}
+
+pub(super) fn ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_cant_be_removed_says_why_and_others_go_for_it() {
+        let item = |name: &str, held_by: &str| CacheItem {
+            name: name.into(),
+            bytes: 10,
+            held_by: held_by.into(),
+            ..CacheItem::default()
+        };
+        let all = vec![item("bad", ""), item("held", "a-1/b.1:0"), item("c", ""), item("d", "")];
+        let rule = Rule { before: SystemTime::now(), keep: 30, dry_run: false };
+        let told = pruned(all, rule, |name| match name {
+            "bad" => Err("the disk can only be read".into()),
+            _ => Ok(true),
+        });
+        let told = told.iter().map(|item| (item.name.as_str(), item.pruned_bytes, &*item.trouble));
+        let troubled = ("bad", 0, "the disk can only be read");
+        assert_eq!(
+            told.collect::<Vec<_>>(),
+            [troubled, ("held", 0, ""), ("c", 10, ""), ("d", 0, "")]
+        );
+    }
+}

@@ -1,0 +1,38 @@
+//! The connections through which every part of the agent calls the coordinators.
+
+mod channels;
+mod transfers;
+
+use runyard_blobs::Remote;
+use runyard_transport::Target;
+use runyard_types::ProjectName;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+pub(crate) use channels::Channels;
+use transfers::Transfers;
+
+/// The gRPC channels to the coordinators, and the limits on concurrent blob transfers.
+#[derive(Debug)]
+pub(crate) struct CoordinatorClient {
+    pub(crate) channels: Channels,
+    pub(crate) transfers: Transfers,
+    /// Whether a session is open. Only the session sets it.
+    pub(crate) connected: watch::Sender<bool>,
+}
+
+impl CoordinatorClient {
+    /// Creates a client that connects on first use and is served by the caller's runtime.
+    pub(crate) fn new(target: &Target) -> Self {
+        Self {
+            channels: Channels::new(target),
+            transfers: Transfers::new(Handle::current()),
+            connected: watch::Sender::new(false),
+        }
+    }
+
+    /// Returns a client for the blobs of `project`.
+    pub(crate) fn remote(&self, project: &ProjectName) -> Remote {
+        Remote::new(self.channels.bulk(), project.clone())
+    }
+}

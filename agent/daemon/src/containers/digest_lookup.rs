@@ -1,0 +1,69 @@
+//! Resolving an image name to its digest on request of the coordinator.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_proto::agent::agent_client::AgentClient;
+use runyard_proto::agent::{SurveyReport, SurveyRequest};
+use runyard_types::ImageRef;
+use tokio_util::sync::CancellationToken;
+
+use super::{Containers, fault};
+use crate::client::Channels;
+use crate::fault::{Fault, blocking};
+
+/// How often the coordinator is told that a registry has not answered yet.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Tells the coordinator which image a name means now.
+pub(crate) async fn handle_digest_request(
+    containers: &Arc<Containers>,
+    channels: &Channels,
+    request: SurveyRequest,
+) {
+    let (containers, name) = (containers.clone(), request.image.clone());
+    // Cancelled when this ends, whatever way: docker may be getting the whole image for it.
+    let over = CancellationToken::new();
+    let _ends = over.clone().drop_guard();
+    let looked = blocking(move || {
+        let image = ImageRef::parse(&name).map_err(|error| Fault::failure(error.to_string()))?;
+        let log = |_: &str| match over.is_cancelled() {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        };
+
+        Ok(containers.names.digest(&containers.engine()?, &image, log))
+    });
+    // Every node finds the same in a registry; what was built on a node is its own.
+    let is_shared =
+        ImageRef::parse(&request.image).is_ok_and(|image| image.registry() != "localhost");
+    let mut looked = std::pin::pin!(looked);
+    let mut client = AgentClient::new(channels.unary());
+    loop {
+        let answer = tokio::time::timeout(PROGRESS_INTERVAL, &mut looked).await.ok();
+        let is_over = answer.is_some();
+        let mut report = SurveyReport {
+            ticket: request.ticket.clone(),
+            shared: is_shared,
+            ..SurveyReport::default()
+        };
+        match answer {
+            None => {}
+            Some(Ok(Ok(digest))) => report.digest = digest.to_string(),
+            Some(Ok(Err(error))) => {
+                (report.refused, report.passing) = (fault(&error).reason, !error.is_final());
+            }
+            Some(Err(fault)) => (report.refused, report.passing) = (fault.reason, true),
+        }
+        match client.surveyed(report).await {
+            Ok(done) if !is_over && !done.get_ref().unwanted => {}
+            Ok(_) => return,
+            Err(status) => {
+                // Whoever leads next asks anew.
+                tracing::debug!(%status, "nobody took which image a name means");
+                return;
+            }
+        }
+    }
+}

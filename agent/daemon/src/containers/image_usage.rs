@@ -1,0 +1,184 @@
+//! Images that stages of this node have asked for, and when they did last. Others are none of ours to remove.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use runyard_runtime::clock;
+use runyard_runtime::container::{Engine, IMAGE_BYTES_WITHIN};
+use runyard_types::ImageRef;
+
+use crate::fault::chain;
+use crate::state_dir::replace;
+
+/// Known across starts of the agent.
+#[derive(Debug)]
+pub(crate) struct Images {
+    file: PathBuf,
+    /// With the time of their last use, UTC ms.
+    used: Mutex<BTreeMap<ImageRef, u64>>,
+    /// The bytes that each took when the engine last said so.
+    bytes: Mutex<BTreeMap<ImageRef, u64>>,
+}
+
+/// An image that stages have used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Used {
+    pub(crate) image: ImageRef,
+    pub(crate) used_ms: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Images {
+    /// Those that were noted in a file. What can't be read is no loss: they are noted again when they are used.
+    pub(crate) fn open(file: PathBuf) -> Self {
+        let kept = std::fs::read(&file).ok();
+        let used = kept.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        Self { file, used: Mutex::new(used), bytes: Mutex::default() }
+    }
+
+    /// A stage has this image now.
+    pub(crate) fn note(&self, image: &ImageRef) {
+        let mut used = lock(&self.used);
+        used.insert(image.clone(), clock::utc_ms());
+        self.keep(&used);
+    }
+
+    /// Those that were here when somebody last looked, with the time of their last use, UTC ms.
+    pub(crate) fn used(&self) -> BTreeMap<ImageRef, u64> {
+        lock(&self.used).clone()
+    }
+
+    /// Those of them that can be fetched again. What was built on this host is nowhere else, and not ours to remove.
+    pub(crate) fn fetched(&self) -> BTreeMap<ImageRef, u64> {
+        self.used().into_iter().filter(|(image, _)| image.registry() != "localhost").collect()
+    }
+
+    /// Removes one, unless it is gone already; false then. Whoever has a container of it is told by the engine's refusal. Blocks.
+    pub(crate) fn remove(&self, engine: &Engine, image: &ImageRef) -> Result<bool, String> {
+        let is_here = engine.image_bytes(image).map_err(|error| chain(&error))?.is_some();
+        if is_here {
+            engine.remove_image(image).map_err(|error| chain(&error))?;
+        }
+        self.forget(image);
+        Ok(is_here)
+    }
+
+    /// It is not here any more.
+    fn forget(&self, image: &ImageRef) {
+        let mut used = lock(&self.used);
+        if used.remove(image).is_some() {
+            self.keep(&used);
+        }
+    }
+
+    /// All that are here, the least recently used first; false with an engine that hangs. Of what it can't tell now, what it
+    /// said last counts. Blocks.
+    pub(crate) fn all(&self, engine: &Engine) -> (Vec<Used>, bool) {
+        let (mut all, mut answers) = (Vec::new(), true);
+        for (image, used_ms) in self.used() {
+            let begun = Instant::now();
+            // Who hangs is waited for once.
+            match answers.then(|| engine.image_bytes(&image)) {
+                Some(Ok(Some(bytes))) => drop(lock(&self.bytes).insert(image.clone(), bytes)),
+                Some(Ok(None)) => {
+                    self.forget(&image);
+                    continue;
+                }
+                Some(Err(error)) => {
+                    tracing::warn!(error = chain(&error), "an image can't be looked at");
+                    // What is wrong with one says nothing of the others.
+                    answers = begun.elapsed() < IMAGE_BYTES_WITHIN;
+                }
+                None => {}
+            }
+            let known = lock(&self.bytes).get(&image).copied();
+            all.extend(known.map(|bytes| Used { image, used_ms, bytes }));
+        }
+        all.sort_by_key(|one| one.used_ms);
+        (all, answers)
+    }
+
+    fn keep(&self, used: &BTreeMap<ImageRef, u64>) {
+        let text = serde_json::to_vec(used).expect("names and numbers are JSON");
+        if let Err(error) = replace(&self.file, &text) {
+            tracing::warn!(%error, "which images stages have used is not noted");
+        }
+    }
+}
+
+fn lock(map: &Mutex<BTreeMap<ImageRef, u64>>) -> MutexGuard<'_, BTreeMap<ImageRef, u64>> {
+    map.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    /// A podman that answers with the file beside it, and does not work while there is none.
+    const PODMAN: &str = r#"#!/bin/sh
+said=$(cat "${0%/*}/${5##*/}" 2>&1)
+case $said in
+  hangs) exec sleep 60 ;;
+  gone) echo "Error: $5: image not known" >&2; exit 125 ;;
+  [0-9]*) echo "$said" ;;
+  *) echo "Error: cannot connect to Podman" >&2; exit 125 ;;
+esac
+"#;
+
+    #[test]
+    fn what_was_built_on_this_host_does_not_go_by_itself() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let images = Images::open(dir.path().join("images.json"));
+        let [fetched, built] =
+            ["python:3", "localhost/trainer"].map(|name| ImageRef::parse(name).expect("an image"));
+        images.note(&fetched);
+        images.note(&built);
+        assert_eq!(images.used().len(), 2);
+        assert_eq!(images.fetched().into_keys().collect::<Vec<_>>(), [fetched]);
+    }
+
+    #[test]
+    fn what_stages_have_used_is_known_to_the_next_agent_and_while_the_engine_is_silent() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (file, podman) = (dir.path().join("images.json"), dir.path().join("podman"));
+        fs_err::write(&podman, PODMAN).expect("written");
+        fs_err::set_permissions(&podman, Permissions::from_mode(0o755)).expect("set");
+        let engine = Engine::of_command(&[podman.into()]).expect("it is named so");
+        let says = |name: &str, what: &str| {
+            fs_err::write(dir.path().join(name), what).expect("written");
+        };
+        let images = Images::open(file.clone());
+        let all = |images: &Images| {
+            let (all, answers) = images.all(&engine);
+            let name = |image: &ImageRef| {
+                let name = image.to_string();
+                name.rsplit('/').next().map(str::to_owned).expect("a name")
+            };
+            let all = all.iter().map(|one| (name(&one.image), one.bytes));
+            (all.collect::<BTreeMap<_, _>>(), answers)
+        };
+        images.note(&ImageRef::parse("python:3").expect("an image"));
+        images.note(&ImageRef::parse("debian:12").expect("an image"));
+        assert_eq!(all(&images), (BTreeMap::new(), true), "nobody has said yet what they take");
+        says("python:3", "900");
+        says("debian:12", "100");
+        let both = BTreeMap::from([("python:3".to_owned(), 900), ("debian:12".to_owned(), 100)]);
+        let one = BTreeMap::from([("debian:12".to_owned(), 100)]);
+        assert_eq!(all(&Images::open(file.clone())), (both.clone(), true));
+        assert_eq!(all(&images), (both.clone(), true));
+        says("python:3", "trouble");
+        assert_eq!(all(&images), (both.clone(), true));
+        says("debian:12", "hangs");
+        assert_eq!(all(&images), (both, false));
+        says("python:3", "gone");
+        says("debian:12", "100");
+        assert_eq!(all(&images), (one.clone(), true));
+        says("python:3", "900");
+        assert_eq!(all(&Images::open(file)), (one, true), "others are not ours");
+    }
+}

@@ -1,0 +1,123 @@
+//! Pulling the image that a worker needs, with progress reports.
+
+use std::ops::ControlFlow;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+use runyard_proto::agent::Phase;
+use runyard_runtime::container::{Engine, Program};
+use runyard_types::{ImageRef, WorkerKey};
+use tokio_util::sync::CancellationToken;
+
+use super::{Containers, Images, fault};
+use crate::fault::{Fault, blocking};
+use crate::outbox::Board;
+
+/// A pull says so many times a second, at most, how far it is.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The worker that waits for an image: it gets progress reports and can cancel the pull.
+#[derive(Debug, Clone)]
+pub(crate) struct PullRequester {
+    pub(crate) key: WorkerKey,
+    pub(crate) cancel: CancellationToken,
+    pub(crate) outbox: Arc<Board>,
+}
+
+impl PullRequester {
+    fn report_progress(&self, detail: String) {
+        self.outbox.update_now(&self.key, |report| {
+            report.phase = Phase::Preparing as i32;
+            report.detail = detail;
+        });
+    }
+}
+
+impl Containers {
+    /// Sees to it that an image is here. Stages that want the same one wait for one pull.
+    pub(crate) async fn ensure_image(
+        self: &Arc<Self>,
+        usage: &Arc<Images>,
+        requester: &PullRequester,
+        image: &ImageRef,
+    ) -> Result<(), Fault> {
+        let engine = match self.engine() {
+            Ok(engine) => engine,
+            Err(_) => {
+                let containers = self.clone();
+                blocking(move || containers.awaited()).await?
+            }
+        };
+        let place = {
+            let mut images = self.images.lock().unwrap_or_else(PoisonError::into_inner);
+            images.entry(image.clone()).or_default().clone()
+        };
+        let mut is_here = match place.clone().try_lock_owned() {
+            Ok(free) => free,
+            Err(_) => {
+                requester.report_progress(format!(
+                    "waits for the image {image}, which another stage gets"
+                ));
+                place.lock_owned().await
+            }
+        };
+        usage.note(image);
+        // One that was removed since is fetched by the start of the container.
+        if *is_here {
+            return Ok(());
+        }
+        let (usage, requester, image) = (usage.clone(), requester.clone(), image.clone());
+        // The lock goes with the pull: it may outlast who waits for it.
+        blocking(move || {
+            if !engine.has_image(&image) {
+                pull(&engine, &requester, &image)?;
+            }
+            *is_here = true;
+            // Again: who looked meanwhile has heard that it is not here.
+            usage.note(&image);
+            Ok(())
+        })
+        .await
+    }
+
+    /// What an image runs by itself, which [`Self::ensure_image`] has seen to.
+    pub(crate) async fn image_program(
+        &self,
+        requester: &PullRequester,
+        image: &ImageRef,
+    ) -> Result<Program, Fault> {
+        let engine = self.engine()?;
+        let (requester, image) = (requester.clone(), image.clone());
+        blocking(move || {
+        // It may have been removed since it was got.
+        if !engine.has_image(&image) {
+            pull(&engine, &requester, &image)?;
+        }
+        let program = engine.program_of(&image).map_err(|error| fault(&error))?;
+        match program.argv.is_empty() {
+            true => Err(Fault::failure(format!(
+                "the image {image} has no command of its own; say by `run:` how its server starts"
+            ))),
+            false => Ok(program),
+        }
+    })
+    .await
+    }
+}
+
+fn pull(engine: &Engine, requester: &PullRequester, image: &ImageRef) -> Result<(), Fault> {
+    let mut told: Option<Instant> = None;
+    requester.report_progress(format!("getting the image {image}"));
+    let pulled = engine.pull(image, |line| {
+        if !line.trim().is_empty() && told.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL) {
+            told = Some(Instant::now());
+            let line: String = line.chars().take(200).collect();
+            requester.report_progress(format!("getting the image {image}: {line}"));
+        }
+        match requester.cancel.is_cancelled() {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    });
+    pulled.map_err(|error| fault(&error))
+}

@@ -1,0 +1,203 @@
+//! The devices, as the driver's library and `nvidia-smi` tell of them.
+
+use std::io::ErrorKind;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_devices::health::Action;
+use runyard_devices::{
+    DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, Devices, DevicesError, Health, PastErrors,
+};
+use runyard_proto::v1::HostCheck;
+use runyard_runtime::MARK;
+
+use crate::fault::chain;
+
+const NAME: &str = "GPUs";
+/// Who looks at a host waits no longer for a check of its devices.
+const SELF_TEST_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// What this agent offers, against what the driver's own tool sees. `beside_agent`: another process does, and knows whom it
+/// has given them to.
+pub(super) fn check(devices: &Devices, beside_agent: bool) -> HostCheck {
+    let all = devices.inventory();
+    let faulty: Vec<String> = all
+        .iter()
+        .filter_map(|device| match &device.health {
+            Health::Ok | Health::Warned(_) | Health::Busy(_) => None,
+            Health::Faulty(why) => Some(format!("{} ({}): {why}", device.index, device.uuid)),
+        })
+        .collect();
+    if !faulty.is_empty() {
+        let remedy = "it is not offered until it is well; `dmesg | grep -i xid` tells more";
+        return HostCheck::fail(NAME, faulty.join("; "), remedy);
+    }
+    let samples = if beside_agent { devices.samples() } else { Vec::new() };
+    let is_given = |device: &DeviceInfo| {
+        matches!(device.health, Health::Busy(_))
+            && samples.iter().any(|sample| sample.uuid == device.uuid && is_of_workers(sample))
+    };
+    let odd: Vec<String> = all.iter().filter(|device| !is_given(device)).filter_map(odd).collect();
+    if !odd.is_empty() {
+        return HostCheck::warn(NAME, odd.join("; "), "docs/reference/health.md says what follows");
+    }
+    let simulated = all.iter().filter(|device| device.simulated).count();
+    let whole = all.iter().filter(|device| device.slice_of.is_none()).count();
+    compare(whole, simulated, listed())
+}
+
+/// Has all devices that nobody uses compute for a moment. Those that take long go on without us.
+pub(super) async fn compute(devices: &Arc<Devices>) {
+    let is_free = |device: &DeviceInfo| {
+        let is_well = matches!(device.health, Health::Ok | Health::Warned(_));
+        let is_usable = is_well || devices.awaits_check(&device.uuid);
+        is_usable && !device.simulated && !device.divided && device.held_by.is_none()
+    };
+    let free = devices.inventory().into_iter().filter(is_free);
+    let checks: Vec<_> = free
+        .map(|device| {
+            let devices = devices.clone();
+            tokio::task::spawn_blocking(move || devices.check(&device.uuid))
+        })
+        .collect();
+    let all = async {
+        for check in checks {
+            // It can't fail but by a panic, which is logged.
+            let _ = check.await;
+        }
+    };
+    let _ = tokio::time::timeout(SELF_TEST_TIMEOUT, all).await;
+}
+
+/// What the last checks of devices have shown; nothing where there are none.
+pub(super) fn computed(devices: &Devices) -> Option<HostCheck> {
+    const NAME: &str = "GPU checks";
+    let (all, checks) = (devices.inventory(), devices.checks());
+    let known: Vec<_> =
+        all.iter().filter_map(|info| Some((info.index, checks.get(&info.uuid)?))).collect();
+    let said = |(index, check): &(u32, &DeviceCheck)| format!("{index}: {}", check.found);
+    let odd: Vec<String> =
+        known.iter().filter(|(_, check)| check.passed != Some(true)).map(said).collect();
+    let copied = known.iter().filter_map(|(_, check)| check.copied).min();
+    if known.is_empty() {
+        return None;
+    }
+    if !odd.is_empty() {
+        let remedy = "docs/reference/health.md says what follows";
+        return Some(HostCheck::warn(NAME, odd.join("; "), remedy));
+    }
+    let copied = copied.map(|bytes| format!(", and copy {bytes}/s or more")).unwrap_or_default();
+    Some(HostCheck::ok(NAME, format!("{} compute right{copied}", known.len())))
+}
+
+/// What the kernel has logged of errors since the host was started; nothing where it can't be read, or there are no devices.
+pub(super) fn past(devices: &Devices) -> Option<HostCheck> {
+    let past = devices.past_errors()?;
+    (!past.is_empty() || devices.inventory().iter().any(|one| !one.simulated)).then(|| told(&past))
+}
+
+fn told(past: &[PastErrors]) -> HostCheck {
+    const NAME: &str = "GPU errors";
+    const SINCE: &str = "since the host was started";
+    if past.is_empty() {
+        return HostCheck::ok(NAME, format!("none {SINCE}"));
+    }
+    let one = |past: &PastErrors| {
+        let times = if past.times > 1 { format!(", {} times", past.times) } else { String::new() };
+        format!("{}: {} ({}{times})", past.device, past.sign, past.sign.rule().means)
+    };
+    let found = format!("{SINCE}: {}", past.iter().map(one).collect::<Vec<_>>().join("; "));
+    let gravest = past.iter().map(|past| past.sign.rule()).max_by_key(|rule| rule.action);
+    match gravest.filter(|rule| rule.action > Action::Warn) {
+        // Nobody but its agent knows what was done since.
+        Some(rule) => {
+            HostCheck::warn(NAME, found, format!("if it was not reset since: {}", rule.remedy))
+        }
+        None => HostCheck::ok(NAME, found),
+    }
+}
+
+/// Whether all who use a device are workers.
+fn is_of_workers(sample: &DeviceSample) -> bool {
+    let mark = format!("{MARK}=").into_bytes();
+    let is_worker = |process: &DeviceProcess| {
+        match std::fs::read(format!("/proc/{}/environ", process.pid)) {
+            Ok(all) => all.split(|byte| *byte == 0).any(|one| one.starts_with(&mark)),
+            // It has ended meanwhile. What may not be looked at is another user's.
+            Err(error) => error.kind() != ErrorKind::PermissionDenied,
+        }
+    };
+    let processes = sample.processes.as_deref().unwrap_or_default();
+    !processes.is_empty() && processes.iter().all(is_worker)
+}
+
+/// What is to be known of a device that is not ill.
+fn odd(device: &DeviceInfo) -> Option<String> {
+    match &device.health {
+        Health::Warned(why) => Some(format!("{}: {why}", device.index)),
+        Health::Busy(user) if !device.divided => Some(format!("{}: busy ({user})", device.index)),
+        Health::Busy(_) | Health::Ok | Health::Faulty(_) => None,
+    }
+}
+
+/// The library is there and can't be used.
+pub(super) fn unusable(error: &DevicesError) -> HostCheck {
+    let remedy = "`nvidia-smi` should work first; install or restart the driver";
+    HostCheck::fail(NAME, chain(error), remedy)
+}
+
+fn compare(offered: usize, simulated: usize, listed: Option<usize>) -> HostCheck {
+    match (offered, listed) {
+        (count, _) if simulated > 0 => HostCheck::ok(NAME, format!("{count}, simulated")),
+        (0, None | Some(0)) => HostCheck::ok(NAME, "none, and no NVIDIA driver"),
+        (count, Some(seen)) if seen != count => HostCheck::warn(
+            NAME,
+            format!("{count} offered, but `nvidia-smi -L` lists {seen}"),
+            "a device is offered as soon as the driver's library names it; `dmesg | grep NVRM` may say why it does not",
+        ),
+        (count, _) => HostCheck::ok(NAME, format!("{count}, all well")),
+    }
+}
+
+/// How many `nvidia-smi -L` lists; `None` where it is missing or fails.
+fn listed() -> Option<usize> {
+    let output =
+        Command::new("nvidia-smi").arg("-L").stdin(Stdio::null()).stderr(Stdio::null()).output();
+    let output = output.ok().filter(|output| output.status.success())?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    Some(text.lines().filter(|line| line.starts_with("GPU ")).count())
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_devices::health::Sign;
+
+    use super::*;
+
+    #[test]
+    fn past_errors_are_told_and_those_of_the_hardware_with_what_helps() {
+        let past = |xid, times| PastErrors { device: "GPU 3".into(), sign: Sign::Xid(xid), times };
+        assert_eq!(told(&[]).found, "none since the host was started");
+        let programs = told(&[past(31, 4)]);
+        assert_eq!(programs.state, "ok");
+        assert!(
+            programs.found.contains("GPU 3: XID 31 (") && programs.found.contains(", 4 times)")
+        );
+        let ill = told(&[past(31, 1), past(79, 1)]);
+        assert_eq!(ill.state, "warn");
+        assert!(
+            ill.found.contains("XID 79") && ill.remedy.contains("start the host anew"),
+            "{ill:?}"
+        );
+    }
+
+    #[test]
+    fn a_device_that_only_the_tool_sees_is_told() {
+        assert_eq!(compare(2, 0, Some(2)).state, "ok");
+        assert_eq!(compare(0, 0, None).state, "ok");
+        assert_eq!(compare(2, 2, None).found, "2, simulated");
+        let fewer = compare(0, 0, Some(8));
+        assert!(fewer.state == "warn" && fewer.found.contains("lists 8"), "{fewer:?}");
+    }
+}

@@ -1,0 +1,211 @@
+//! Limits, disks and programs of the host.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use nix::sys::resource::{Resource, getrlimit};
+use nix::sys::statvfs::statvfs;
+use nix::unistd::{AccessFlags, access};
+use runyard_proto::v1::HostCheck;
+use runyard_runtime::Isolation;
+use runyard_types::ByteSize;
+use tokio::process::Command;
+
+/// Fewer descriptors than this are soon used up by logs and connections.
+const FILES_MIN: u64 = 1_024;
+/// PyTorch's data loaders hand batches over through `/dev/shm`; a container's default of 64 MiB is the classic trap.
+const SHARED_MEMORY_MIN: u64 = 1 << 30;
+/// Less room than this is used up by one environment.
+const DISK_MIN: u64 = 1 << 30;
+/// Less than this by a few.
+const DISK_LOW: u64 = 20 << 30;
+/// Settings of the kernel that may keep namespaces from all but root: each with the value that does so, and one that does not.
+const USER_NAMESPACES: [(&str, &str, &str); 3] = [
+    // Ubuntu, since 24.04.
+    ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
+    // Debian, until 10.
+    ("kernel.unprivileged_userns_clone", "0", "1"),
+    ("user.max_user_namespaces", "0", "15000"),
+];
+/// A program that says its version does so at once.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The first line that a program prints; `None` if it is missing, fails or hangs.
+pub async fn first_line(program: &str, arguments: &[&str]) -> Option<String> {
+    let child = Command::new(program)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .output();
+    let output = tokio::time::timeout(VERSION_TIMEOUT, child).await.ok()?.ok()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    output.status.success().then(|| text.lines().next().unwrap_or_default().to_owned())
+}
+
+/// What stages with `python:` need.
+pub async fn python() -> HostCheck {
+    if let Some(uv) = first_line("uv", &["--version"]).await {
+        return HostCheck::ok("python", format!("environments by {uv}"));
+    }
+    let script = "import sys, venv, ensurepip; print('python', sys.version.split()[0])";
+    match first_line("python3", &["-c", script]).await {
+        Some(version) => HostCheck::ok("python", format!("environments by {version} with venv")),
+        None => HostCheck::warn(
+            "python",
+            "neither uv nor python3 with venv and pip",
+            "install uv, or python3 with its venv module, where stages have `python:`",
+        ),
+    }
+}
+
+/// How many files this process may open.
+pub fn open_files() -> HostCheck {
+    const NAME: &str = "open files";
+    match getrlimit(Resource::RLIMIT_NOFILE) {
+        Ok((soft, _)) if soft < FILES_MIN => {
+            HostCheck::warn(NAME, format!("at most {soft}"), "raise it: `ulimit -n 4096`")
+        }
+        Ok((soft, _)) => HostCheck::ok(NAME, format!("at most {soft}")),
+        Err(error) => HostCheck::warn(NAME, error.to_string(), "the limit is unknown"),
+    }
+}
+
+/// What gives stages the isolation that they lack here. `setting`: the value of one of the kernel's, by its name.
+pub(super) fn more_isolation(
+    found: &Isolation,
+    setting: impl Fn(&str) -> Option<String>,
+) -> String {
+    if found.pid_namespace && found.missing.iter().any(|what| what.starts_with("cgroup ")) {
+        let group = "delegate a control group to the agent, as the units of `install.sh agent` do";
+        return match found.root {
+            true => group.to_owned(),
+            false => format!("run the agent as root, or {group}"),
+        };
+    }
+    if found.root {
+        return "start the container that the agent is in with `--privileged`".to_owned();
+    }
+    let is_closed = |(name, closed, _): &&(&str, &str, &str)| {
+        !found.pid_namespace && setting(name).as_deref() == Some(*closed)
+    };
+    let closed = USER_NAMESPACES.iter().filter(is_closed);
+    let open: Vec<String> = closed.map(|(name, _, open)| format!("{name}={open}")).collect();
+    if open.is_empty() {
+        return "run the agent as root, and a container that it is in with `--privileged`".into();
+    }
+    format!(
+        "run the agent as root, or give users namespaces: `sudo sysctl -w {}`, and `{}` in a file of /etc/sysctl.d for the next \
+         start of the host; then start the agent again",
+        open.join(" "),
+        open.join("`, `")
+    )
+}
+
+/// The value of a setting of the kernel; `None`: it knows no such thing.
+pub(super) fn setting(name: &str) -> Option<String> {
+    let file = Path::new("/proc/sys").join(name.replace('.', "/"));
+    Some(fs_err::read_to_string(file).ok()?.trim().to_owned())
+}
+
+/// Who may not write in the agent's folder would take a well host for a sick one.
+pub(super) fn closed(dir: &Path) -> Option<HostCheck> {
+    access(dir, AccessFlags::R_OK | AccessFlags::W_OK).err()?;
+    let found = format!("an agent works in {}, which is closed to you", dir.display());
+    Some(HostCheck::warn("host", found, "`sudo runyard doctor` looks at what its stages need"))
+}
+
+/// Room where workspaces, caches and environments lie.
+pub(super) fn folder(dir: &Path) -> Option<HostCheck> {
+    let free = free_bytes(dir)?;
+    let found = format!("{} free in {}", ByteSize(free), dir.display());
+    let remedy = "make room there, or give the agent another --dir, or a smaller --cache";
+    Some(match free {
+        ..DISK_MIN => HostCheck::fail("disk", found, remedy),
+        DISK_MIN..DISK_LOW => HostCheck::warn("disk", found, remedy),
+        _ => HostCheck::ok("disk", found),
+    })
+}
+
+/// Room for what processes of a stage share.
+pub(super) fn shared_memory() -> HostCheck {
+    const NAME: &str = "shared memory";
+    let size = statvfs("/dev/shm").map(|fs| fs.blocks().saturating_mul(fs.fragment_size()));
+    match size {
+        Ok(size) if size >= SHARED_MEMORY_MIN => {
+            HostCheck::ok(NAME, format!("{} in /dev/shm", ByteSize(size)))
+        }
+        Ok(size) => HostCheck::warn(
+            NAME,
+            format!("only {} in /dev/shm", ByteSize(size)),
+            "data loaders need more: `mount -o remount,size=16G /dev/shm`, or --shm-size of a container",
+        ),
+        Err(error) => HostCheck::warn(NAME, format!("no /dev/shm: {error}"), "mount a tmpfs there"),
+    }
+}
+
+fn free_bytes(dir: &Path) -> Option<u64> {
+    let fs = statvfs(dir).ok()?;
+    Some(fs.blocks_available().saturating_mul(fs.fragment_size()))
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_runtime::cgroup::Layout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn what_a_program_says_is_its_first_line_and_a_missing_one_says_nothing() {
+        assert_eq!(first_line("sh", &["-c", "echo a; echo b"]).await.as_deref(), Some("a"));
+        assert_eq!(first_line("sh", &["-c", "echo a; exit 1"]).await, None);
+        assert_eq!(first_line("no-such-program", &[]).await, None);
+    }
+
+    #[test]
+    fn what_keeps_namespaces_from_stages_is_told_with_the_command_that_opens_them() {
+        let found = |root, pid_namespace, missing: &str| Isolation {
+            root,
+            pid_namespace,
+            user_namespace: false,
+            private_tmp: false,
+            read_only_mounts: false,
+            device_limits: false,
+            pids_by_namespace: false,
+            cgroups: Layout::default(),
+            missing: vec![missing.into()],
+        };
+        let ubuntu = |name: &str| {
+            let value = match name {
+                "kernel.apparmor_restrict_unprivileged_userns" => "1",
+                "user.max_user_namespaces" => "0",
+                _ => return None,
+            };
+            Some(value.to_owned())
+        };
+        let said = more_isolation(&found(false, false, ""), ubuntu);
+        let command = "`sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 user.max_user_namespaces=15000`";
+        assert!(said.contains(command), "{said}");
+        for (root, pid_namespace, missing, words) in [
+            (true, false, "", "--privileged"),
+            (true, true, "cgroup memory: EACCES", "control group"),
+            (false, true, "cgroup memory: EACCES", "control group"),
+            (true, true, "device limits: EPERM", "--privileged"),
+            (false, true, "device limits: EPERM", "as root"),
+        ] {
+            let said = more_isolation(&found(root, pid_namespace, missing), ubuntu);
+            assert!(said.contains(words) && !said.contains("sysctl"), "{said}");
+            assert_eq!(said.contains("control group"), missing.starts_with("cgroup"), "{said}");
+        }
+        assert!(setting("kernel.pid_max").is_some_and(|value| value.parse::<u32>().is_ok()));
+    }
+
+    #[test]
+    fn the_disk_is_named() {
+        let dir = std::env::temp_dir();
+        let check = folder(&dir).expect("it is there");
+        assert!(check.found.contains(&dir.display().to_string()), "{check:?}");
+        assert!(folder(Path::new("/no/such/folder")).is_none());
+    }
+}

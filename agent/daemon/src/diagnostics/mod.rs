@@ -1,0 +1,242 @@
+//! A look at the host: what stages need, and what often is missing. The same look is taken by the agent, when
+//! the coordinator asks, and by `runyard doctor` on the host itself.
+
+pub(crate) mod disk;
+mod gpus;
+mod host;
+mod network;
+mod node_probe;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_devices::Devices;
+use runyard_proto::agent::agent_client::AgentClient;
+use runyard_proto::agent::{CheckReport, CheckRequest};
+use runyard_proto::v1::HostCheck;
+use runyard_runtime::{Account, Isolation, Launcher, clock};
+
+pub use host::{first_line, open_files, python};
+
+use crate::client::CoordinatorClient;
+use crate::config::Config;
+use crate::containers::Containers;
+use crate::fault::chain;
+use crate::stage_users::StageUsers;
+use crate::state_dir::{AGENT_FILE, DEVICES_FILE, Memory, Paths};
+use crate::worker::ProcessHost;
+
+/// The parts of a running agent that the checks inspect.
+#[derive(Debug)]
+pub(crate) struct DiagnosticsContext {
+    pub(crate) config: Arc<Config>,
+    pub(crate) paths: Paths,
+    pub(crate) host: Arc<ProcessHost>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) devices: Arc<Devices>,
+    pub(crate) client: Arc<CoordinatorClient>,
+}
+
+/// Whether an agent has been at work in a folder: then its host is worth a look. One that is closed to this user counts, if he
+/// can see that it is there.
+pub fn is_agent(dir: &Path) -> bool {
+    match dir.join(AGENT_FILE).metadata() {
+        Ok(_) => true,
+        Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied && dir.exists(),
+    }
+}
+
+/// Looks at the host of an agent that works in `dir`, without asking it.
+pub async fn look(dir: &Path) -> Vec<HostCheck> {
+    if let Some(refused) = host::closed(dir) {
+        return vec![refused];
+    }
+    let mut checks = host::folder(dir).into_iter().collect::<Vec<_>>();
+    let own = dir.to_owned();
+    checks.push(blocking("disk speed", move || disk::check(&own)).await);
+    checks.push(blocking("isolation", probe).await);
+    let devices = runyard_devices::Config {
+        records: Some(dir.join(DEVICES_FILE)),
+        beside_agent: true,
+        ..runyard_devices::Config::from_environment("")
+    };
+    let devices = match tokio::task::spawn_blocking(move || Devices::open(&devices)).await {
+        Ok(opened) => opened.map(Arc::new).map_err(|error| gpus::unusable(&error)),
+        Err(error) => Err(failed("GPUs", &error)),
+    };
+    let known = devices.clone().ok();
+    checks.push(blocking("containers", move || Containers::find().check(known.as_deref())).await);
+    let memory = fs_err::read(dir.join(AGENT_FILE)).ok();
+    let memory = memory.and_then(|text| serde_json::from_slice::<Memory>(&text).ok());
+    checks.extend(stage_users(memory.map(|memory| memory.stage_users).unwrap_or_default()).await);
+    match devices {
+        Ok(devices) => checks.extend(on_gpus(devices, true).await),
+        Err(unusable) => checks.push(unusable),
+    }
+    checks.push(host::shared_memory());
+    checks
+}
+
+/// Answers the coordinator.
+pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request: CheckRequest) {
+    if let Some(check) = request.way {
+        return node_probe::handle_probe_request(&ctx.client.channels, &request.ticket, &check)
+            .await;
+    }
+    let mut checks = vec![isolation(&ctx.host.isolation)];
+    let (dir, agent) = (ctx.paths.root.clone(), ctx.clone());
+    let (containers, gpus, python, disk, network) = tokio::join!(
+        blocking("containers", move || agent.containers.check(Some(&agent.devices))),
+        on_gpus(ctx.devices.clone(), false),
+        python(),
+        blocking("disk speed", move || disk::check(&dir)),
+        network::check(ctx.client.channels.bulk()),
+    );
+    checks.push(containers);
+    checks.extend(gpus);
+    checks.push(python);
+    checks.extend(host::folder(&ctx.paths.root));
+    checks.extend([disk, network]);
+    checks.push(host::shared_memory());
+    checks.push(open_files());
+    checks.extend(stage_users(ctx.config.stage_users.names()).await);
+    let (folders, users) = (ctx.config.mounts.clone(), ctx.config.stage_users.clone());
+    if !folders.is_empty() {
+        checks.push(blocking("mounts", move || mounts(&folders, &users)).await);
+    }
+    let now_ms = clock::utc_ms();
+    let report = CheckReport { ticket: request.ticket, checks, now_ms, way: None };
+    let mut client = AgentClient::new(ctx.client.channels.unary());
+    if let Err(status) = client.checked(report).await {
+        tracing::debug!(%status, "nobody took what was found on this host");
+    }
+}
+
+/// The devices as they are told, and what programs on the free ones show.
+async fn on_gpus(devices: Arc<Devices>, beside_agent: bool) -> Vec<HostCheck> {
+    gpus::compute(&devices).await;
+    let one = devices.clone();
+    let checked = blocking("GPUs", move || gpus::check(&one, beside_agent)).await;
+    let one = devices.clone();
+    let past = tokio::task::spawn_blocking(move || gpus::past(&one)).await.ok().flatten();
+    std::iter::once(checked).chain(gpus::computed(&devices)).chain(past).collect()
+}
+
+/// A driver or a file server that takes longer is taken for one that hangs.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Drivers and disks may hang: the check is taken on a thread of its own.
+async fn blocking(
+    name: &'static str,
+    check: impl FnOnce() -> HostCheck + Send + 'static,
+) -> HostCheck {
+    match tokio::time::timeout(CHECK_TIMEOUT, tokio::task::spawn_blocking(check)).await {
+        Ok(Ok(checked)) => checked,
+        Ok(Err(error)) => failed(name, &error),
+        Err(_) => {
+            let found = format!("no answer within {} s", CHECK_TIMEOUT.as_secs());
+            HostCheck::fail(name, found, "look whether its driver or file server hangs")
+        }
+    }
+}
+
+fn failed(name: &str, error: &tokio::task::JoinError) -> HostCheck {
+    HostCheck::fail(name, format!("the check itself failed: {error}"), "this is a bug of ours")
+}
+
+/// What a stage would get here, by starting one that does nothing.
+fn probe() -> HostCheck {
+    let scratch = std::env::temp_dir().join(format!("runyard-doctor-{}", std::process::id()));
+    let probed = fs_err::create_dir(&scratch).map_err(|error| error.to_string()).and_then(|()| {
+        let launcher = Launcher::from_this_binary().map_err(|error| chain(&error))?;
+        Isolation::probe(&launcher, &scratch).map_err(|error| chain(&error))
+    });
+    // It lies among temporary files, if it stays.
+    let _ = fs_err::remove_dir_all(&scratch);
+    match probed {
+        Ok(found) => isolation(&found),
+        Err(why) => HostCheck::fail("isolation", why, "no stage can be started here"),
+    }
+}
+
+fn isolation(found: &Isolation) -> HostCheck {
+    let promise = found.promise();
+    match found.missing.as_slice() {
+        [] => HostCheck::ok("isolation", promise),
+        missing => HostCheck::warn(
+            "isolation",
+            format!("{promise}; without: {}", missing.join("; ")),
+            host::more_isolation(found, host::setting),
+        ),
+    }
+}
+
+/// Whether this host has the users of these names, as whom stages run; `None`: there are none.
+async fn stage_users(names: Vec<String>) -> Option<HostCheck> {
+    const NAME: &str = "stage users";
+    if names.is_empty() {
+        return None;
+    }
+    let look = move || {
+        let is_lost = |name: &&String| !matches!(Account::find(name), Ok(Some(_)));
+        let lost: Vec<&str> = names.iter().filter(is_lost).map(String::as_str).collect();
+        match lost.as_slice() {
+            [] => HostCheck::ok(NAME, names.join(", ")),
+            lost => HostCheck::fail(
+                NAME,
+                format!("this host has no user {}", lost.join(", ")),
+                "make him, or give the agent another --stage-user: it does not start again without",
+            ),
+        }
+    };
+    // The host may have to ask a directory service.
+    Some(blocking(NAME, look).await)
+}
+
+/// The folders that `mount:` inputs may lie in. Some may be open to the user of one project alone.
+fn mounts(folders: &[PathBuf], users: &StageUsers) -> HostCheck {
+    let opens = |folder: &Path| fs_err::read_dir(folder).is_ok();
+    let is_read = |folder: &Path| {
+        users.all().into_iter().any(|user| match user {
+            Some(user) => user.reading(|| opens(folder)).unwrap_or_else(|_| opens(folder)),
+            None => opens(folder),
+        })
+    };
+    let lost = folders.iter().filter(|folder| !is_read(folder));
+    let lost: Vec<String> = lost.map(|folder| folder.display().to_string()).collect();
+    if lost.is_empty() {
+        return HostCheck::ok("mounts", format!("{}, all readable", folders.len()));
+    }
+    HostCheck::fail(
+        "mounts",
+        format!("cannot be read: {}", lost.join(", ")),
+        "mount them, or start the agent without their --mount",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_that_is_not_mounted_is_named() {
+        let there = std::env::temp_dir();
+        let users = StageUsers::default();
+        assert_eq!(mounts(std::slice::from_ref(&there), &users).state, "ok");
+        let lost = mounts(&[there, "/no/such/nas".into()], &users);
+        assert!(lost.state == "fail" && lost.found.contains("/no/such/nas"), "{lost:?}");
+    }
+
+    #[tokio::test]
+    async fn a_user_that_the_host_has_lost_is_named() {
+        let found = async |names: &[&str]| {
+            let names = names.iter().map(|name| (*name).to_owned()).collect();
+            stage_users(names).await.map(|check| (check.state, check.found))
+        };
+        assert_eq!(found(&[]).await, None);
+        assert_eq!(found(&["root"]).await, Some(("ok".into(), "root".into())));
+        let lost = "this host has no user no-such-user".to_owned();
+        assert_eq!(found(&["no-such-user", "root"]).await, Some(("fail".into(), lost)));
+    }
+}

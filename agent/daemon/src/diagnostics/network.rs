@@ -1,0 +1,102 @@
+//! The way to the coordinators: how long an answer takes, and how much comes through.
+//!
+//! The way to other nodes is the coordinator's to ask for: see [`node_probe`](super::node_probe).
+
+use std::time::{Duration, Instant};
+
+use runyard_proto::agent::MeasureRequest;
+use runyard_proto::agent::agent_client::AgentClient;
+use runyard_proto::v1::HostCheck;
+use runyard_types::ByteSize;
+use tonic::Status;
+use tonic::transport::Channel;
+
+const NAME: &str = "network";
+/// Calls without bytes, of which the fastest counts: others may be held up on either side.
+const CALLS: u32 = 5;
+/// Bytes of a call, and how many go each way.
+const BYTES: u32 = 1 << 20;
+const TIMES: u32 = 4;
+/// Slower answers, and less in a second, are felt in all that is done.
+const ANSWER_MAX: Duration = Duration::from_millis(300);
+const PER_SECOND_MIN: u64 = 2 << 20;
+
+/// Measures it, in a second or so.
+pub(super) async fn check(channel: Channel) -> HostCheck {
+    match measure(AgentClient::new(channel)).await {
+        Ok(way) => judge(&way),
+        Err(status) => {
+            let found =
+                format!("the way to the coordinator can't be measured: {}", status.message());
+            HostCheck::warn(NAME, found, "look again; is the coordinator older than this agent?")
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Way {
+    answer: Duration,
+    /// Bytes a second.
+    there: u64,
+    back: u64,
+}
+
+async fn measure(mut client: AgentClient<Channel>) -> Result<Way, Status> {
+    let mut answer = Duration::MAX;
+    for _ in 0..CALLS {
+        answer = answer.min(took(&mut client, 0, 0).await?);
+    }
+    let (mut there, mut back) = (Duration::ZERO, Duration::ZERO);
+    for _ in 0..TIMES {
+        there += took(&mut client, BYTES, 0).await?.saturating_sub(answer);
+        back += took(&mut client, 0, BYTES).await?.saturating_sub(answer);
+    }
+    let per_second = |time: Duration| {
+        let bytes = f64::from(BYTES) * f64::from(TIMES);
+        (bytes / time.as_secs_f64().max(1e-6)) as u64
+    };
+    Ok(Way { answer, there: per_second(there), back: per_second(back) })
+}
+
+async fn took(
+    client: &mut AgentClient<Channel>,
+    bytes: u32,
+    answer_bytes: u32,
+) -> Result<Duration, Status> {
+    let request = MeasureRequest { payload: vec![0; bytes as usize].into(), answer_bytes };
+    let begun = Instant::now();
+    client.measure(request).await?;
+    Ok(begun.elapsed())
+}
+
+fn judge(way: &Way) -> HostCheck {
+    let found = format!(
+        "the coordinator answers in {:.1} ms, takes {}/s and gives {}/s",
+        way.answer.as_secs_f64() * 1e3,
+        ByteSize(way.there),
+        ByteSize(way.back)
+    );
+    match way.answer > ANSWER_MAX || way.there.min(way.back) < PER_SECOND_MIN {
+        true => HostCheck::warn(
+            NAME,
+            found,
+            "inputs and results take their time; look at the link, a proxy or a VPN on the way",
+        ),
+        false => HostCheck::ok(NAME, found),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_way_is_told_and_a_usual_one_is_well() {
+        let way = |ms, there, back| Way { answer: Duration::from_millis(ms), there, back };
+        let usual = judge(&way(20, 12 << 20, 90 << 20));
+        assert_eq!(usual.state, "ok");
+        assert!(usual.found.contains("answers in 20.0 ms"), "{}", usual.found);
+        assert_eq!(judge(&way(400, 12 << 20, 90 << 20)).state, "warn");
+        assert_eq!(judge(&way(20, 12 << 20, 1 << 20)).state, "warn");
+    }
+}

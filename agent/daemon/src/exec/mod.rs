@@ -1,0 +1,243 @@
+//! What users do inside of workers: commands beside the stage's own processes, and connections to its ports.
+//!
+//! As for the live end of a log, the agent dials a coordinator with the ticket that came by the session.
+
+mod process;
+mod terminal;
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use runyard_proto::MESSAGE_BYTES_MAX;
+use runyard_proto::agent::agent_client::AgentClient;
+use runyard_proto::agent::{EnterOutput, EnterRequest};
+use runyard_proto::v1::{self, WorkerInput, WorkerOutput, errand, worker_input, worker_output};
+use runyard_runtime::container::{Published, published};
+use runyard_runtime::{Isolate, State};
+use runyard_transport::flow::{self, WINDOW_BYTES, Window};
+use runyard_types::{NodeName, ProjectName, WorkerKey};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::Streaming;
+
+use process::{Control, Process};
+
+use crate::client::CoordinatorClient;
+use crate::containers::Containers;
+use crate::fault::{Fault, blocking, chain};
+use crate::state_dir::Paths;
+use crate::worker::{Job, ProcessHost, WorkerRegistry};
+
+/// Messages on their way to the coordinator.
+const OUTGOING_MAX: usize = 16;
+/// How long a port of this host may take to accept.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What is needed to run a command in a worker or to forward one of its ports.
+#[derive(Debug)]
+pub(crate) struct ExecContext {
+    pub(crate) node: NodeName,
+    pub(crate) paths: Paths,
+    pub(crate) host: Arc<ProcessHost>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) registry: Arc<WorkerRegistry>,
+    pub(crate) client: Arc<CoordinatorClient>,
+}
+
+/// Serves one request to its end.
+pub(crate) async fn handle_exec_request(ctx: &Arc<ExecContext>, request: EnterRequest) {
+    let (send, receive) = mpsc::channel(OUTGOING_MAX);
+    let begun = begin(ctx, &request).await;
+    let refused = begun.as_ref().err().cloned().unwrap_or_default();
+    let output = begun.is_ok().then(|| {
+        let node = ctx.node.to_string();
+        let part = worker_output::Part::Entered(v1::Entered { worker: request.worker, node });
+        WorkerOutput { part: Some(part) }
+    });
+    // There is room: nothing else was sent yet.
+    let _ = send.send(EnterOutput { ticket: request.ticket, refused, output }).await;
+    let mut client =
+        AgentClient::new(ctx.client.channels.exec()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    match (begun, client.enter(ReceiverStream::new(receive)).await) {
+        (Ok(inside), Ok(input)) => inside.serve(input.into_inner(), send).await,
+        // Whoever asked has left; what was begun ends as it is dropped.
+        (Ok(_), Err(status)) => tracing::info!(%status, "nobody waits inside of a worker"),
+        (Err(_), _) => {}
+    }
+}
+
+/// Begins what is asked for, or says in words for the user why it can't be done.
+async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<Inside, String> {
+    let what = request.errand.as_ref().and_then(|errand| errand.what.clone());
+    let Some(what) = what else {
+        return Err("the agent does not know what is asked for; upgrade it".to_owned());
+    };
+    let job = find(&ctx.registry, request);
+    let job = job.ok_or_else(|| format!("nothing of {} is here any more", request.worker))?;
+    let (one, paths) = (job.clone(), ctx.paths.clone());
+    let worker = blocking(move || {
+        let shim = one.shim(&paths).map_err(|error| Fault::caused(&error))?;
+        let running = shim.filter(|worker| worker.state().is_ok_and(|now| now == State::Running));
+        let worker =
+            running.ok_or_else(|| Fault::failure(format!("{} does not run now", one.key)))?;
+        // What has no room of its own by intent is the client of something that has one: beside it one would be on the bare
+        // host. Into a container one gets by its engine.
+        let spec = worker.spec().map_err(|error| Fault::caused(&error))?;
+        match spec.isolation {
+            Isolate::None if one.spec().image.is_empty() => {
+                Err(Fault::failure(format!("{} has no room that can be entered", one.key)))
+            }
+            Isolate::None | Isolate::Auto | Isolate::User => Ok((worker, published(&spec.argv))),
+        }
+    });
+    let (worker, published) = worker.await.map_err(|fault| fault.reason)?;
+    match what {
+        errand::What::Port(port) => connect(port, published).await,
+        errand::What::Exec(exec) => {
+            let (ctx, job) = (ctx.clone(), job.clone());
+            // Of a container, the stage's variables are looked for among all processes.
+            let command = blocking(move || {
+                let command = process::command(&ctx, &job, &worker, &exec);
+                command.map(|command| (command, exec.terminal)).map_err(Fault::failure)
+            });
+            let (command, size) = command.await.map_err(|fault| fault.reason)?;
+            process::start(command, size.as_ref())
+        }
+    }
+}
+
+fn find(registry: &WorkerRegistry, request: &EnterRequest) -> Option<Arc<Job>> {
+    let project = ProjectName::new(&request.project).ok()?;
+    registry.get(&WorkerKey::parse(&project, &request.worker).ok()?)
+}
+
+/// A stage has the network of its host, and so its loopback address; but for a container of which one port is `published`.
+async fn connect(port: u32, published: Option<Published>) -> Result<Inside, String> {
+    let number = u16::try_from(port).ok().filter(|port| *port > 0);
+    let number = match (number.ok_or_else(|| format!("{port} is no port"))?, published) {
+        (number, None) => number,
+        (number, Some(open)) if number == open.inside => open.outside,
+        (_, Some(open)) => {
+            return Err(format!(
+                "its container has a network of its own, of which only port {} is open to others",
+                open.inside
+            ));
+        }
+    };
+    // The last one's error is told: most listen there.
+    let addresses = [
+        SocketAddr::from((Ipv6Addr::LOCALHOST, number)),
+        SocketAddr::from((Ipv4Addr::LOCALHOST, number)),
+    ];
+    let connecting = TcpStream::connect(&addresses[..]);
+    let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return Err(format!("port {port} does not answer: {}", chain(&error))),
+        Err(_) => return Err(format!("port {port} did not answer within {CONNECT_TIMEOUT:?}")),
+    };
+    // What is typed goes at once.
+    let _ = stream.set_nodelay(true);
+    let (output, input) = stream.into_split();
+    let outputs: Vec<Output> = vec![(worker_output::Part::Stdout, Box::new(output))];
+    Ok(Inside { input: Box::new(input), outputs, process: None })
+}
+
+/// Where bytes come from, and what they are told as.
+type Output = (fn(Bytes) -> worker_output::Part, Box<dyn AsyncRead + Send + Unpin>);
+
+/// A command, or a connection, and the ways to it.
+struct Inside {
+    input: Box<dyn AsyncWrite + Send + Unpin>,
+    outputs: Vec<Output>,
+    /// `None`: a connection.
+    process: Option<Process>,
+}
+
+fn say(part: worker_output::Part) -> EnterOutput {
+    EnterOutput { output: Some(WorkerOutput { part: Some(part) }), ..EnterOutput::default() }
+}
+
+impl Inside {
+    /// Moves bytes both ways until it is over, or whoever asked for it has left.
+    async fn serve(self, mut heard: Streaming<WorkerInput>, send: mpsc::Sender<EnterOutput>) {
+        let Self { input, outputs, mut process } = self;
+        let control = process.as_ref().map(Process::control);
+        let (window, over) = (Window::default(), CancellationToken::new());
+        let (arriving, arrived) = duplex(WINDOW_BYTES);
+        let taken = |bytes| say(worker_output::Part::Taken(bytes));
+        let fed = async {
+            tokio::select! {
+                // A command may close its input, and go on.
+                _ = flow::write(arrived, input, &send, taken) => {}
+                () = over.cancelled() => {}
+            }
+        };
+        let is_port = process.is_none();
+        let told = async {
+            let moves = outputs.into_iter().map(|(part, from)| {
+                flow::send(from, &window, &send, move |bytes| say(part(bytes)), over.cancelled())
+            });
+            join_all(moves).await;
+            if is_port {
+                let _ = send.send(say(worker_output::Part::End(true))).await;
+            }
+        };
+        let ended = async {
+            let Some(process) = &mut process else { return 0 };
+            let code = process.wait().await;
+            over.cancel();
+            code
+        };
+        let code = tokio::select! {
+            (code, (), ()) = async { tokio::join!(ended, fed, told) } => code,
+            // Dropped, the process hangs up, and the connection closes.
+            () = listen(&mut heard, arriving, &window, control.as_ref(), &over) => return,
+        };
+        let _ = send.send(say(worker_output::Part::Exited(v1::Exited { code }))).await;
+        drop(send);
+        // Left before the other end has it all, the call would be cut.
+        while let Ok(Some(_)) = heard.message().await {}
+    }
+}
+
+/// Hears whoever is at the other end until he has left. It waits for nothing else: a word about what was taken may be what
+/// all others wait for.
+async fn listen(
+    heard: &mut Streaming<WorkerInput>,
+    arriving: DuplexStream,
+    window: &Window,
+    control: Option<&Control>,
+    over: &CancellationToken,
+) {
+    let mut arriving = Some(arriving);
+    while let Ok(Some(message)) = heard.message().await {
+        match message.part {
+            Some(worker_input::Part::Data(bytes)) => {
+                if let Some(to) = &mut arriving {
+                    // Nobody may take it any more.
+                    let _ = to.write_all(&bytes).await;
+                }
+            }
+            Some(worker_input::Part::End(_)) => arriving = None,
+            Some(worker_input::Part::Taken(bytes)) => window.taken(bytes),
+            Some(worker_input::Part::Size(size)) => {
+                if let Some(control) = control.filter(|_| !over.is_cancelled()) {
+                    control.resize(&size);
+                }
+            }
+            Some(worker_input::Part::Signal(number)) => {
+                if let Some(control) = control.filter(|_| !over.is_cancelled()) {
+                    control.signal(number);
+                }
+            }
+            // Of a newer one.
+            None => {}
+        }
+    }
+}

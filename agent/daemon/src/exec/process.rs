@@ -1,0 +1,175 @@
+//! A command in the room of a worker.
+
+use std::process::Stdio;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use runyard_proto::v1::{Exec, TerminalSize, worker_output};
+use runyard_runtime::container::{self, Visit, Visitors};
+use runyard_runtime::{Terminal, WorkerDir};
+use tokio::process::{Child, Command};
+
+use super::terminal::AsyncTerminal;
+use super::{ExecContext, Inside, Output};
+use crate::fault::chain;
+use crate::worker::{Job, client_environment, engine_of, exec_env_dir};
+
+/// What users may send. Others would end what passes signals on, and not the command.
+const SIGNALS: [Signal; 5] =
+    [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGUSR2];
+
+/// A command that was started.
+#[derive(Debug)]
+pub(super) struct Process {
+    child: Child,
+    /// In a container: the child is only the engine's client, which hands nothing on.
+    visitors: Option<Visitors>,
+    terminal: Option<Terminal>,
+}
+
+/// What can be done with it while it runs.
+#[derive(Debug)]
+pub(super) struct Control {
+    pid: Option<Pid>,
+    visitors: Option<Visitors>,
+    terminal: Option<Terminal>,
+}
+
+/// What starts a command beside the processes of a worker, and who is then in its container, if it has one.
+pub(super) fn command(
+    ctx: &ExecContext,
+    job: &Job,
+    worker: &WorkerDir,
+    exec: &Exec,
+) -> Result<(Command, Option<Visitors>), String> {
+    if exec.argv.first().is_none_or(String::is_empty) {
+        return Err("no command was given".to_owned());
+    }
+    let has_terminal = exec.terminal.is_some();
+    if job.spec().image.is_empty() {
+        let command = ctx.host.launcher.enter(worker, &exec.argv, &exec.env, has_terminal);
+        return Ok((command.into(), None));
+    }
+    // Its shim runs the engine's client, which is a process of the host.
+    let engine = engine_of(&ctx.paths, &ctx.containers, job).map_err(|fault| fault.reason)?;
+    let shim = worker.spec().map_err(|error| chain(&error))?;
+    let visit = Visit {
+        uid: &job.uid,
+        agent: &ctx.registry.agent_id,
+        doors: &exec_env_dir(&ctx.paths, job),
+        user: container::user(&shim.argv).filter(|_| nix::unistd::geteuid().is_root()),
+        cwd: &job.workspace(&ctx.paths).work(),
+        argv: &exec.argv,
+        env: &exec.env,
+        has_terminal,
+    };
+    let (command, visitors) = engine
+        .exec(&visit, client_environment())
+        .map_err(|error| format!("the command can't get its variables: {}", chain(&error)))?;
+    Ok((command.into(), Some(visitors)))
+}
+
+/// Starts it, with a terminal of this size or with pipes.
+pub(super) fn start(
+    (mut command, visitors): (Command, Option<Visitors>),
+    size: Option<&TerminalSize>,
+) -> Result<Inside, String> {
+    let failed = |error: std::io::Error| format!("the command can't be started: {error}");
+    let Some(size) = size else {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().map_err(failed)?;
+        let (Some(input), Some(stdout), Some(stderr)) =
+            (child.stdin.take(), child.stdout.take(), child.stderr.take())
+        else {
+            return Err("the command has no pipes".to_owned());
+        };
+        let outputs: Vec<Output> = vec![
+            (worker_output::Part::Stdout, Box::new(stdout)),
+            (worker_output::Part::Stderr, Box::new(stderr)),
+        ];
+        let process = Process { child, visitors, terminal: None };
+        return Ok(Inside { input: Box::new(input), outputs, process: Some(process) });
+    };
+    let (rows, columns) = dimensions(size);
+    let (ours, theirs) = Terminal::open(rows, columns).map_err(failed)?;
+    let again = || theirs.try_clone().map_err(failed);
+    command.stdin(again()?).stdout(again()?).stderr(again()?);
+    let child = command.spawn().map_err(failed)?;
+    let shown = ours.try_clone().and_then(AsyncTerminal::new).map_err(failed)?;
+    let typed = ours.try_clone().and_then(AsyncTerminal::new).map_err(failed)?;
+    let outputs: Vec<Output> = vec![(worker_output::Part::Stdout, Box::new(shown))];
+    let process = Process { child, visitors, terminal: Some(ours) };
+    Ok(Inside { input: Box::new(typed), outputs, process: Some(process) })
+}
+
+fn dimensions(size: &TerminalSize) -> (u16, u16) {
+    let fit = |count: u32| u16::try_from(count).unwrap_or(u16::MAX);
+    (fit(size.rows), fit(size.columns))
+}
+
+impl Process {
+    /// Its exit code, once it has ended.
+    ///
+    /// # Cancel safety
+    /// Asked again, it says the same.
+    pub(super) async fn wait(&mut self) -> u32 {
+        let ended = self.child.wait().await;
+        // A signal ends what has entered only where the host is short of memory.
+        let code = ended.ok().and_then(|status| status.code()).unwrap_or(128 + 9);
+        code.cast_unsigned()
+    }
+
+    pub(super) fn control(&self) -> Control {
+        let pid = self.child.id().map(|pid| Pid::from_raw(pid.cast_signed()));
+        let terminal = self.terminal.as_ref().and_then(|terminal| terminal.try_clone().ok());
+        Control { pid, visitors: self.visitors.clone(), terminal }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // None that was waited for has a number any more.
+        if let Some(pid) = self.child.id() {
+            let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGHUP);
+            if let Some(visitors) = self.visitors.take() {
+                aside(move || visitors.hang_up());
+            }
+        }
+    }
+}
+
+/// Looks for processes in a thread of its own: the others would wait for it.
+fn aside(look: impl FnOnce() + Send + 'static) {
+    let begun = std::thread::Builder::new().name("visitors".to_owned()).spawn(look);
+    if let Err(error) = begun {
+        tracing::warn!(%error, "what a user has started in a container was not told of a signal");
+    }
+}
+
+impl Control {
+    /// Sends a signal, if it is one for users. The command must not have been waited for.
+    pub(super) fn signal(&self, number: u32) {
+        let wanted = SIGNALS.into_iter().find(|signal| *signal as i32 == number.cast_signed());
+        match (&self.visitors, self.pid, wanted) {
+            (Some(visitors), _, Some(signal)) => {
+                let visitors = visitors.clone();
+                aside(move || visitors.signal(signal));
+            }
+            (None, Some(pid), Some(signal)) => drop(kill(pid, signal)),
+            (_, _, None) | (None, None, _) => {}
+        }
+    }
+
+    /// Gives its terminal another size. The command must not have been waited for.
+    pub(super) fn resize(&self, size: &TerminalSize) {
+        let (rows, columns) = dimensions(size);
+        if let Some(terminal) = &self.terminal {
+            // One that can't be told keeps the old one.
+            let _ = terminal.resize(rows, columns);
+            // An engine's client is not controlled by it, so the kernel says nothing to it. Others don't mind.
+            if let (Some(pid), Some(_)) = (self.pid, &self.visitors) {
+                let _ = kill(pid, Signal::SIGWINCH);
+            }
+        }
+    }
+}

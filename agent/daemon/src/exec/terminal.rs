@@ -1,0 +1,66 @@
+//! A terminal that is read and written without blocking a thread.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use runyard_runtime::Terminal;
+use tokio::io::unix::AsyncFd;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+
+use crate::host::async_fd;
+
+/// One direction of it, or both.
+#[derive(Debug)]
+pub(super) struct AsyncTerminal(AsyncFd<OwnedFd>);
+
+impl AsyncTerminal {
+    pub(super) fn new(terminal: Terminal) -> io::Result<Self> {
+        async_fd::ready(terminal.into(), Interest::READABLE | Interest::WRITABLE).map(Self)
+    }
+}
+
+impl AsyncRead for AsyncTerminal {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            let mut ready = ready!(self.0.poll_read_ready(cx))?;
+            let read = |fd: &AsyncFd<OwnedFd>| {
+                nix::unistd::read(fd, buffer.initialize_unfilled()).map_err(io::Error::from)
+            };
+            // `Err`: it was not ready after all.
+            if let Ok(read) = ready.try_io(read) {
+                return Poll::Ready(read.map(|bytes| buffer.advance(bytes)));
+            }
+        }
+    }
+}
+
+impl AsyncWrite for AsyncTerminal {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            let mut ready = ready!(self.0.poll_write_ready(cx))?;
+            let write =
+                |fd: &AsyncFd<OwnedFd>| nix::unistd::write(fd, bytes).map_err(io::Error::from);
+            if let Ok(written) = ready.try_io(write) {
+                return Poll::Ready(written);
+            }
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,102 @@
+//! Converts devices and their readings to protocol messages.
+
+use runyard_devices::{DeviceCheck, DeviceInfo, DeviceSample, Devices, Health};
+use runyard_proto::v1;
+use runyard_types::ByteSize;
+
+/// All devices as they are now.
+pub(crate) fn inventory(devices: &Devices) -> Vec<v1::Device> {
+    let (samples, checks) = (devices.samples(), devices.checks());
+    let of = |info: &DeviceInfo| samples.iter().find(|sample| sample.uuid == info.uuid);
+    let told = |info: &DeviceInfo| v1::Device {
+        check: checks.get(&info.uuid).map(check),
+        ..device(info, of(info))
+    };
+    devices.inventory().iter().map(told).collect()
+}
+
+fn device(info: &DeviceInfo, sample: Option<&DeviceSample>) -> v1::Device {
+    let (health, busy, warning) = match &info.health {
+        Health::Ok => ("ok", "", ""),
+        Health::Warned(why) => ("ok", "", why.as_str()),
+        Health::Busy(user) => ("ok", user.as_str(), ""),
+        Health::Faulty(why) => (why.as_str(), "", ""),
+    };
+    let processes = sample.and_then(|sample| sample.processes.as_deref()).unwrap_or_default();
+    let process = |process: &runyard_devices::DeviceProcess| v1::DeviceProcess {
+        pid: process.pid,
+        memory_bytes: process.memory_used.map(|bytes| bytes.get()),
+    };
+    v1::Device {
+        index: info.index,
+        uuid: info.uuid.clone(),
+        model: info.model.clone(),
+        memory_bytes: info.memory.map_or(0, |bytes| bytes.get()),
+        simulated: info.simulated,
+        health: health.to_owned(),
+        held_by: info.held_by.as_ref().map(ToString::to_string).unwrap_or_default(),
+        last: sample.filter(|sample| sample.at.get() > 0).map(reading),
+        busy: busy.to_owned(),
+        warning: warning.to_owned(),
+        sign: info.sign.clone().unwrap_or_default(),
+        driver: info.driver.clone().unwrap_or_default(),
+        cuda: info.cuda.clone().unwrap_or_default(),
+        pci: info.pci.clone().unwrap_or_default(),
+        numa_node: info.numa_node,
+        nvlink_peers: info.nvlink_peers.clone(),
+        topology: info.topology.clone(),
+        slice_of: info.slice_of.clone().unwrap_or_default(),
+        processes: processes.iter().map(process).collect(),
+        compute_capability: info.compute_capability.clone().unwrap_or_default(),
+        vbios: info.vbios.clone().unwrap_or_default(),
+        divided: info.divided,
+        check: None,
+    }
+}
+
+fn check(check: &DeviceCheck) -> v1::DeviceCheck {
+    v1::DeviceCheck {
+        at_ms: check.at.get(),
+        passed: check.passed,
+        found: check.found.clone(),
+        copied_bytes_per_second: check.copied.map(|bytes| bytes.get()),
+    }
+}
+
+fn reading(sample: &DeviceSample) -> v1::DeviceSample {
+    let bytes = |bytes: Option<ByteSize>| bytes.map(ByteSize::get);
+    v1::DeviceSample {
+        at_ms: sample.at.get(),
+        utilization_ratio: sample.utilization_ratio,
+        memory_busy_ratio: sample.memory_busy_ratio,
+        encoder_ratio: sample.encoder_ratio,
+        decoder_ratio: sample.decoder_ratio,
+        memory_used_bytes: bytes(sample.memory_used),
+        memory_reserved_bytes: bytes(sample.memory_reserved),
+        temperature_celsius: sample.temperature_celsius,
+        memory_celsius: sample.memory_celsius,
+        power_watts: sample.power_watts,
+        power_limit_watts: sample.power_limit_watts,
+        energy_joules: sample.energy_joules,
+        sm_clock_mhz: sample.sm_clock_mhz,
+        memory_clock_mhz: sample.memory_clock_mhz,
+        slowed: sample.slowed.clone(),
+        pcie_sent_bytes: bytes(sample.pcie_sent),
+        pcie_received_bytes: bytes(sample.pcie_received),
+        pcie_replays: sample.pcie_replays,
+        nvlinks: sample.nvlinks,
+        nvlink_sent_bytes: bytes(sample.nvlink_sent),
+        nvlink_received_bytes: bytes(sample.nvlink_received),
+        nvlink_errors: sample.nvlink_errors,
+        ecc_corrected: sample.ecc_corrected,
+        ecc_uncorrected: sample.ecc_uncorrected,
+        ecc_corrected_ever: sample.ecc_corrected_ever,
+        ecc_uncorrected_ever: sample.ecc_uncorrected_ever,
+        rows_remapped: sample.rows_remapped,
+        rows_remapped_uncorrected: sample.rows_remapped_uncorrected,
+        remap_pending: sample.remap_pending,
+        remap_failed: sample.remap_failed,
+        last_xid: sample.last_xid,
+        xids: sample.xids.clone(),
+    }
+}

@@ -1,0 +1,55 @@
+//! Follows the device readings: publishes the inventory, and reports workers whose device has
+//! failed or is idle.
+
+use std::sync::Arc;
+
+use runyard_devices::Devices;
+use runyard_devices::health::Work;
+use runyard_proto::v1;
+use tokio::sync::watch;
+
+use super::idle_gpus::Idleness;
+use crate::gpus;
+use crate::outbox::Board;
+use crate::worker::WorkerRegistry;
+
+/// Keeps the devices in `latest` as they are, and tells of workers whose device fails them.
+pub(crate) async fn watch_gpus(
+    devices: Arc<Devices>,
+    registry: Arc<WorkerRegistry>,
+    outbox: Arc<Board>,
+    latest: watch::Sender<Vec<v1::Device>>,
+) {
+    let mut seen = 0;
+    let mut idleness = Idleness::default();
+    loop {
+        let waiting = devices.clone();
+        // It waits for news on a thread that may block.
+        let waited = tokio::task::spawn_blocking(move || waiting.wait(seen)).await;
+        let Ok(news) = waited else { return };
+        if news == seen {
+            continue;
+        }
+        seen = news;
+        report_device_faults(&devices, &registry, &outbox);
+        idleness.update(&devices, &registry, &outbox);
+        let devices = gpus::inventory(&devices);
+        latest.send_if_modified(|before| {
+            let is_news = *before != devices;
+            *before = devices;
+            is_news
+        });
+    }
+}
+
+/// Tells of workers that can't go on: the group stops them, and tries their tasks again elsewhere.
+fn report_device_faults(devices: &Devices, registry: &WorkerRegistry, outbox: &Board) {
+    for key in registry.device_holders() {
+        let Some((Work::Stopped, words)) = devices.work(&key) else { continue };
+        let is_news = |report: &runyard_proto::agent::WorkerReport| report.struck != words;
+        if outbox.get(&key).as_ref().is_some_and(is_news) {
+            tracing::warn!(worker = %key, words, "a device fails a worker");
+            outbox.update_now(&key, |report| report.struck = words);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Workers that leave their devices idle for longer than their stage allows: the group is told which. It decides what
+//! follows.
+
+use std::collections::BTreeMap;
+
+use runyard_devices::{DeviceInfo, DeviceSample, Devices, RecentUse};
+use runyard_proto::agent::{IdleRule, Phase};
+use runyard_types::{DurationMs, WorkerKey};
+
+use crate::outbox::Board;
+use crate::worker::{WorkerRegistry, duration};
+
+/// How busy the devices of workers were lately, by uuid.
+#[derive(Debug, Default)]
+pub(crate) struct Idleness {
+    of: BTreeMap<WorkerKey, BTreeMap<String, RecentUse>>,
+}
+
+impl Idleness {
+    /// Takes in the newest readings, and tells of who has idle devices now, or no longer.
+    pub(crate) fn update(&mut self, devices: &Devices, registry: &WorkerRegistry, outbox: &Board) {
+        let holding = registry.device_holders();
+        self.of.retain(|key, _| holding.contains(key));
+        if holding.is_empty() {
+            return;
+        }
+        let (infos, samples) = (devices.inventory(), devices.samples());
+        for key in holding {
+            let Some(rule) = registry.get(&key).and_then(|job| job.spec().idle) else { continue };
+            let Some(report) = outbox.get(&key) else { continue };
+            // Its devices have nothing to do before it runs.
+            if report.phase != Phase::Running as i32 {
+                self.of.remove(&key);
+                continue;
+            }
+            let own = |info: &&DeviceInfo| info.held_by.as_ref() == Some(&key);
+            let seen = self.of.entry(key.clone()).or_default();
+            let mut idle = Vec::new();
+            for info in infos.iter().filter(own) {
+                let Some(sample) = samples.iter().find(|sample| sample.uuid == info.uuid) else {
+                    continue;
+                };
+                if is_idle(seen, sample, &rule, !report.idle.is_empty()) {
+                    idle.push(info.index);
+                }
+            }
+            if idle.is_empty() != report.idle.is_empty() {
+                let words = words(&idle, &rule);
+                tracing::info!(worker = %key, idle = words, "what it makes of its devices changed");
+                outbox.update_now(&key, |report| report.idle = words);
+            }
+        }
+    }
+}
+
+/// Whether a device is idle by the rule, with its newest reading.
+fn is_idle(
+    seen: &mut BTreeMap<String, RecentUse>,
+    sample: &DeviceSample,
+    rule: &IdleRule,
+    was_idle: bool,
+) -> bool {
+    let recent = seen
+        .entry(sample.uuid.clone())
+        .or_insert_with(|| RecentUse::new(DurationMs(rule.after_ms)));
+    recent.add(sample);
+    let below = f64::from(rule.below_permille) / 1_000.0;
+    // One at the limit would be news each second.
+    let steady = if was_idle { below.min(1.0 - below) / 2.0 } else { 0.0 };
+    recent.busy().is_some_and(|busy| busy < below + steady)
+}
+
+/// Which devices are idle, by the driver's order; empty if none is.
+fn words(idle: &[u32], rule: &IdleRule) -> String {
+    let after = duration(rule.after_ms);
+    let percent = f64::from(rule.below_permille) / 10.0;
+    let all: Vec<String> = idle.iter().map(ToString::to_string).collect();
+    match all.as_slice() {
+        [] => String::new(),
+        [one] => format!("GPU {one} worked for less than {percent}% of {after}"),
+        more => format!("GPUs {} worked for less than {percent}% of {after}", more.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_types::TimestampMs;
+
+    use super::*;
+
+    #[test]
+    fn a_device_at_the_limit_is_no_news_each_second() {
+        let rule = IdleRule { after_ms: 100_000, below_permille: 100 };
+        let (mut seen, mut was_idle, mut changes) = (BTreeMap::new(), false, 0);
+        for second in 1..1_000_u64 {
+            let ratio = if second % 10 < 2 { 0.5 } else { 0.0 };
+            let sample = DeviceSample {
+                at: TimestampMs(second * 1_000),
+                utilization_ratio: Some(ratio),
+                ..DeviceSample::default()
+            };
+            let now = is_idle(&mut seen, &sample, &rule, was_idle);
+            changes += u32::from(now != was_idle);
+            was_idle = now;
+        }
+        assert!(changes <= 1, "{changes} changes");
+    }
+
+    #[test]
+    fn idle_devices_are_named() {
+        let rule = IdleRule { after_ms: 1_800_000, below_permille: 50 };
+        assert_eq!(words(&[], &rule), "");
+        assert_eq!(words(&[3], &rule), "GPU 3 worked for less than 5% of 30m");
+        assert_eq!(words(&[0, 1], &rule), "GPUs 0, 1 worked for less than 5% of 30m");
+    }
+}

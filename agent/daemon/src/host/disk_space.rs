@@ -1,0 +1,101 @@
+//! Free space on a file system, and how much of it new work needs.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use nix::sys::statvfs::statvfs;
+use runyard_types::ByteSize;
+
+/// Free bytes and inodes that work needs: a workspace, a spool, a result. Of a small disk, a part.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+const FREE_INODES_MIN: u64 = 10_000;
+const SMALL_DISK_DIVISOR: u64 = 20;
+
+/// By which number the system knows the file system of a folder.
+pub(crate) fn disk_of(dir: &Path) -> Option<u64> {
+    dir.metadata().map(|meta| meta.dev()).ok()
+}
+
+/// Bytes that are taken on the disk of a folder.
+pub(crate) fn used_bytes(dir: &Path) -> Option<u64> {
+    Disk::of(dir).map(|disk| disk.bytes.0.saturating_sub(disk.bytes.1))
+}
+
+/// Bytes that are free on the disk of a folder.
+pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
+    Disk::of(dir).map(|disk| disk.bytes.1)
+}
+
+/// What a file system has of something, and has left.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Disk {
+    bytes: (u64, u64),
+    inodes: (u64, u64),
+}
+
+impl Disk {
+    pub(crate) fn of(dir: &Path) -> Option<Self> {
+        let disk = statvfs(dir).ok()?;
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+        Some(Self {
+            bytes: (bytes(disk.blocks()), bytes(disk.blocks_available())),
+            inodes: (disk.files(), disk.files_available()),
+        })
+    }
+
+    /// Bytes and inodes that must be free. One that was short must have twice as much, so that it does not open and
+    /// close with every file.
+    fn needs(&self, was_short: bool) -> (u64, u64) {
+        let times = if was_short { 2 } else { 1 };
+        (
+            FREE_BYTES_MIN.min(self.bytes.0 / SMALL_DISK_DIVISOR) * times,
+            FREE_INODES_MIN.min(self.inodes.0 / SMALL_DISK_DIVISOR) * times,
+        )
+    }
+
+    /// Bytes that have to be won before one that was short is not any more; 1 where only inodes are missing.
+    pub(crate) fn missing(&self) -> Option<u64> {
+        self.shortage(true)?;
+        Some(self.needs(true).0.saturating_sub(self.bytes.1).max(1))
+    }
+
+    pub(crate) fn shortage(&self, was_short: bool) -> Option<String> {
+        let ((_, bytes), (all, inodes)) = (self.bytes, self.inodes);
+        let (needed, needed_inodes) = self.needs(was_short);
+        if bytes < needed {
+            Some(format!("{} free, {} needed", ByteSize(bytes), ByteSize(needed)))
+        // File systems that make inodes as they need them say 0 of 0.
+        } else if all > 0 && inodes < needed_inodes {
+            Some(format!("{inodes} inodes free, {needed_inodes} needed"))
+        } else {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_short_of_bytes_or_inodes_and_must_have_more_to_open_again() {
+        let disk = |free, inodes| Disk { bytes: (1 << 40, free), inodes: (1_000_000, inodes) };
+        assert_eq!(disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage(false), None);
+        assert!(disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage(true).is_some(), "not at once");
+        assert_eq!(disk(2 * FREE_BYTES_MIN, 2 * FREE_INODES_MIN).shortage(true), None);
+        assert_eq!(disk(2 * FREE_BYTES_MIN, 2 * FREE_INODES_MIN).missing(), None);
+        assert_eq!(disk(FREE_BYTES_MIN, 2 * FREE_INODES_MIN).missing(), Some(FREE_BYTES_MIN));
+        assert_eq!(
+            disk(2 * FREE_BYTES_MIN, FREE_INODES_MIN).missing(),
+            Some(1),
+            "any file is an inode"
+        );
+        let told = disk(FREE_BYTES_MIN - 1, FREE_INODES_MIN).shortage(false).expect("short");
+        assert!(told.contains("needed") && !told.contains("inodes"), "{told}");
+        let told = disk(FREE_BYTES_MIN, 7).shortage(false).expect("short");
+        assert_eq!(told, "7 inodes free, 10000 needed");
+        let small = Disk { bytes: (64 << 20, 60 << 20), inodes: (0, 0) };
+        assert_eq!(small.shortage(true), None, "a part of a small disk will do");
+        assert!(Disk { bytes: (64 << 20, 0), ..small }.shortage(false).is_some());
+    }
+}

@@ -1,0 +1,14 @@
+//! Thin wrappers over the operating system. They depend on no other part of the agent.
+
+pub(crate) mod async_fd;
+mod disk_space;
+mod fsync;
+mod interfaces;
+mod memory;
+
+pub(crate) use async_fd::readable;
+pub(crate) use disk_space::{Disk, disk_of, free_bytes, used_bytes};
+pub(crate) use fsync::sync;
+pub use fsync::{Extent, SyncFile};
+pub(crate) use interfaces::{interfaces, with_address};
+pub use memory::host_memory_bytes;

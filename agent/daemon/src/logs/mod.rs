@@ -1,0 +1,28 @@
+//! Shipping of workers' logs and metrics: as sealed segments to the blob store, and live to readers.
+
+mod follow;
+mod metric_series;
+mod tail;
+mod upload;
+
+use std::sync::Arc;
+
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use follow::{close, follow};
+pub(crate) use metric_series::follow as follow_metrics;
+pub(crate) use tail::{TailContext, tail};
+
+use crate::client::CoordinatorClient;
+use crate::outbox::Board;
+use crate::state_dir::Paths;
+
+/// What is needed to upload and seal segments.
+#[derive(Debug)]
+pub(crate) struct LogContext {
+    pub(crate) paths: Paths,
+    pub(crate) outbox: Arc<Board>,
+    pub(crate) client: Arc<CoordinatorClient>,
+    /// Cancels uploads when the agent stops.
+    pub(crate) stop: CancellationToken,
+}

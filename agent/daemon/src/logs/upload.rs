@@ -1,0 +1,202 @@
+//! One segment into the store, and its acknowledgement.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use runyard_blobs::client::TransferError;
+use runyard_blobs::segment::{Record, SegmentError, SegmentWriter};
+use runyard_proto::agent::agent_client::AgentClient;
+use runyard_proto::agent::{Channel, SealRequest};
+use runyard_transport::retry::{self, Backoff, Verdict, classify};
+use runyard_types::WorkerKey;
+use tonic::{Code, Status};
+
+use super::LogContext;
+
+/// A segment is built of about this much output.
+pub(super) const SEGMENT_BYTES: usize = 8 << 20;
+/// One call.
+const RPC_TIMEOUT: Duration = Duration::from_secs(30);
+/// A log waits for its group as long as it takes.
+const RETRY_BACKOFF: Backoff = Backoff {
+    base: Duration::from_millis(50),
+    max: Duration::from_secs(10),
+    budget: Duration::from_secs(u32::MAX as u64),
+};
+
+/// Why a part was not sealed.
+#[derive(Debug)]
+pub(super) enum Refused {
+    /// It does not follow what is sealed: ask how far that is.
+    OffsetMismatch,
+    /// Nobody knows the worker any more.
+    Unknown,
+}
+
+/// A part of a log, ready to be sealed.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) lines: u64,
+    /// So much of it was dropped before it came here.
+    pub(super) cut_bytes: u64,
+    pub(super) bytes: Bytes,
+}
+
+/// A part that is being built, record by record: so who reads them need not hold all.
+#[derive(Debug)]
+pub(super) struct Draft {
+    from: u64,
+    /// A compressor is dear to make, and most short workers say nothing.
+    writer: Option<SegmentWriter>,
+    cut_bytes: u64,
+}
+
+impl Draft {
+    /// One that begins at `from` of the worker's log.
+    pub(super) fn new(from: u64) -> Self {
+        Self { from, writer: None, cut_bytes: 0 }
+    }
+
+    pub(super) fn push(&mut self, record: &Record) -> Result<(), SegmentError> {
+        let writer = match &mut self.writer {
+            Some(writer) => writer,
+            None => self.writer.insert(SegmentWriter::new(self.from)?),
+        };
+        writer.push(record)?;
+        self.cut_bytes += record.cut_bytes;
+        Ok(())
+    }
+
+    /// `None` if there is nothing in it.
+    pub(super) fn finish(self) -> Result<Option<Part>, SegmentError> {
+        let Self { from, writer, cut_bytes } = self;
+        let Some(writer) = writer.filter(|writer| writer.end() > from) else {
+            return Ok(None);
+        };
+        let (to, lines) = (writer.end(), writer.lines());
+        Ok(Some(Part { from, to, lines, cut_bytes, bytes: writer.finish()? }))
+    }
+}
+
+/// Stores a part and has it sealed; waits for the group as long as it takes.
+pub(super) async fn ship(
+    ctx: &LogContext,
+    key: &WorkerKey,
+    channel: Channel,
+    part: &Part,
+    last: bool,
+) -> Result<u64, Refused> {
+    let remote = ctx.client.remote(&key.attempt.task.project);
+    let mut failed = 0;
+    let digest = loop {
+        let (remote, bytes) = (remote.clone(), part.bytes.clone());
+        let put = move || async move { remote.put_blob(bytes).await };
+        match ctx.client.transfers.log(&ctx.stop, put).await {
+            Some(Ok(digest)) => break digest,
+            Some(Err(error)) => pause(key, &mut failed, &status(&error)).await,
+            None => pause(key, &mut failed, &Status::cancelled("the upload was cut off")).await,
+        }
+    };
+    let request = SealRequest {
+        project: key.attempt.task.project.to_string(),
+        worker: key.to_string(),
+        channel: channel as i32,
+        from: part.from,
+        to: part.to,
+        segment: Bytes::copy_from_slice(digest.as_bytes()),
+        last,
+        lines: part.lines,
+        cut_bytes: part.cut_bytes,
+    };
+    seal(ctx, key, request).await
+}
+
+/// Says that there is nothing behind `at`.
+pub(super) async fn close(
+    ctx: &LogContext,
+    key: &WorkerKey,
+    channel: Channel,
+    at: u64,
+) -> Result<u64, Refused> {
+    let request = SealRequest { from: at, to: at, last: true, ..empty(key, channel) };
+    seal(ctx, key, request).await
+}
+
+/// How far the worker is sealed.
+pub(super) async fn sealed_to(
+    ctx: &LogContext,
+    key: &WorkerKey,
+    channel: Channel,
+) -> Result<u64, Refused> {
+    // A seal of nothing at 0 is behind whatever is sealed, and is answered with how far that is.
+    seal(ctx, key, empty(key, channel)).await
+}
+
+fn empty(key: &WorkerKey, channel: Channel) -> SealRequest {
+    SealRequest {
+        project: key.attempt.task.project.to_string(),
+        worker: key.to_string(),
+        channel: channel as i32,
+        ..SealRequest::default()
+    }
+}
+
+async fn seal(ctx: &LogContext, key: &WorkerKey, request: SealRequest) -> Result<u64, Refused> {
+    let mut failed = 0;
+    loop {
+        let client = AgentClient::new(ctx.client.channels.unary());
+        let answer = retry::retry(RETRY_BACKOFF, || {
+            let (mut client, request) = (client.clone(), request.clone());
+            async move { client.seal(retry::request(request, RPC_TIMEOUT)).await }
+        });
+        let status = match answer.await {
+            Ok(answer) => return Ok(answer.into_inner().sealed_to),
+            Err(status) => status,
+        };
+        match status.code() {
+            Code::NotFound => return Err(Refused::Unknown),
+            Code::FailedPrecondition | Code::AlreadyExists => {
+                tracing::debug!(worker = %key, %status, "a seal does not follow");
+                return Err(Refused::OffsetMismatch);
+            }
+            _ => pause(key, &mut failed, &status).await,
+        }
+    }
+}
+
+/// A log is never given up for an error: whatever is wrong may be put right.
+async fn pause(key: &WorkerKey, failed: &mut u32, status: &Status) {
+    let delay = RETRY_BACKOFF.delay(*failed, rand::random());
+    if matches!(classify(status), Verdict::Final) || *failed > 5 {
+        tracing::warn!(worker = %key, %status, "its log cannot be sealed yet");
+    }
+    *failed += 1;
+    tokio::time::sleep(delay).await;
+}
+
+fn status(error: &TransferError) -> Status {
+    match error {
+        TransferError::Remote { source, .. } => source.clone(),
+        other => Status::unknown(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_says_how_much_of_it_was_dropped() {
+        let record = |offset, cut_bytes| {
+            let data = Bytes::from_static(b"line\n");
+            Record { offset, at_ms: 1, stderr: false, data, cut_bytes }
+        };
+        let mut draft = Draft::new(0);
+        draft.push(&record(0, 7)).expect("a record");
+        draft.push(&record(12, 0)).expect("the next");
+        let part = draft.finish().expect("a segment").expect("there is something in it");
+        assert_eq!((part.to, part.cut_bytes), (17, 7));
+    }
+}

@@ -1,0 +1,479 @@
+//! A digest over all that lies at a path of the host.
+//!
+//! Each folder is read by its open descriptor and in the order of its names, so that the walk holds no more than the
+//! names on the way to where it is, and a folder that is replaced meanwhile leads it nowhere else.
+
+use std::ffi::{CString, OsStr};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use nix::dir::Dir;
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat, readlinkat};
+use nix::libc::{S_IFDIR, S_IFLNK, S_IFREG};
+use nix::sys::stat::Mode;
+use runyard_types::Digest;
+use rustix::fs::CWD;
+
+use super::entries::Entry;
+use super::network_fs;
+
+/// Folders within each other; each is held open while the walk is below it.
+const DEPTH_MAX: usize = 128;
+/// Names that the walk holds at one time.
+const NAMES_MAX: usize = 1_000_000;
+/// Names of a folder that are looked at together, by eight threads at most.
+const TOGETHER: usize = 256;
+/// Bytes of a file that are read at once.
+const READ_BYTES: usize = 1 << 20;
+/// Raised when equal files would get another digest.
+const CONTEXT: &str = "runyard mount survey 1";
+
+const FOLDER: OFlag =
+    OFlag::O_RDONLY.union(OFlag::O_CLOEXEC).union(OFlag::O_NOFOLLOW).union(OFlag::O_DIRECTORY);
+/// Opening waits for nothing, whatever has taken the file's place.
+const REGULAR: OFlag = OFlag::O_RDONLY
+    .union(OFlag::O_CLOEXEC)
+    .union(OFlag::O_NOFOLLOW)
+    .union(OFlag::O_NONBLOCK)
+    .union(OFlag::O_NOCTTY);
+
+/// What lies at a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) digest: Digest,
+    /// All of it lies on file servers, where other hosts see the same.
+    pub(crate) shared: bool,
+}
+
+/// How far a walk is.
+#[derive(Debug, Default)]
+pub(crate) struct Seen {
+    /// Files, folders and links.
+    pub(crate) files: AtomicU64,
+    /// Read of files.
+    pub(crate) bytes: AtomicU64,
+}
+
+/// Why there is no digest.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WalkError {
+    #[error("`{}` cannot be read", path.display())]
+    Unreadable {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    /// What it leads to may change without a trace in the mount.
+    #[error(
+        "`{}` is a link out of it, to `{}`, where no change would be seen: mount a folder that holds both",
+        link.display(), to.display()
+    )]
+    LeadsOut { link: PathBuf, to: PathBuf },
+    #[error("`{}` was written to meanwhile", path.display())]
+    Changing { path: PathBuf },
+    #[error("`{}` holds {what}", path.display())]
+    TooLarge { path: PathBuf, what: &'static str },
+    #[error("nobody waits for it any more")]
+    Unwanted,
+}
+
+/// What lies at `root`, a real path. The digest is over each entry's path below it, its kind, and of a file size and
+/// time of change, or with `content` its bytes. A link counts by what it says. `wanted` is asked all the time.
+pub(super) fn find(
+    root: &Path,
+    content: bool,
+    seen: &Seen,
+    wanted: &dyn Fn() -> bool,
+) -> Result<Finding, WalkError> {
+    let buffer = vec![0; if content { READ_BYTES } else { 0 }];
+    let hash = blake3::Hasher::new_derive_key(CONTEXT);
+    let (shared, device) = (network_fs::has(root), (0, 0));
+    let mut walk = Walk { root, content, seen, wanted, hash, buffer, names: 0, shared, device };
+    let now = Entry::at(CWD, root).map_err(|error| walk.unreadable(Path::new(""), error))?;
+    walk.device = now.device;
+    if now.kind == S_IFDIR {
+        let top = Dir::open(root, FOLDER, Mode::empty());
+        let top = top.map_err(|errno| walk.unreadable(Path::new(""), errno))?;
+        walk.all(top)?;
+    } else {
+        // By the folder that it lies in, as any other file.
+        let parent = root.parent().unwrap_or(Path::new("/"));
+        let folder = Dir::open(parent, FOLDER, Mode::empty());
+        let folder = folder.map_err(|errno| walk.unreadable(Path::new(""), errno))?;
+        let name = CString::new(root.file_name().unwrap_or_default().as_bytes());
+        walk.entry(&folder, &name.unwrap_or_default(), Ok(now), Path::new(""))?;
+    }
+    let digest = Digest::from_bytes(*walk.hash.finalize().as_bytes());
+    Ok(Finding { digest, shared: walk.shared })
+}
+
+struct Walk<'a> {
+    root: &'a Path,
+    content: bool,
+    seen: &'a Seen,
+    wanted: &'a dyn Fn() -> bool,
+    hash: blake3::Hasher,
+    buffer: Vec<u8>,
+    /// Held now.
+    names: usize,
+    /// All that was seen lies on file servers.
+    shared: bool,
+    /// Of the folder that was looked at last.
+    device: (u32, u32),
+}
+
+/// A folder that the walk is in, with what it has yet to look at.
+struct Folder {
+    dir: Dir,
+    path: PathBuf,
+    count: usize,
+    names: std::vec::IntoIter<CString>,
+    /// The next of them, with what they are.
+    next: std::vec::IntoIter<(CString, io::Result<Entry>)>,
+}
+
+impl Folder {
+    fn next(&mut self) -> Option<(CString, io::Result<Entry>)> {
+        if self.next.len() == 0 {
+            let names: Vec<_> = self.names.by_ref().take(TOGETHER).collect();
+            let entries = Entry::all(self.dir.as_fd(), &names);
+            self.next = names.into_iter().zip(entries).collect::<Vec<_>>().into_iter();
+        }
+        self.next.next()
+    }
+}
+
+impl Walk<'_> {
+    /// All below a folder; the stack is ours, not the thread's.
+    fn all(&mut self, top: Dir) -> Result<(), WalkError> {
+        let mut open = vec![self.list(top, PathBuf::new())?];
+        while let Some(folder) = open.last_mut() {
+            let Some((name, now)) = folder.next() else {
+                self.names -= folder.count;
+                open.pop();
+                continue;
+            };
+            let path = folder.path.join(OsStr::from_bytes(name.to_bytes()));
+            if let Some(below) = self.entry(&folder.dir, &name, now, &path)? {
+                if open.len() >= DEPTH_MAX {
+                    let what = "folders nested too deeply";
+                    return Err(WalkError::TooLarge { path: self.root.join(path), what });
+                }
+                open.push(self.list(below, path)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// The names in a folder, in their order.
+    fn list(&mut self, mut dir: Dir, path: PathBuf) -> Result<Folder, WalkError> {
+        let mut names = Vec::new();
+        for entry in dir.iter() {
+            let entry = entry.map_err(|errno| self.unreadable(&path, errno))?;
+            let name = entry.file_name();
+            if !matches!(name.to_bytes(), b"." | b"..") {
+                names.push(name.to_owned());
+            }
+            if self.names + names.len() > NAMES_MAX {
+                let what = "too many files";
+                return Err(WalkError::TooLarge { path: self.root.join(path), what });
+            }
+            if names.len() % 1024 == 0 {
+                self.check()?;
+            }
+        }
+        names.sort_unstable();
+        self.names += names.len();
+        let (count, next) = (names.len(), Vec::new().into_iter());
+        Ok(Folder { dir, path, count, names: names.into_iter(), next })
+    }
+
+    /// Takes one entry in; a folder is returned open.
+    fn entry(
+        &mut self,
+        dir: &Dir,
+        name: &CString,
+        now: io::Result<Entry>,
+        path: &Path,
+    ) -> Result<Option<Dir>, WalkError> {
+        self.check()?;
+        self.seen.files.fetch_add(1, Ordering::Relaxed);
+        let now = now.map_err(|error| self.unreadable(path, error))?;
+        self.field(path.as_os_str().as_bytes());
+        self.hash.update(&now.kind.to_le_bytes());
+        match now.kind {
+            S_IFDIR => {
+                let below = Dir::openat(dir, name.as_c_str(), FOLDER, Mode::empty());
+                let below = below.map_err(|errno| self.unreadable(path, errno))?;
+                // Another file system may be mounted there.
+                if self.shared && now.device != self.device {
+                    (self.shared, self.device) = (network_fs::has_open(&below), now.device);
+                }
+                return Ok(Some(below));
+            }
+            S_IFLNK => {
+                let target = readlinkat(dir, name.as_c_str());
+                let target = target.map_err(|errno| self.unreadable(path, errno))?;
+                self.stays_inside(path)?;
+                self.field(target.as_bytes());
+            }
+            S_IFREG if self.content => self.bytes(dir, name, path)?,
+            S_IFREG => {
+                let (seconds, nanoseconds) = now.written;
+                self.hash.update(&now.size.to_le_bytes());
+                self.hash.update(&seconds.to_le_bytes());
+                self.hash.update(&u64::from(nanoseconds).to_le_bytes());
+            }
+            // Pipes, sockets and devices hold nothing by themselves.
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    /// The bytes of a file, which must not change meanwhile.
+    fn bytes(&mut self, dir: &Dir, name: &CString, path: &Path) -> Result<(), WalkError> {
+        let opened = openat(dir, name.as_c_str(), REGULAR, Mode::empty());
+        let mut file = File::from(opened.map_err(|errno| self.unreadable(path, errno))?);
+        let before = Entry::of(&file).map_err(|error| self.unreadable(path, error))?;
+        let mut hash = blake3::Hasher::new();
+        let mut size = 0_u64;
+        loop {
+            self.check()?;
+            let got = match file.read(&mut self.buffer) {
+                Ok(0) => break,
+                Ok(got) => got,
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(source) => {
+                    return Err(WalkError::Unreadable { path: self.root.join(path), source });
+                }
+            };
+            hash.update(&self.buffer[..got]);
+            size += got as u64;
+            self.seen.bytes.fetch_add(got as u64, Ordering::Relaxed);
+        }
+        let after = Entry::of(&file).map_err(|error| self.unreadable(path, error))?;
+        if before != after || after.size != size {
+            return Err(WalkError::Changing { path: self.root.join(path) });
+        }
+        self.hash.update(hash.finalize().as_bytes());
+        Ok(())
+    }
+
+    /// Refuses a link to something that this walk does not see. One that leads nowhere is only what it says.
+    fn stays_inside(&self, path: &Path) -> Result<(), WalkError> {
+        let link = self.root.join(path);
+        match link.canonicalize() {
+            Ok(real) if real.starts_with(self.root) => Ok(()),
+            Ok(to) => Err(WalkError::LeadsOut { link, to }),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Err(error) if error.raw_os_error() == Some(Errno::ELOOP as i32) => Ok(()),
+            Err(source) => Err(WalkError::Unreadable { path: link, source }),
+        }
+    }
+
+    fn check(&self) -> Result<(), WalkError> {
+        if (self.wanted)() { Ok(()) } else { Err(WalkError::Unwanted) }
+    }
+
+    /// Bytes of any length, so that where they end is part of the digest.
+    fn field(&mut self, bytes: &[u8]) {
+        self.hash.update(&(bytes.len() as u64).to_le_bytes());
+        self.hash.update(bytes);
+    }
+
+    fn unreadable(&self, path: &Path, source: impl Into<io::Error>) -> WalkError {
+        let path = match path.as_os_str().is_empty() {
+            true => self.root.to_owned(),
+            false => self.root.join(path),
+        };
+        WalkError::Unreadable { path, source: source.into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+    use std::time::{Duration, SystemTime};
+
+    use nix::unistd::{Uid, setfsuid};
+
+    use super::*;
+
+    /// A folder with two files and one in a folder of its own, written in this order or the other, all of one time.
+    fn folder(backwards: bool) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut files = [("a.csv", "1,2\n"), ("b.csv", "3\n"), ("deep/er/c.csv", "")];
+        if backwards {
+            files.reverse();
+        }
+        for (name, text) in files {
+            let path = dir.path().join(name);
+            fs_err::create_dir_all(path.parent().expect("a parent")).expect("made");
+            fs_err::write(&path, text).expect("written");
+            touch(&path, 1_000);
+        }
+        dir
+    }
+
+    fn touch(path: &Path, second: u64) {
+        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
+        let file = File::options().write(true).open(path).expect("opened");
+        file.set_modified(time).expect("touched");
+    }
+
+    fn looked(root: &Path, content: bool) -> Result<Digest, WalkError> {
+        let root = root.canonicalize().expect("it is there");
+        find(&root, content, &Seen::default(), &|| true).map(|found| found.digest)
+    }
+
+    /// By the listing, and by the content.
+    fn both(root: &Path) -> [Digest; 2] {
+        [false, true].map(|content| looked(root, content).expect("a digest"))
+    }
+
+    #[test]
+    fn what_is_the_same_has_one_digest_wherever_it_lies_and_in_whatever_order_it_came() {
+        let (one, other) = (folder(false), folder(true));
+        assert_eq!(both(one.path()), both(other.path()));
+        let [listed, read] = both(one.path());
+        assert_ne!(listed, read);
+        // A single file, too.
+        assert_eq!(both(&one.path().join("a.csv")), both(&other.path().join("a.csv")));
+        assert_ne!(both(&one.path().join("a.csv")), both(&one.path().join("b.csv")));
+    }
+
+    #[test]
+    fn every_change_counts_and_a_new_time_alone_only_in_the_listing() {
+        type Change = fn(&Path);
+        let changes: [(&str, Change, [bool; 2]); 7] = [
+            ("a time", |root| touch(&root.join("a.csv"), 1_001), [true, false]),
+            (
+                "bytes, at the same time",
+                |root| {
+                    fs_err::write(root.join("a.csv"), "2,1\n").expect("written");
+                    touch(&root.join("a.csv"), 1_000);
+                },
+                [false, true],
+            ),
+            (
+                "a size",
+                |root| {
+                    fs_err::write(root.join("a.csv"), "1,2\n\n").expect("written");
+                    touch(&root.join("a.csv"), 1_000);
+                },
+                [true, true],
+            ),
+            (
+                "a name",
+                |root| fs_err::rename(root.join("a.csv"), root.join("a2.csv")).expect("renamed"),
+                [true, true],
+            ),
+            (
+                "a place",
+                |root| fs_err::rename(root.join("a.csv"), root.join("deep/a.csv")).expect("moved"),
+                [true, true],
+            ),
+            (
+                "an empty folder",
+                |root| fs_err::create_dir(root.join("new")).expect("made"),
+                [true, true],
+            ),
+            (
+                "a link for a file",
+                |root| {
+                    fs_err::remove_file(root.join("b.csv")).expect("removed");
+                    symlink("a.csv", root.join("b.csv")).expect("linked");
+                },
+                [true, true],
+            ),
+        ];
+        for (what, change, counts) in changes {
+            let dir = folder(false);
+            let before = both(dir.path());
+            change(dir.path());
+            let after = both(dir.path());
+            assert_eq!([before[0] != after[0], before[1] != after[1]], counts, "{what}");
+        }
+    }
+
+    #[test]
+    fn links_count_by_what_they_say_and_may_not_lead_out() {
+        let (dir, outside) = (folder(false), folder(false));
+        let link = dir.path().join("link");
+        let mut seen = Vec::new();
+        for target in ["a.csv", "b.csv", "deep", "nowhere", "link"] {
+            symlink(target, &link).expect("linked");
+            seen.push(looked(dir.path(), false).expect(target));
+            fs_err::remove_file(&link).expect("removed");
+        }
+        seen.dedup();
+        assert_eq!(seen.len(), 5);
+        symlink(outside.path(), &link).expect("linked");
+        let refused = looked(dir.path(), false).expect_err("it leads out");
+        assert!(matches!(refused, WalkError::LeadsOut { .. }), "{refused}");
+        // Of a mount that holds both it is a part like any other.
+        let above = tempfile::tempdir().expect("a folder");
+        fs_err::create_dir(above.path().join("x")).expect("made");
+        fs_err::create_dir(above.path().join("y")).expect("made");
+        symlink("../y", above.path().join("x/link")).expect("linked");
+        looked(above.path(), false).expect("it stays inside");
+    }
+
+    #[test]
+    fn what_cannot_be_read_or_is_no_longer_wanted_has_no_digest() {
+        let dir = folder(false);
+        let mode = |path: &Path, bits| {
+            let mode = std::fs::Permissions::from_mode(bits);
+            fs_err::set_permissions(path, mode).expect("changed");
+        };
+        mode(dir.path(), 0o755);
+        mode(&dir.path().join("deep"), 0o000);
+        let root = dir.path().to_owned();
+        // Root reads everything; a thread that opens files as somebody else does not.
+        let looked = std::thread::spawn(move || {
+            if Uid::effective().is_root() {
+                setfsuid(Uid::from_raw(65_534));
+            }
+            looked(&root, false)
+        });
+        let refused = looked.join().expect("no panic").expect_err("it is closed");
+        mode(&dir.path().join("deep"), 0o755);
+        assert!(refused.to_string().contains("deep` cannot be read"), "{refused}");
+        let unwanted = find(dir.path(), false, &Seen::default(), &|| false);
+        assert!(matches!(unwanted, Err(WalkError::Unwanted)), "{unwanted:?}");
+    }
+
+    #[test]
+    fn each_of_many_files_counts_in_its_place() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = |number: usize| dir.path().join(format!("{number:05}"));
+        let count = TOGETHER + 300;
+        for number in 0..count {
+            fs_err::write(path(number), "").expect("written");
+            touch(&path(number), 1_000);
+        }
+        let mut seen = std::collections::BTreeSet::new();
+        seen.insert(looked(dir.path(), false).expect("a digest"));
+        for number in [0, 100, TOGETHER - 1, TOGETHER, count - 1] {
+            touch(&path(number), 1_001);
+            assert!(seen.insert(looked(dir.path(), false).expect("a digest")), "{number}");
+            touch(&path(number), 1_000);
+            assert!(!seen.insert(looked(dir.path(), false).expect("a digest")), "{number}");
+        }
+    }
+
+    #[test]
+    fn a_pipe_is_not_waited_for() {
+        let dir = folder(false);
+        let before = both(dir.path());
+        let pipe = dir.path().join("pipe");
+        nix::unistd::mkfifo(&pipe, Mode::S_IRWXU).expect("made");
+        let after = both(dir.path());
+        assert!(before[0] != after[0] && before[1] != after[1]);
+    }
+}

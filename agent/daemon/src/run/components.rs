@@ -1,0 +1,191 @@
+//! Builds the context of each subsystem from the agent's shared components.
+
+use std::sync::Arc;
+
+use runyard_devices::Devices;
+use runyard_gateway::Gateway;
+use tokio::sync::{Notify, watch};
+
+use crate::cache::CacheContext;
+use crate::client::CoordinatorClient;
+use crate::config::Config;
+use crate::diagnostics::DiagnosticsContext;
+use crate::exec::ExecContext;
+use crate::health::metrics::MetricsContext;
+use crate::inbox::ReconcilerInbox;
+use crate::logs::{LogContext, TailContext};
+use crate::mounts::Surveys;
+use crate::outbox::Board;
+use crate::session::renewal::RenewalContext;
+use crate::session::{HeartbeatContext, RequestHandlers, SessionContext};
+use crate::state_dir::Paths;
+use crate::stores::LocalStores;
+use crate::tasks::{TaskSpawner, Turns};
+use crate::upgrade::{self, UpgradeContext};
+use crate::worker::{DeviceUsageRecorder, ProcessHost, WorkerContext, WorkerRegistry};
+
+/// The long-lived components of a running agent. Only startup and shutdown see all of them; each
+/// subsystem gets a context with the ones that it uses.
+pub(super) struct Components {
+    pub(super) config: Arc<Config>,
+    pub(super) paths: Paths,
+    pub(super) host: Arc<ProcessHost>,
+    pub(super) stores: Arc<LocalStores>,
+    pub(super) devices: Arc<Devices>,
+    pub(super) gateway: Option<Arc<Gateway>>,
+    pub(super) mount_scanner: Arc<Surveys>,
+    pub(super) registry: Arc<WorkerRegistry>,
+    pub(super) outbox: Arc<Board>,
+    pub(super) inbox: ReconcilerInbox,
+    pub(super) client: Arc<CoordinatorClient>,
+    pub(super) tasks: TaskSpawner,
+    pub(super) watchdog: Turns,
+}
+
+impl Components {
+    pub(super) fn worker_context(&self) -> Arc<WorkerContext> {
+        Arc::new(WorkerContext {
+            config: self.config.clone(),
+            paths: self.paths.clone(),
+            host: self.host.clone(),
+            stores: self.stores.clone(),
+            devices: self.devices.clone(),
+            mount_scanner: self.mount_scanner.clone(),
+            registry: self.registry.clone(),
+            outbox: self.outbox.clone(),
+            inbox: self.inbox.clone(),
+            client: self.client.clone(),
+            tasks: self.tasks.clone(),
+        })
+    }
+
+    pub(super) fn log_context(&self) -> Arc<LogContext> {
+        Arc::new(LogContext {
+            paths: self.paths.clone(),
+            outbox: self.outbox.clone(),
+            client: self.client.clone(),
+            stop: self.tasks.stop.clone(),
+        })
+    }
+
+    pub(super) fn cache_context(&self) -> Arc<CacheContext> {
+        Arc::new(CacheContext {
+            paths: self.paths.clone(),
+            stores: self.stores.clone(),
+            registry: self.registry.clone(),
+            bytes_max: self.config.cache_bytes,
+            age_max: self.config.cache_age,
+        })
+    }
+
+    pub(super) fn metrics_context(&self) -> Arc<MetricsContext> {
+        Arc::new(MetricsContext {
+            node: self.config.node.clone(),
+            state_dir: self.paths.root.clone(),
+            devices: self.devices.clone(),
+            outbox: self.outbox.clone(),
+            connected: self.client.connected.subscribe(),
+        })
+    }
+
+    pub(super) fn renewal_context(&self) -> Arc<RenewalContext> {
+        Arc::new(RenewalContext { paths: self.paths.clone(), client: self.client.clone() })
+    }
+
+    /// Creates the upgrade status too, so call it only once.
+    pub(super) fn upgrade_context(&self) -> Arc<UpgradeContext> {
+        Arc::new(UpgradeContext {
+            paths: self.paths.clone(),
+            installer: self.config.upgrades.clone(),
+            status: watch::Sender::new(upgrade::load_status(&self.paths)),
+            client: self.client.clone(),
+            tasks: self.tasks.clone(),
+        })
+    }
+
+    pub(super) fn heartbeat_context(
+        &self,
+        heartbeat_now: Arc<Notify>,
+        session_rejected: Arc<Notify>,
+    ) -> Arc<HeartbeatContext> {
+        Arc::new(HeartbeatContext {
+            node: self.config.node.clone(),
+            state_dir: self.paths.root.clone(),
+            watchdog: self.watchdog.clone(),
+            inbox: self.inbox.clone(),
+            heartbeat_now,
+            session_rejected,
+            stop: self.tasks.stop.clone(),
+        })
+    }
+
+    pub(super) fn device_usage_recorder(&self) -> DeviceUsageRecorder {
+        DeviceUsageRecorder {
+            paths: self.paths.clone(),
+            devices: self.devices.clone(),
+            registry: self.registry.clone(),
+        }
+    }
+
+    pub(super) fn session_context(&self) -> SessionContext {
+        SessionContext {
+            config: self.config.clone(),
+            paths: self.paths.clone(),
+            host: self.host.clone(),
+            containers: self.stores.containers.clone(),
+            devices: self.devices.clone(),
+            gateway: self.gateway.clone(),
+            registry: self.registry.clone(),
+            outbox: self.outbox.clone(),
+            inbox: self.inbox.clone(),
+            client: self.client.clone(),
+        }
+    }
+
+    pub(super) fn request_handlers(&self, upgrade: Arc<UpgradeContext>) -> RequestHandlers {
+        RequestHandlers {
+            tasks: self.tasks.clone(),
+            client: self.client.clone(),
+            tail: self.tail_context(),
+            diagnostics: self.diagnostics_context(),
+            cache: self.cache_context(),
+            exec: self.exec_context(),
+            upgrade,
+            renewal: self.renewal_context(),
+            containers: self.stores.containers.clone(),
+            mount_scanner: self.mount_scanner.clone(),
+            stage_users: self.config.stage_users.clone(),
+        }
+    }
+
+    fn tail_context(&self) -> Arc<TailContext> {
+        Arc::new(TailContext {
+            paths: self.paths.clone(),
+            registry: self.registry.clone(),
+            agent_log: self.config.log.clone(),
+            client: self.client.clone(),
+        })
+    }
+
+    fn diagnostics_context(&self) -> Arc<DiagnosticsContext> {
+        Arc::new(DiagnosticsContext {
+            config: self.config.clone(),
+            paths: self.paths.clone(),
+            host: self.host.clone(),
+            containers: self.stores.containers.clone(),
+            devices: self.devices.clone(),
+            client: self.client.clone(),
+        })
+    }
+
+    fn exec_context(&self) -> Arc<ExecContext> {
+        Arc::new(ExecContext {
+            node: self.config.node.clone(),
+            paths: self.paths.clone(),
+            host: self.host.clone(),
+            containers: self.stores.containers.clone(),
+            registry: self.registry.clone(),
+            client: self.client.clone(),
+        })
+    }
+}

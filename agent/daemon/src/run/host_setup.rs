@@ -1,0 +1,100 @@
+//! The blocking part of the agent's start: cgroups, isolation, devices and stores.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use runyard_blobs::Cache;
+use runyard_devices::Devices;
+use runyard_runtime::cgroup::Layout;
+use runyard_runtime::environment::Environments;
+use runyard_runtime::{Isolation, Launcher, Spares};
+
+use crate::config::Config;
+use crate::containers::Containers;
+use crate::error::AgentError;
+use crate::session::Inventory;
+use crate::state_dir::{Paths, open_to};
+use crate::worker::{ProcessHost, SpareSpaces};
+
+/// What of the host is opened by calls that block.
+pub(super) struct Host {
+    pub(super) processes: ProcessHost,
+    pub(super) file_cache: Arc<Cache>,
+    pub(super) environments: Environments,
+    pub(super) containers: Containers,
+    pub(super) devices: Arc<Devices>,
+    pub(super) inventory: Inventory,
+}
+
+impl Host {
+    pub(super) fn open(config: &Config, paths: &Paths) -> Result<Self, AgentError> {
+        // Before anything is started that would have to move as well.
+        let cgroups = match &config.workers_cgroup {
+            Some(beside) => Layout::detect_beside(beside),
+            None => Layout::detect(),
+        };
+        // Both are slow to answer; the rest is looked at meanwhile.
+        let containers = Containers::begin();
+        let mut devices = runyard_devices::Config::from_environment(config.node.as_str());
+        devices.simulated = config.simulated_devices;
+        devices.records = Some(paths.devices());
+        if let Some(exe) = &config.exe {
+            devices.exe.clone_from(exe);
+        }
+        let devices = Devices::begin(&devices)?;
+        let launcher = match &config.exe {
+            Some(exe) => Launcher::new(exe)?,
+            None => Launcher::from_this_binary()?,
+        };
+        if let Some(cgroup) = &cgroups.shims
+            && let Err(error) = launcher.live_in(cgroup)
+        {
+            tracing::warn!(%error, cgroup = %cgroup.display(), "shims stay in the agent's cgroup");
+        }
+        let probe: PathBuf = paths.root.join("probe");
+        let _ = fs_err::remove_dir_all(&probe);
+        fs_err::create_dir(&probe).map_err(AgentError::io("make the folder", &probe))?;
+        let isolation = Isolation::probe_with(&launcher, &probe, cgroups)?;
+        let users = &config.stage_users;
+        if users.has_accounts() {
+            open_to(paths, users).map_err(AgentError::io("open to stages", &paths.root))?;
+        }
+        for account in users.accounts() {
+            let path = paths.spaces();
+            let refused = Isolation::probe_user(&launcher, &probe, &account.user, &path)?;
+            if let Some(why) = refused {
+                return Err(AgentError::StageUser { user: account.name.clone(), why, path });
+            }
+        }
+        if isolation.root && users.others.is_none() {
+            tracing::warn!("stages run as root; --stage-user NAME gives them a user of their own");
+        }
+        let _ = fs_err::remove_dir_all(&probe);
+        if !isolation.missing.is_empty() {
+            tracing::info!(missing = isolation.missing.join("; "), "isolation");
+        }
+        let (shims, spaces) = (paths.workers(), paths.spaces());
+        Ok(Self {
+            processes: ProcessHost {
+                launcher,
+                shim_pool: Spares::open(&shims).map_err(AgentError::io("look into", &shims))?,
+                workspace_pool: SpareSpaces::open(&spaces, users.has_accounts())
+                    .map_err(AgentError::io("look into", &spaces))?,
+                isolation,
+            },
+            file_cache: Cache::open(&paths.cached_files(), config.cache_bytes)?,
+            environments: environments(config, paths)?,
+            containers,
+            devices: Arc::new(devices),
+            inventory: Inventory::detect(config),
+        })
+    }
+}
+
+/// The folder by its real path: a stage with a `/tmp` of its own sees no link that lies in the host's.
+fn environments(config: &Config, paths: &Paths) -> Result<Environments, AgentError> {
+    let dir = config.environments.clone().unwrap_or_else(|| paths.environments());
+    fs_err::create_dir_all(&dir).map_err(AgentError::io("make the folder", &dir))?;
+    let dir = dir.canonicalize().map_err(AgentError::io("open the folder", &dir))?;
+    Ok(Environments::new(dir))
+}

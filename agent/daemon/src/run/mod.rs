@@ -1,0 +1,307 @@
+//! Putting the parts together, and taking them down.
+
+mod components;
+mod host_setup;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use runyard_agent_core::{Core, Found, Input};
+use runyard_devices::{Devices, FIRST_LOOK_WITHIN};
+use runyard_gateway::{Gateway, Options};
+use runyard_runtime::container::Visitors;
+use runyard_transport::Target;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use components::Components;
+use host_setup::Host;
+
+use crate::cache::{self, CacheContext};
+use crate::client::CoordinatorClient;
+use crate::config::Config;
+use crate::config::Phase;
+use crate::containers::{self, Containers, Images};
+use crate::error::AgentError;
+use crate::health::Room;
+use crate::health::metrics;
+use crate::inbox::ReconcilerInbox;
+use crate::mounts::Surveys;
+use crate::outbox::Board;
+use crate::reconciler::{self, Reconciler};
+use crate::session::Inventory;
+use crate::session::{Joined, Session, drain, renewal};
+use crate::state_dir::{Memory, StateDir};
+use crate::stores::LocalStores;
+use crate::tasks::TaskSpawner;
+use crate::upgrade::{self, UpgradeContext};
+use crate::worker::{self, Syncs, WorkerContext, WorkerRegistry};
+use crate::{gpus, health, session};
+
+/// Time for what is under way to notice the stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for answers that the gateway passes on to come to their end. Nobody new is answered meanwhile.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the start waits for the last processes of who was in a container.
+const EXEC_KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Where workers ran on, the group waits to hear of them: what the GPU driver and the engine of containers say within this is
+/// told with them, and the rest later.
+const PROBE_TIMEOUT_WHEN_ADOPTING: Duration = Duration::from_secs(1);
+/// Between looks for what nobody has asked for in a day.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Runs an agent until `stop`. Its workers run on then, and are adopted by the next start.
+///
+/// # Errors
+/// Only what keeps it from starting: a folder that another agent uses, a refused token, a binary
+/// that can't be a shim. Once it runs, an unreachable group is waited for.
+pub async fn run(mut config: Config, stop: CancellationToken) -> Result<(), AgentError> {
+    let dir = StateDir::open(&config.state_dir)?;
+    let paths = dir.paths.clone();
+    let mut memory = Memory::load(&paths)?;
+    memory.stage_users = config.stage_users.names();
+    let Joined { identity, addresses } = tokio::select! {
+        // Cancel-safe: a token that was sent may be used up; the stop was asked for.
+        joined = session::identity(&config, &paths, &mut memory) => joined?,
+        () = stop.cancelled() => return Ok(()),
+        () = config.leave.cancelled() => return Ok(()),
+    };
+    memory.save(&paths)?;
+    if config.address.is_none() {
+        config.address = Some(session::own_address(&addresses));
+    }
+    let target = Target::agent(&addresses, &identity)?;
+    let host = blocking({
+        let (config, paths) = (config.clone(), paths.clone());
+        move || Host::open(&config, &paths)
+    })
+    .await?;
+    let gateway = match config.gateway {
+        Some(address) => Some(Gateway::start(Options::new(address, paths.gateway())).await?),
+        None => None,
+    };
+    let scraped = match config.metrics {
+        Some(address) => Some(metrics::listen(address).await?),
+        None => None,
+    };
+    let (inbox, inputs) = ReconcilerInbox::channel();
+    let core = Core::new(paths.load_position());
+    let (tasks, watchdog) = TaskSpawner::start(stop.child_token())
+        .map_err(AgentError::io("start the control thread of", &paths.root))?;
+    let agent = Components {
+        registry: Arc::new(WorkerRegistry::new(memory.agent.clone(), &paths, tasks.stop.clone())?),
+        host: Arc::new(host.processes),
+        stores: Arc::new(LocalStores {
+            files: host.file_cache,
+            environments: host.environments,
+            containers: Arc::new(host.containers),
+            images: Arc::new(Images::open(paths.images())),
+        }),
+        devices: host.devices,
+        gateway: gateway.map(Arc::new),
+        mount_scanner: Arc::new(Surveys::new(config.mounts.clone())),
+        outbox: Arc::default(),
+        inbox,
+        client: Arc::new(CoordinatorClient::new(&target)),
+        tasks,
+        watchdog,
+        config: Arc::new(config),
+        paths,
+    };
+    let (workers, upgrades) = (agent.worker_context(), agent.upgrade_context());
+    let found = blocking({
+        let workers = workers.clone();
+        move || adopt_workers(&workers)
+    })
+    .await?;
+    blocking({
+        let (containers, devices) = (agent.stores.containers.clone(), agent.devices.clone());
+        let adopts = !found.is_empty();
+        move || wait_for_probes(&containers, &devices, adopts)
+    })
+    .await?;
+    tracing::info!(workers = found.len(), node = %agent.config.node, "agent started");
+    // The first hello names them all: what it leaves out the group takes for gone.
+    for one in &found {
+        agent.outbox.update_later(&one.key, |_| {});
+    }
+    let Components { config, paths, registry, tasks, .. } = &agent;
+    if let Some(listener) = scraped {
+        tasks.spawn_io("metrics", metrics::serve(agent.metrics_context(), tasks.clone(), listener));
+    }
+    tasks.spawn("containers", worker::remove_stray_containers(registry.clone(), paths.clone()));
+    tasks.spawn("engine", containers::poll_for_engine(agent.stores.containers.clone()));
+    let (cleanup_tx, cleanup_rx) = mpsc::unbounded_channel();
+    tasks.spawn("removal", worker::clean_up_directories(workers.clone(), cleanup_rx));
+    let renewals = renewal::renew_periodically(agent.renewal_context(), target.clone(), identity);
+    tasks.spawn("renewal", renewals);
+    let heartbeat_now = Arc::new(Notify::new());
+    let reconciler = Reconciler {
+        workers,
+        logs: agent.log_context(),
+        sync_batcher: Arc::new(Syncs::new(config.sync, &paths.root)),
+        cleanup_tx,
+        heartbeat_now: heartbeat_now.clone(),
+    };
+    tasks.spawn("reconciler", reconciler::run(reconciler, core, found, inputs));
+    tasks.spawn("signals", watch_workers(registry.clone()));
+    start_session(&agent, upgrades, heartbeat_now, target, memory, host.inventory)?;
+    tasks.spawn("phase", publish_phase(agent.client.connected.subscribe(), config.phase.clone()));
+    tasks.spawn(
+        "leave",
+        drain::stop_when_drained(config.leave.clone(), registry.clone(), stop.clone()),
+    );
+    stop.cancelled().await;
+    shut_down(&agent).await;
+    drop(dir);
+    Ok(())
+}
+
+/// Finds the workers that an earlier agent process left. Blocks.
+fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<Found>, AgentError> {
+    // Whoever was in a container has lost his connection with the agent before.
+    // A process that is stuck in the kernel may hold up whoever looks at it: the workers don't wait for that.
+    let (done, looked) = std::sync::mpsc::channel::<()>();
+    let agent = ctx.registry.agent_id.clone();
+    std::thread::spawn(move || {
+        Visitors::of(&agent).signal(Signal::SIGKILL);
+        drop(done);
+    });
+    let _ = looked.recv_timeout(EXEC_KILL_TIMEOUT);
+    let path = ctx.paths.spaces();
+    worker::scan(ctx).map_err(AgentError::io("look for workers in", &path))
+}
+
+/// Waits for what was begun to be looked at with the agent. It is slow to answer, or hangs.
+fn wait_for_probes(
+    containers: &Containers,
+    devices: &Devices,
+    adopts: bool,
+) -> Result<(), AgentError> {
+    let within = |most: Duration| if adopts { PROBE_TIMEOUT_WHEN_ADOPTING } else { most };
+    let begun = Instant::now();
+    containers.wait_for_first_probe(within(containers::FIRST_PROBE_TIMEOUT));
+    let left = within(FIRST_LOOK_WITHIN).saturating_sub(begun.elapsed());
+    Ok(devices.first_look(left)?)
+}
+
+/// Starts the heartbeat thread, the monitors whose results the session reports, and the session.
+fn start_session(
+    agent: &Components,
+    upgrades: Arc<UpgradeContext>,
+    heartbeat_now: Arc<Notify>,
+    target: Target,
+    memory: Memory,
+    inventory: Inventory,
+) -> Result<(), AgentError> {
+    let Components { devices, outbox, tasks, .. } = agent;
+    let session_rejected = Arc::new(Notify::new());
+    let (beats, beats_rx) = watch::channel(None);
+    let heartbeat = agent.heartbeat_context(heartbeat_now, session_rejected.clone());
+    let heartbeat_runtime = session::start_heartbeat(&heartbeat, beats_rx)?;
+    let (gpus_tx, gpus_rx) = watch::channel(Vec::new());
+    let gpu_monitor =
+        health::watch_gpus(devices.clone(), agent.registry.clone(), outbox.clone(), gpus_tx);
+    tasks.spawn("telemetry", gpu_monitor);
+    tasks.spawn("uses", agent.device_usage_recorder().run());
+    let (pressure_tx, pressure) = watch::channel(Room::default());
+    let (disk_tx, disk_rx) = watch::channel(String::new());
+    let cache = agent.cache_context();
+    tasks.spawn(
+        "room",
+        health::watch_pressure(cache.clone(), devices.clone(), disk_rx, pressure_tx),
+    );
+    tasks.spawn("disk", health::watch_disk(agent.paths.root.clone(), disk_tx));
+    if let Some(every) = agent.config.gpu_checks {
+        tasks.spawn("checks", gpus::check_idle_devices(devices.clone(), every));
+    }
+    tasks.spawn("expiry", expire(cache, outbox.clone(), agent.inbox.clone()));
+    upgrade::resume(&upgrades);
+    let session = Session {
+        ctx: agent.session_context(),
+        upgrade: upgrades.status.subscribe(),
+        handlers: agent.request_handlers(upgrades),
+        session_rejected,
+        target,
+        memory,
+        inventory,
+        beats,
+        heartbeat_runtime,
+        devices: gpus_rx,
+        pressure,
+        nonce: rand::random(),
+    };
+    tasks.spawn("session", session::run(session));
+    Ok(())
+}
+
+/// Drains the gateway, saves device usage, and then stops all tasks. Workers keep running.
+async fn shut_down(agent: &Components) {
+    tracing::info!("agent stops; its workers run on");
+    // While the session lasts: a node that is silent for two seconds is unreachable.
+    if let Some(gateway) = &agent.gateway {
+        // Its folder may lie on a disk that hangs.
+        let drained = gateway.shutdown(DRAIN_TIMEOUT);
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT + STOP_TIMEOUT, drained).await;
+    }
+    // From here on it is the next agent that reads the devices.
+    let _ = tokio::time::timeout(STOP_TIMEOUT, agent.device_usage_recorder().save()).await;
+    let TaskSpawner { stop, tracker, .. } = &agent.tasks;
+    stop.cancel();
+    tracker.close();
+    if tokio::time::timeout(STOP_TIMEOUT, tracker.wait()).await.is_err() {
+        tracing::debug!(left = tracker.len(), "tasks outlast the agent");
+    }
+}
+
+async fn watch_workers(registry: Arc<WorkerRegistry>) {
+    if let Err(error) = registry.watcher.run().await {
+        // Workers are looked at every few seconds all the same.
+        tracing::error!(%error, "workers are no longer watched");
+    }
+}
+
+async fn publish_phase(mut connected: watch::Receiver<bool>, phase: watch::Sender<Phase>) {
+    loop {
+        let now = if *connected.borrow_and_update() { Phase::Connected } else { Phase::Alone };
+        phase.send_replace(now);
+        if connected.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Lets go of workers that ended more than a day ago and whose logs nobody takes, and of what is kept for longer, or takes more
+/// room, than it may.
+async fn expire(cache: Arc<CacheContext>, outbox: Arc<Board>, inbox: ReconcilerInbox) {
+    let mut tick = tokio::time::interval(EXPIRY_INTERVAL);
+    loop {
+        tick.tick().await;
+        let one = cache.clone();
+        if let Err(error) = tokio::task::spawn_blocking(move || cache::enforce_limits(&one)).await {
+            tracing::error!(%error, "what is kept could not be held to its limits");
+        }
+        for (key, uid) in cache.registry.released(&outbox) {
+            let paths = cache.paths.clone();
+            let old = task_blocking(move || worker::is_expired(&paths, &uid)).await;
+            if old {
+                inbox.send_input(Input::Expired { key }).await;
+            }
+        }
+    }
+}
+
+async fn task_blocking(work: impl FnOnce() -> bool + Send + 'static) -> bool {
+    tokio::task::spawn_blocking(work).await.unwrap_or(false)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, AgentError> + Send + 'static,
+) -> Result<T, AgentError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(error) => Err(AgentError::Refused(error.to_string())),
+    }
+}

@@ -1,0 +1,171 @@
+//! Heartbeats, from a thread with a runtime of its own, which also serves the connection that they share with the session: so
+//! nothing that keeps the agent busy makes its node look lost.
+//!
+//! An agent that is stuck is another matter: a disk that hangs holds up all the rest of it, and what is placed there never begins.
+//! It sends none, and the group treats its node as any that is silent. What runs there goes on.
+//!
+//! Their answers have the coordinator's time, so that a clock that is wrong is known before it misleads anybody.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_agent_core::Input;
+use runyard_proto::agent::HeartbeatRequest;
+use runyard_proto::agent::agent_client::AgentClient;
+use runyard_runtime::clock;
+use runyard_transport::retry;
+use runyard_types::NodeName;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+
+use crate::error::AgentError;
+use crate::inbox::ReconcilerInbox;
+use crate::tasks::Turns;
+
+const RPC_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// An agent that has done nothing for the time of so many heartbeats, two minutes as a rule, is stuck.
+const STUCK_AFTER: u32 = 60;
+
+/// What a heartbeat says, how often, and where.
+#[derive(Debug, Clone)]
+pub(crate) struct Beat {
+    pub(crate) session: String,
+    pub(crate) every: Duration,
+    pub(crate) channel: Channel,
+}
+
+/// What the heartbeat thread needs.
+#[derive(Debug)]
+pub(crate) struct HeartbeatContext {
+    pub(crate) node: NodeName,
+    /// Named in error messages.
+    pub(crate) state_dir: PathBuf,
+    /// Shows whether the control thread has stalled.
+    pub(crate) watchdog: Turns,
+    pub(crate) inbox: ReconcilerInbox,
+    /// Notified by the reconciler when it wants a heartbeat ahead of schedule.
+    pub(crate) heartbeat_now: Arc<Notify>,
+    /// Notifies the session that the coordinator no longer knows it.
+    pub(crate) session_rejected: Arc<Notify>,
+    pub(crate) stop: CancellationToken,
+}
+
+/// Starts the thread; it ends with the agent. Its runtime serves what is connected there.
+pub(crate) fn start(
+    ctx: &Arc<HeartbeatContext>,
+    beats: watch::Receiver<Option<Beat>>,
+) -> Result<Handle, AgentError> {
+    let failed = || AgentError::io("start the heartbeat of", &ctx.state_dir);
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed())?;
+    let (agent, handle) = (ctx.clone(), runtime.handle().clone());
+    let thread = std::thread::Builder::new().name("heartbeat".into());
+    let beating = move || {
+        runtime.block_on(async {
+            // Cancel-safe: a heartbeat is one of many.
+            tokio::select! {
+                () = beat(&agent, beats) => {}
+                () = agent.stop.cancelled() => {}
+            }
+        });
+    };
+    thread.spawn(beating).map(|_| handle).map_err(failed())
+}
+
+async fn beat(ctx: &HeartbeatContext, mut beats: watch::Receiver<Option<Beat>>) {
+    let node = ctx.node.to_string();
+    let (mut was_stuck, mut ahead_ms) = (false, 0);
+    loop {
+        let Some(beat) = beats.borrow_and_update().clone() else {
+            if beats.changed().await.is_err() {
+                return;
+            }
+            continue;
+        };
+        let every = beat.every;
+        let is_stuck = ctx.watchdog.since_last_tick() >= every * STUCK_AFTER;
+        if is_stuck != std::mem::replace(&mut was_stuck, is_stuck) {
+            match is_stuck {
+                true => tracing::error!(
+                    state_dir = %ctx.state_dir.display(),
+                    "the agent is stuck, as when the disk of its state directory hangs; its workers run on, and nothing new comes until it goes on"
+                ),
+                false => tracing::info!("the agent goes on"),
+            }
+        }
+        if !is_stuck {
+            send(ctx, &node, beat, &beats, &mut ahead_ms).await;
+        }
+        // Cancel-safe: a clock, a value that is observed, and a notice that is kept until it is taken.
+        tokio::select! {
+            () = tokio::time::sleep(every) => {}
+            _ = beats.changed() => {}
+            () = ctx.heartbeat_now.notified() => {}
+        }
+    }
+}
+
+async fn send(
+    ctx: &HeartbeatContext,
+    node: &str,
+    beat: Beat,
+    beats: &watch::Receiver<Option<Beat>>,
+    ahead_ms: &mut i64,
+) {
+    let request = HeartbeatRequest {
+        node: node.to_owned(),
+        session: beat.session.clone(),
+        sent_boottime_ms: clock::boottime_ms(),
+        clock_ahead_ms: *ahead_ms,
+    };
+    let mut client = AgentClient::new(beat.channel);
+    let sent_ms = clock::utc_ms();
+    let answer = client.heartbeat(retry::request(request, beat.every.max(RPC_TIMEOUT_MIN))).await;
+    if let Ok(answer) = &answer {
+        *ahead_ms = ahead(*ahead_ms, sent_ms, answer.get_ref().now_ms, clock::utc_ms());
+    }
+    match answer {
+        Ok(answer) if !answer.get_ref().known => {
+            // A new leader, or a session that was taken over: a hello settles which.
+            let still = beats.borrow().as_ref().is_some_and(|now| now.session == beat.session);
+            if still {
+                ctx.session_rejected.notify_one();
+            }
+        }
+        // A control thread that is so far behind gets the next.
+        Ok(answer) => {
+            let sent_ms = answer.get_ref().sent_boottime_ms;
+            ctx.inbox.try_send_input(Input::Heard { sent_ms });
+        }
+        Err(status) => tracing::debug!(%status, "a heartbeat was not confirmed"),
+    }
+}
+
+/// How far our clock is ahead of the coordinator's, which was at `theirs_ms` while ours went from `sent_ms` to `back_ms`: what was
+/// known, as far as that can still be. So a slow answer puts right what is wrong for certain, and no more.
+fn ahead(known_ms: i64, sent_ms: u64, theirs_ms: u64, back_ms: u64) -> i64 {
+    // A coordinator of an older program does not tell it, and ours may have been put back meanwhile.
+    if theirs_ms == 0 || back_ms < sent_ms {
+        return known_ms;
+    }
+    let at = |ours_ms: u64| ours_ms.cast_signed().saturating_sub(theirs_ms.cast_signed());
+    known_ms.clamp(at(sent_ms), at(back_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_is_compared_by_each_answer_as_far_as_that_says_something() {
+        assert_eq!(ahead(0, 10_000, 9_950, 10_100), 50);
+        assert_eq!(ahead(0, 10_000, 22_050, 10_100), -11_950);
+        assert_eq!(ahead(0, 10_000, 10_900, 11_800), 0, "it may be the answer that was slow");
+        assert_eq!(ahead(-12_000, 10_000, 10_900, 11_800), -900, "it was put right since");
+        assert_eq!(ahead(7, 10_000, 22_050, 9_000), 7, "ours was put back meanwhile");
+        assert_eq!(ahead(7, 10_000, 0, 10_100), 7);
+    }
+}

@@ -1,0 +1,174 @@
+//! The agent's identity: kept from before, or given by the group for a token.
+
+use std::time::Duration;
+
+use runyard_proto::agent::JoinRequest;
+use runyard_proto::agent::enrol_client::EnrolClient;
+use runyard_transport::retry::{self, Backoff};
+use runyard_transport::{AgentIdentity, AgentKey, Target, Trust, fetch_ca};
+use runyard_types::NodeName;
+use tonic::{Code, Status};
+
+use crate::config::Config;
+use crate::error::AgentError;
+use crate::state_dir::{Memory, Paths};
+
+/// The call may wait for a commit.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Who we are and whom to call.
+#[derive(Debug)]
+pub(crate) struct Joined {
+    pub(crate) identity: AgentIdentity,
+    pub(crate) addresses: Vec<String>,
+}
+
+/// The identity that is kept, or a new one for the token.
+pub(crate) async fn identity(
+    config: &Config,
+    paths: &Paths,
+    memory: &mut Memory,
+) -> Result<Joined, AgentError> {
+    let path = paths.identity();
+    if path.exists() {
+        let identity = AgentIdentity::load(&path)?;
+        note_pins(memory, &identity);
+        check(config, paths, memory, &identity)?;
+        forget_key(paths);
+        return Ok(Joined { addresses: addresses(config, memory), identity });
+    }
+    let identity = join(config, paths, memory).await?;
+    note_pins(memory, &identity);
+    memory.save(paths)?;
+    identity.save(&path)?;
+    forget_key(paths);
+    tracing::info!(node = %identity.node(), "joined");
+    Ok(Joined { addresses: addresses(config, memory), identity })
+}
+
+/// The key that the agent joined with is in its identity now. An agent that ended right before this has left it for
+/// the next start.
+fn forget_key(paths: &Paths) {
+    let _ = fs_err::remove_file(paths.joining());
+}
+
+/// It is kept with the next session.
+fn note_pins(memory: &mut Memory, identity: &AgentIdentity) {
+    memory.pins.extend(identity.pins().iter().map(ToString::to_string));
+}
+
+fn check(
+    config: &Config,
+    paths: &Paths,
+    memory: &Memory,
+    identity: &AgentIdentity,
+) -> Result<(), AgentError> {
+    if *identity.node() != config.node {
+        return Err(AgentError::OtherNode {
+            path: paths.root.clone(),
+            found: identity.node().to_string(),
+            wanted: config.node.to_string(),
+        });
+    }
+    if config.join.as_ref().is_some_and(|token| !memory.pins.contains(&token.pin.to_string())) {
+        return Err(AgentError::OtherGroup(paths.root.clone()));
+    }
+    Ok(())
+}
+
+/// Those that the agent was given first: whoever starts it knows best.
+fn addresses(config: &Config, memory: &Memory) -> Vec<String> {
+    let mut all = config.addresses.clone();
+    all.extend(memory.addresses.iter().filter(|one| !config.addresses.contains(one)).cloned());
+    all
+}
+
+async fn join(
+    config: &Config,
+    paths: &Paths,
+    memory: &mut Memory,
+) -> Result<AgentIdentity, AgentError> {
+    let token = config.join.as_ref().ok_or(AgentError::NotJoined)?;
+    // The pin is checked in this handshake, and the CA in the next: the token goes to no other.
+    let ca = fetch_ca(&config.addresses, token.pin).await?;
+    let channel = Target::user(&config.addresses, Trust::Ca(ca.clone()))?.connect().await?;
+    // Kept, so that the token serves again if the answer is lost, and this agent with it.
+    let key = AgentKey::kept(&paths.joining())?;
+    let request = JoinRequest {
+        token_id: token.id.as_str().to_owned(),
+        token_secret: token.secret.expose().to_owned(),
+        node: config.node.to_string(),
+        csr_der: key.signing_request()?.into(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    // With the same key it may be asked again: by a coordinator that has too much to do, or an answer that was lost.
+    let answer = retry::retry(Backoff::default(), || {
+        let (mut enrol, request) = (EnrolClient::new(channel.clone()), request.clone());
+        async move { enrol.join(retry::request(request, JOIN_TIMEOUT)).await }
+    })
+    .await;
+    let answer = answer.map_err(|status| refused(&status))?;
+    let answer = answer.into_inner();
+    if answer.ca_der.as_ref() != ca.as_ref() {
+        return Err(AgentError::Refused("it answered with another CA than it showed".into()));
+    }
+    let named = NodeName::new(&answer.node).ok();
+    if named.as_ref() != Some(&config.node) {
+        return Err(AgentError::Refused(format!("it named this node `{}`", answer.node)));
+    }
+    memory.addresses = answer.addresses;
+    let identity = key.with_certificate(answer.certificate_der.to_vec().into(), ca)?;
+    let authorities = answer.authorities_der.iter().map(|one| one.to_vec().into()).collect();
+    Ok(identity.trusting(authorities)?)
+}
+
+fn refused(status: &Status) -> AgentError {
+    let why = status.message().to_owned();
+    match status.code() {
+        Code::AlreadyExists => AgentError::NameTaken(why),
+        _ => AgentError::Refused(why),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use runyard_transport::ca::Ca;
+    use runyard_transport::token::JoinToken;
+
+    use super::*;
+    use crate::state_dir::StateDir;
+
+    #[test]
+    fn a_name_that_is_taken_is_told_from_a_token_that_is_over() {
+        let taken = refused(&Status::already_exists("there is a node `gpu-7` already"));
+        assert!(matches!(taken, AgentError::NameTaken(_)), "{taken:?}");
+        let over = refused(&Status::permission_denied("the join token was used"));
+        assert!(matches!(over, AgentError::Refused(_)), "{over:?}");
+    }
+
+    #[test]
+    fn f42_the_token_of_once_names_the_group_though_that_has_another_authority() {
+        let made = || Ca::create("test", SystemTime::now()).expect("a CA");
+        let (old, new, other) = (made(), made(), made());
+        let folder = tempfile::tempdir().expect("a folder");
+        let dir = StateDir::open(folder.path()).expect("free");
+        let node: NodeName = "gpu-7".parse().expect("a name");
+        let key = AgentKey::generate().expect("a key");
+        let request = key.signing_request().expect("a request");
+        let signed = new.sign_agent(&request, &node, SystemTime::now()).expect("signed");
+        let identity = key.with_certificate(signed.certificate, old.certificate().clone());
+        let mut memory = Memory::load(&dir.paths).expect("a beginning");
+        let identity = identity.expect("it fits");
+        note_pins(&mut memory, &identity);
+        let identity = identity.trusting(vec![new.certificate().clone()]).expect("a certificate");
+        note_pins(&mut memory, &identity);
+        let mut config = Config::new(folder.path().into(), Vec::new(), node);
+        for (ca, is_known) in [(&old, true), (&new, true), (&other, false)] {
+            config.join = Some(JoinToken::generate(ca.pin()));
+            let checked = check(&config, &dir.paths, &memory, &identity);
+            assert_eq!(checked.is_ok(), is_known, "{checked:?}");
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The agent's membership in the cluster: joining, the session stream, heartbeats, certificate
+//! renewal and draining.
+
+pub(crate) mod drain;
+mod heartbeat;
+mod hello;
+mod join;
+pub(crate) mod renewal;
+mod requests;
+mod routes;
+mod stream;
+
+use std::sync::Arc;
+
+use runyard_devices::Devices;
+use runyard_gateway::Gateway;
+
+use heartbeat::Beat;
+pub(crate) use heartbeat::{HeartbeatContext, start as start_heartbeat};
+pub(crate) use hello::{Inventory, own_address};
+pub(crate) use join::{Joined, identity};
+pub(crate) use requests::RequestHandlers;
+pub(crate) use stream::{Session, run};
+
+use crate::client::CoordinatorClient;
+use crate::config::Config;
+use crate::containers::Containers;
+use crate::inbox::ReconcilerInbox;
+use crate::outbox::Board;
+use crate::state_dir::Paths;
+use crate::worker::{ProcessHost, WorkerRegistry};
+
+/// The node state that a session reports, and that desired sets update.
+#[derive(Debug)]
+pub(crate) struct SessionContext {
+    pub(crate) config: Arc<Config>,
+    pub(crate) paths: Paths,
+    pub(crate) host: Arc<ProcessHost>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) devices: Arc<Devices>,
+    pub(crate) gateway: Option<Arc<Gateway>>,
+    pub(crate) registry: Arc<WorkerRegistry>,
+    pub(crate) outbox: Arc<Board>,
+    pub(crate) inbox: ReconcilerInbox,
+    pub(crate) client: Arc<CoordinatorClient>,
+}

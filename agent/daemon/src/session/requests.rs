@@ -1,0 +1,98 @@
+//! Dispatch of the coordinator's requests. Each one is handled by its own task, so that none
+//! delays the session.
+
+use std::sync::Arc;
+
+use runyard_proto::agent::{
+    CacheRequest, CheckRequest, EnterRequest, SurveyRequest, TailRequest, UpgradeOrder,
+};
+use runyard_transport::Target;
+
+use super::renewal::{self, RenewalContext};
+use crate::cache::{self, CacheContext};
+use crate::client::CoordinatorClient;
+use crate::containers::{self, Containers};
+use crate::diagnostics::{self, DiagnosticsContext};
+use crate::exec::{self, ExecContext};
+use crate::logs::{self, TailContext};
+use crate::mounts::{self, Surveys};
+use crate::stage_users::StageUsers;
+use crate::tasks::TaskSpawner;
+use crate::upgrade::{self, UpgradeContext};
+
+/// The context of each kind of request.
+#[derive(Debug)]
+pub(crate) struct RequestHandlers {
+    pub(crate) tasks: TaskSpawner,
+    pub(crate) client: Arc<CoordinatorClient>,
+    pub(crate) tail: Arc<TailContext>,
+    pub(crate) diagnostics: Arc<DiagnosticsContext>,
+    pub(crate) cache: Arc<CacheContext>,
+    pub(crate) exec: Arc<ExecContext>,
+    pub(crate) upgrade: Arc<UpgradeContext>,
+    pub(crate) renewal: Arc<RenewalContext>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) mount_scanner: Arc<Surveys>,
+    /// The accounts that mounts are scanned as.
+    pub(crate) stage_users: StageUsers,
+}
+
+impl RequestHandlers {
+    /// Streams a live log.
+    pub(super) fn tail(&self, request: TailRequest) {
+        let ctx = self.tail.clone();
+        self.tasks.spawn("tail", async move { logs::tail(&ctx, request).await });
+    }
+
+    /// Runs the host diagnostics, or a node-to-node probe.
+    pub(super) fn check(&self, request: CheckRequest) {
+        let (ctx, is_probe) = (self.diagnostics.clone(), request.way.is_some());
+        let work = async move { diagnostics::handle_check_request(&ctx, request).await };
+        if is_probe {
+            // It measures throughput, so it moves much data.
+            self.tasks.spawn_io("way", work);
+        } else {
+            self.tasks.spawn("checkup", work);
+        }
+    }
+
+    /// Lists or prunes the caches.
+    pub(super) fn cache(&self, request: CacheRequest) {
+        let (ctx, client) = (self.cache.clone(), self.client.clone());
+        self.tasks.spawn("cache", async move {
+            cache::handle_cache_request(&ctx, &client.channels, request).await;
+        });
+    }
+
+    /// Finds the digest of a mount or of an image.
+    pub(super) fn survey(&self, request: SurveyRequest) {
+        let client = self.client.clone();
+        if request.image.is_empty() {
+            let (scanner, users) = (self.mount_scanner.clone(), self.stage_users.clone());
+            self.tasks.spawn("survey", async move {
+                mounts::handle_scan_request(&scanner, &users, &client.channels, request).await;
+            });
+        } else {
+            let engine = self.containers.clone();
+            self.tasks.spawn("survey", async move {
+                containers::handle_digest_request(&engine, &client.channels, request).await;
+            });
+        }
+    }
+
+    /// Runs a command in a worker, or forwards one of its ports.
+    pub(super) fn exec(&self, request: EnterRequest) {
+        let ctx = self.exec.clone();
+        self.tasks.spawn_io("enter", async move { exec::handle_exec_request(&ctx, request).await });
+    }
+
+    /// Starts an upgrade of the agent's binary.
+    pub(super) fn upgrade(&self, order: UpgradeOrder) {
+        upgrade::handle_order(&self.upgrade, order);
+    }
+
+    /// Renews the agent's certificate ahead of schedule.
+    pub(super) fn renew(&self, target: &Target) {
+        renewal::renew_now(&self.renewal, &self.tasks, target);
+    }
+}

@@ -1,0 +1,360 @@
+//! The session: hello, desired sets in, reports out; again and again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_agent_core::{Desired, Input, parse_desired_set};
+use runyard_devices::{DeviceInfo, Health};
+use runyard_proto::agent as wire;
+use runyard_proto::agent::agent_client::AgentClient;
+use runyard_proto::agent::{FromAgent, Hello, ToAgent, from_agent, to_agent};
+use runyard_proto::{MESSAGE_BYTES_MAX, SESSION_PROTOCOL, v1};
+use runyard_runtime::clock;
+use runyard_transport::retry::Backoff;
+use runyard_transport::{Target, task};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+use super::{Beat, Inventory, RequestHandlers, SessionContext, drain, routes};
+use crate::fault::chain;
+use crate::gpus;
+use crate::health::Room;
+use crate::state_dir::Memory;
+
+/// Messages on their way to the coordinator.
+const OUTGOING_MAX: usize = 16;
+/// What may wait is told this often.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// A coordinator answers a hello after one commit.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(20);
+/// Between tries: soon at first, as after a restart of the coordinator.
+const RECONNECT_BACKOFF: Backoff =
+    Backoff { base: Duration::from_millis(50), max: Duration::from_secs(3), budget: Duration::MAX };
+/// A session that was open for so long was a good one: the next try comes soon. Leaders follow each other within seconds, as in
+/// an upgrade, and those who follow a log wait for each.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(1);
+
+/// What a session needs.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) ctx: SessionContext,
+    pub(crate) handlers: RequestHandlers,
+    /// Notified by the heartbeat thread when the coordinator no longer knows the session.
+    pub(crate) session_rejected: Arc<Notify>,
+    pub(crate) target: Target,
+    pub(crate) memory: Memory,
+    pub(crate) inventory: Inventory,
+    pub(crate) beats: watch::Sender<Option<Beat>>,
+    /// Of the heartbeats' thread.
+    pub(crate) heartbeat_runtime: Handle,
+    pub(crate) devices: watch::Receiver<Vec<v1::Device>>,
+    pub(crate) pressure: watch::Receiver<Room>,
+    /// What has become of the last order to go on as another program.
+    pub(crate) upgrade: watch::Receiver<Option<wire::UpgradeReport>>,
+    pub(crate) nonce: u64,
+}
+
+/// Keeps a session open until the agent stops.
+pub(crate) async fn run(mut session: Session) {
+    let mut failed = 0;
+    loop {
+        let mut opened = None;
+        let ended = session.once(&mut opened).await;
+        session.ctx.client.connected.send_replace(false);
+        session.beats.send_replace(None);
+        failed = in_a_row(failed, opened.as_ref().map(Instant::elapsed));
+        match ended {
+            Ok(why) => tracing::info!(why, "the session ended"),
+            Err(status) => tracing::info!(%status, failed, "no session"),
+        }
+        tokio::time::sleep(RECONNECT_BACKOFF.delay(failed, rand::random())).await;
+        failed = failed.saturating_add(1);
+    }
+}
+
+/// Of the tries that `failed` before, those that still count after one whose session was open for so long, if it was.
+fn in_a_row(failed: u32, open: Option<Duration>) -> u32 {
+    if open.is_some_and(|open| open >= BACKOFF_RESET_AFTER) { 0 } else { failed }
+}
+
+impl Session {
+    /// Notes when its hello was answered, which a coordinator with too much to do takes long for.
+    async fn once(&mut self, opened: &mut Option<Instant>) -> Result<&'static str, Status> {
+        // From before the connection on: a renewal meanwhile is not missed.
+        let mut renewals = self.ctx.client.channels.renewals();
+        let mut engines = self.ctx.containers.changes();
+        let channel = self.connect().await?;
+        let (send, receive) = mpsc::channel(OUTGOING_MAX);
+        let hello = self.hello();
+        let has_devices = hello.inventory.as_ref().is_some_and(|all| !all.devices.is_empty());
+        let hello = FromAgent { message: Some(from_agent::Message::Hello(hello)) };
+        // There is room: nothing else was sent yet.
+        let _ = send.send(hello).await;
+        let mut client =
+            AgentClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let opening = client.session(ReceiverStream::new(receive));
+        let late = |_| Status::deadline_exceeded("no answer to the hello");
+        let mut incoming =
+            tokio::time::timeout(HELLO_TIMEOUT, opening).await.map_err(late)??.into_inner();
+        *opened = Some(Instant::now());
+        // The other connections may lead to a leader that was lost, and what this one asks for would be answered there.
+        self.ctx.client.channels.reopen(&self.target);
+        // Before the heartbeats of this session, and before its sets.
+        self.ctx.inbox.send_input(Input::Connected).await;
+        // Cancel-safe: the session ends with whichever ends first, and begins anew with a hello
+        // that makes everything due again.
+        tokio::select! {
+            ended = self.listen(&mut incoming, &channel) => ended.map(|()| "the coordinator closed it"),
+            ended = self.send_reports(send) => ended.map(|()| "nothing is left to tell"),
+            _ = renewals.changed() => Ok("it goes on with the renewed certificate"),
+            _ = engines.changed() => Ok("it goes on with a hello that names what runs containers here"),
+            // The driver may answer after the hello, and a group takes in devices by nothing else until its upgrade is finalized.
+            () = wait_for_devices(self.devices.clone()), if !has_devices => {
+                Ok("it goes on with a hello that names the devices")
+            }
+            () = self.session_rejected.notified() => {
+                Err(Status::aborted("the coordinator no longer knows the session"))
+            }
+        }
+    }
+
+    /// A connection that the heartbeats' thread serves.
+    async fn connect(&self) -> Result<Channel, Status> {
+        let target = self.target.clone();
+        let connecting = {
+            let _runtime = self.heartbeat_runtime.enter();
+            task::spawn("connect", async move { target.connect().await })
+        };
+        let connected = connecting.await.map_err(|_| Status::cancelled("the agent is stopping"))?;
+        connected.map_err(|error| Status::unavailable(chain(&error)))
+    }
+
+    fn hello(&mut self) -> Hello {
+        let ctx = &self.ctx;
+        // A power cut may lose the counter that was kept; the clock then carries it on.
+        self.memory.session_counter = (self.memory.session_counter + 1).max(clock::utc_ms());
+        self.memory.addresses = self.target.addresses();
+        if let Err(error) = self.memory.save(&ctx.paths) {
+            tracing::warn!(%error, "the session counter is not kept");
+        }
+        let seen = ctx.paths.load_position();
+        Hello {
+            node: ctx.config.node.to_string(),
+            boot_id: clock::boot_id(),
+            process_nonce: self.nonce,
+            session_counter: self.memory.session_counter,
+            generation: seen.generation,
+            index: seen.index,
+            inventory: Some(self.inventory.wire(ctx)),
+            workers: ctx.outbox.hello(),
+            version: ctx.config.version.clone(),
+            protocol: SESSION_PROTOCOL,
+            chains: true,
+            health: Some(health(ctx, &mut self.pressure, &mut self.upgrade)),
+            surveys: true,
+            enters: true,
+            upgrades: ctx.config.upgrades.is_some(),
+            authorities: self.target.trusted().iter().map(ToString::to_string).collect(),
+            meets: true,
+        }
+    }
+
+    async fn listen(
+        &self,
+        incoming: &mut Streaming<ToAgent>,
+        channel: &Channel,
+    ) -> Result<(), Status> {
+        while let Some(message) = incoming.message().await? {
+            match message.message {
+                Some(to_agent::Message::Welcome(welcome)) => self.welcome(&welcome, channel),
+                Some(to_agent::Message::Desired(set)) => self.desired(set).await,
+                Some(to_agent::Message::Tail(request)) => self.handlers.tail(request),
+                Some(to_agent::Message::Check(request)) => self.handlers.check(request),
+                Some(to_agent::Message::Cache(request)) => self.handlers.cache(request),
+                Some(to_agent::Message::Survey(request)) => self.handlers.survey(request),
+                Some(to_agent::Message::Enter(request)) => self.handlers.exec(request),
+                Some(to_agent::Message::Upgrade(order)) => self.handlers.upgrade(order),
+                Some(to_agent::Message::Renew(_)) => self.handlers.renew(&self.target),
+                // Of a newer coordinator.
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn welcome(&self, welcome: &wire::Welcome, channel: &Channel) {
+        tracing::info!(session = welcome.session, "session opened");
+        self.target.learn(&welcome.addresses);
+        self.save_addresses();
+        self.ctx.client.connected.send_replace(true);
+        let every = Duration::from_millis(welcome.heartbeat_ms.clamp(100, 60_000));
+        let (session, channel) = (welcome.session.clone(), channel.clone());
+        self.beats.send_replace(Some(Beat { session, every, channel }));
+    }
+
+    /// Notes where the group is now: after a restart, all that was known before may be gone.
+    fn save_addresses(&self) {
+        let memory = Memory { addresses: self.target.addresses(), ..self.memory.clone() };
+        if memory.addresses != self.memory.addresses
+            && let Err(error) = memory.save(&self.ctx.paths)
+        {
+            tracing::warn!(%error, "the group's new addresses are not kept");
+        }
+    }
+
+    async fn desired(&self, mut set: wire::DesiredSet) {
+        let ctx = &self.ctx;
+        let routes = std::mem::take(&mut set.routes);
+        let Desired { set, specs, saves } = parse_desired_set(set);
+        // The core decides the same by what it has in memory; specs and routes of a set that it
+        // will not obey are not taken up either.
+        if set.at < ctx.paths.load_position() {
+            tracing::warn!(at = ?set.at, "a set that is older than one obeyed; passed over");
+            return;
+        }
+        for (key, spec) in specs {
+            ctx.registry.upsert_worker(&key, spec);
+        }
+        for (key, save_ms) in saves {
+            if let Some(job) = ctx.registry.get(&key) {
+                job.set_save_ms(save_ms);
+            }
+        }
+        if let Some(gateway) = &ctx.gateway {
+            gateway.set_routes(routes::routes(&routes));
+        }
+        ctx.inbox.send_input(Input::Desired(set)).await;
+    }
+
+    /// Sends reports: what changed at once, what may wait and telemetry every second.
+    async fn send_reports(&self, send: mpsc::Sender<FromAgent>) -> Result<(), Status> {
+        let ctx = &self.ctx;
+        let mut tick = tokio::time::interval(REPORT_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut devices = self.devices.clone();
+        let (mut pressure, mut upgrade) = (self.pressure.clone(), self.upgrade.clone());
+        let mut revisions = ctx.gateway.as_deref().map(runyard_gateway::Gateway::changes);
+        let mut told = Vec::new();
+        loop {
+            // Cancel-safe: each only observes.
+            let (all, gateway) = tokio::select! {
+                () = ctx.outbox.urgent() => (false, false),
+                () = gateway_changed(&mut revisions) => (false, true),
+                _ = tick.tick() => (true, true),
+            };
+            let mut extra = wire::Report::default();
+            if all && devices.has_changed().unwrap_or(false) {
+                devices.mark_unchanged();
+                extra.devices = gpus::inventory(&ctx.devices);
+            }
+            // That the host goes is said again and again: a coordinator may fail to take it in, and nobody has time.
+            let is_leaving = ctx.config.leave.is_cancelled();
+            let is_news =
+                pressure.has_changed().unwrap_or(false) || upgrade.has_changed().unwrap_or(false);
+            if all && (is_leaving || is_news) {
+                extra.health = Some(health(ctx, &mut pressure, &mut upgrade));
+            }
+            if gateway && let Some(gateway) = &ctx.gateway {
+                let now = routes::reports(gateway);
+                if now != told {
+                    extra.revisions.clone_from(&now);
+                    told = now;
+                }
+            }
+            let mut next = ctx.outbox.take(all);
+            if extra != wire::Report::default() {
+                let report = next.get_or_insert_with(wire::Report::default);
+                (report.devices, report.revisions) = (extra.devices, extra.revisions);
+                report.health = extra.health;
+            }
+            while let Some(mut report) = next {
+                if frees_unhealthy_device(&report, &ctx.devices.inventory()) {
+                    report.devices = gpus::inventory(&ctx.devices);
+                }
+                let message = FromAgent { message: Some(from_agent::Message::Report(report)) };
+                if send.send(message).await.is_err() {
+                    return Err(Status::unavailable("the coordinator takes no reports any more"));
+                }
+                next = ctx.outbox.take(all);
+            }
+        }
+    }
+}
+
+/// Whether a worker is about to be gone whose device may be ill. That has to be known by then: others wait for the device.
+fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool {
+    let is_ill = devices.iter().any(|device| matches!(device.health, Health::Faulty(_)));
+    report.workers.iter().any(|worker| {
+        !worker.struck.is_empty() || (is_ill && worker.phase() == wire::Phase::Released)
+    })
+}
+
+/// How the host is.
+fn health(
+    ctx: &SessionContext,
+    pressure: &mut watch::Receiver<Room>,
+    upgrade: &mut watch::Receiver<Option<wire::UpgradeReport>>,
+) -> wire::NodeHealth {
+    let (pressure, upgrade) =
+        (pressure.borrow_and_update().clone(), upgrade.borrow_and_update().clone());
+    let leaving = ctx.config.leave.is_cancelled();
+    let trouble = if leaving { drain::REASON.to_owned() } else { pressure.trouble };
+    wire::NodeHealth { trouble, leaving, upgrade, owners: pressure.owners }
+}
+
+/// Until there are devices.
+async fn wait_for_devices(mut devices: watch::Receiver<Vec<v1::Device>>) {
+    let are_named = devices.wait_for(|all| !all.is_empty()).await.is_ok();
+    if !are_named {
+        // Nobody looks any more: the agent stops.
+        std::future::pending().await
+    }
+}
+
+async fn gateway_changed(changes: &mut Option<watch::Receiver<u64>>) {
+    let changed = match changes {
+        Some(changes) => changes.changed().await.is_ok(),
+        None => false,
+    };
+    if !changed {
+        std::future::pending().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leaders_that_are_lost_every_few_seconds_are_each_called_at_once() {
+        assert_eq!(in_a_row(6, Some(Duration::from_secs(2))), 0);
+        assert_eq!(in_a_row(6, Some(Duration::from_millis(100))), 6, "it was sent away");
+        assert_eq!(in_a_row(6, None), 6, "however long it has waited for its answer");
+    }
+
+    #[test]
+    fn that_a_device_is_ill_is_told_with_the_work_that_leaves_it_however_that_ended() {
+        let report = |phase: wire::Phase, struck: &str| wire::Report {
+            workers: vec![wire::WorkerReport {
+                phase: phase as i32,
+                struck: struck.into(),
+                ..wire::WorkerReport::default()
+            }],
+            ..wire::Report::default()
+        };
+        let well = DeviceInfo::default();
+        let ill = DeviceInfo { health: Health::Faulty("XID 94".into()), ..DeviceInfo::default() };
+        let devices = [well.clone(), ill];
+        assert!(frees_unhealthy_device(&report(wire::Phase::Released, ""), &devices));
+        assert!(
+            !frees_unhealthy_device(&report(wire::Phase::Running, ""), &devices),
+            "it keeps its device"
+        );
+        assert!(!frees_unhealthy_device(&report(wire::Phase::Released, ""), &[well]));
+        assert!(frees_unhealthy_device(&report(wire::Phase::Running, "XID 79"), &[]));
+    }
+}

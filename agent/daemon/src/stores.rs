@@ -1,0 +1,20 @@
+//! The node's local stores of data that workers reuse. [`crate::cache`] limits their size.
+
+use std::sync::Arc;
+
+use runyard_blobs::Cache;
+use runyard_runtime::environment::Environments;
+
+use crate::containers::{Containers, Images};
+
+/// Cached files, Python environments and container images.
+#[derive(Debug)]
+pub(crate) struct LocalStores {
+    /// Code, inputs and models, by content.
+    pub(crate) files: Arc<Cache>,
+    pub(crate) environments: Environments,
+    /// The container engine, which stores the images.
+    pub(crate) containers: Arc<Containers>,
+    /// Which images stages have used, and when.
+    pub(crate) images: Arc<Images>,
+}

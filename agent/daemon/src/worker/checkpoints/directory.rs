@@ -1,0 +1,491 @@
+//! The folder of a worker's checkpoints, and which of them are complete.
+//!
+//! One is complete when it was renamed into place, or has a `.done` in it. The kernel tells of renames. What happened while
+//! nobody listened is seen by the times: a rename changes the inode, but nothing that was written.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use nix::errno::Errno;
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use runyard_blobs::RelPath;
+use runyard_blobs::files::{FileError, Root};
+use runyard_proto::agent::SavedCheckpoint;
+use serde::{Deserialize, Serialize};
+
+use crate::fault::chain;
+use crate::state_dir::replace;
+
+/// By this file in it a folder says that it is complete.
+const DONE: &str = ".done";
+/// In the worker's own folder: what is known of its checkpoints, for the next agent.
+const MEMORY: &str = "checkpoints";
+/// So much of a folder is looked at for something that was written after it was moved.
+const ENTRIES_MAX: usize = 10_000;
+
+/// What is known of a worker's checkpoints.
+#[derive(Debug)]
+pub(crate) struct Shelf {
+    /// Where the stage works. It may make links of all that is below, and lead them anywhere.
+    work: PathBuf,
+    /// The folder of the checkpoints, below `work`.
+    path: RelPath,
+    /// Without one, all is seen by the times.
+    renames: Option<Inotify>,
+    /// Renamed into place, and not saved yet.
+    moved: BTreeSet<String>,
+    /// Something may have happened that nobody heard.
+    unheard: bool,
+    /// What the last look took for half written.
+    unfinished: BTreeSet<String>,
+    /// Why the last one that was refused was.
+    refused: Option<String>,
+    memory: Memory,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Memory {
+    /// Checkpoints that need not be saved, as they were then.
+    known: BTreeMap<String, Version>,
+    /// The newest that were saved, oldest first.
+    saved: Vec<Saved>,
+}
+
+/// Tells a checkpoint from another one of its name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Version {
+    inode: u64,
+    /// When that was made, in ns, where the file system knows: numbers are given again.
+    born: Option<u64>,
+    /// When its `.done` was written, in ns.
+    done: Option<i64>,
+    /// It was complete without one, which may come yet and says nothing new.
+    moved: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Saved {
+    step: String,
+    root: String,
+    bytes: u64,
+    saved_ms: u64,
+}
+
+/// A checkpoint that is complete and was not saved.
+#[derive(Debug, Clone)]
+pub(super) struct Ripe {
+    /// Its name.
+    pub(super) step: String,
+    /// When it was complete.
+    pub(super) saved_ms: u64,
+    version: Version,
+}
+
+impl Shelf {
+    /// That of a stage that has not begun: what lies there already is known.
+    pub(crate) fn begin(work: &Path, path: RelPath) -> io::Result<Self> {
+        let mut shelf = Self::new(work, path, Memory::default());
+        let root = shelf.open().map_err(|error| io::Error::other(chain(&error)))?;
+        let folder = root.by_descriptor();
+        shelf.listen(&folder);
+        for (step, meta) in entries(&folder)? {
+            let version = Version::of(&folder, &step, &meta);
+            shelf.memory.known.insert(step, version);
+        }
+        shelf.unheard = false;
+        Ok(shelf)
+    }
+
+    /// That of a stage that ran before this agent did; `own` is the worker's own folder.
+    pub(super) fn adopt(work: &Path, path: RelPath, own: &Path) -> Self {
+        let memory = std::fs::read(own.join(MEMORY)).ok();
+        let memory = memory.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        Self::new(work, path, memory.unwrap_or_default())
+    }
+
+    fn new(work: &Path, path: RelPath, memory: Memory) -> Self {
+        Self {
+            work: work.to_owned(),
+            path,
+            renames: None,
+            moved: BTreeSet::new(),
+            unheard: true,
+            unfinished: BTreeSet::new(),
+            refused: None,
+            memory,
+        }
+    }
+
+    /// The folder as it is now, reached through no link.
+    pub(super) fn open(&self) -> Result<Root, FileError> {
+        Root::open(&self.work)?.below(&self.path)
+    }
+
+    /// What is complete and was not saved, in the order in which it was completed.
+    pub(super) fn look(&mut self) -> io::Result<Vec<Ripe>> {
+        self.unfinished.clear();
+        let root = match self.open() {
+            Ok(root) => root,
+            Err(FileError::Missing(..)) => {
+                // There may be another one later, of which nothing is known.
+                self.renames = None;
+                self.moved.clear();
+                self.memory.known.clear();
+                return Ok(Vec::new());
+            }
+            Err(error) => return Err(io::Error::other(chain(&error))),
+        };
+        let folder = root.by_descriptor();
+        self.listen(&folder);
+        let entries = entries(&folder)?;
+        let mut ripe = Vec::new();
+        for (step, meta) in &entries {
+            let version = Version::of(&folder, step, meta);
+            let moved = self.moved.contains(step);
+            let before = self.memory.known.get(step);
+            if before.is_some_and(|before| before.is(&version)) {
+                self.moved.remove(step);
+                continue;
+            }
+            let whole = moved || (self.unheard && was_moved(&folder.join(step), meta));
+            let saved_ms = match version.done {
+                Some(done) if !whole => done / 1_000_000,
+                _ if whole => meta.ctime() * 1_000 + meta.ctime_nsec() / 1_000_000,
+                _ => {
+                    self.unfinished.insert(step.clone());
+                    continue;
+                }
+            };
+            let saved_ms = u64::try_from(saved_ms).unwrap_or(0);
+            let version = Version { moved: whole, ..version };
+            ripe.push(Ripe { step: step.clone(), saved_ms, version });
+        }
+        self.moved.retain(|step| entries.contains_key(step));
+        self.memory.known.retain(|step, _| entries.contains_key(step));
+        self.unheard = self.renames.is_none();
+        ripe.sort_by_key(|one| one.saved_ms);
+        // A clock that is put right goes back. What is saved later is newer all the same.
+        let mut last = self.memory.saved.last().map_or(0, |last| last.saved_ms);
+        for one in &mut ripe {
+            last = one.saved_ms.max(last + 1);
+            one.saved_ms = last;
+        }
+        Ok(ripe)
+    }
+
+    /// Whether what was read is still there: else a part of it may be of another.
+    pub(super) fn is_unchanged(&self, one: &Ripe) -> bool {
+        let Ok(root) = self.open() else { return false };
+        let folder = root.by_descriptor();
+        let meta = folder.join(&one.step).symlink_metadata();
+        meta.is_ok_and(|meta| one.version.is(&Version::of(&folder, &one.step, &meta)))
+    }
+
+    /// Notes what was saved, of which the newest `keep` are told.
+    pub(super) fn note_saved(&mut self, one: &Ripe, saved: SavedCheckpoint, keep: usize) {
+        self.pass_over(one);
+        let SavedCheckpoint { step, root, bytes, saved_ms } = saved;
+        self.memory.saved.push(Saved { step, root, bytes, saved_ms });
+        let old = self.memory.saved.len().saturating_sub(keep);
+        self.memory.saved.drain(..old);
+    }
+
+    /// Notes that one need not be saved.
+    pub(super) fn pass_over(&mut self, one: &Ripe) {
+        self.moved.remove(&one.step);
+        self.memory.known.insert(one.step.clone(), one.version);
+    }
+
+    /// Notes that one can't be saved as it is.
+    pub(super) fn refuse(&mut self, one: &Ripe, why: &str) {
+        self.pass_over(one);
+        self.refused = Some(format!("checkpoint `{}` was not saved: {why}", one.step));
+    }
+
+    /// Notes why none can be looked at. Answers whether that is new.
+    pub(super) fn refuse_all(&mut self, error: &io::Error) -> bool {
+        let why = Some(format!("checkpoints in `{}` were not saved: {error}", self.path));
+        let is_new = self.refused != why;
+        self.refused = why;
+        is_new
+    }
+
+    /// What the stage's author should know: its checkpoints are not what it takes them for.
+    pub(super) fn complaint(&self) -> Option<String> {
+        let none = self.memory.saved.is_empty().then(|| self.unfinished.last()).flatten();
+        let unfinished = none.map(|step| {
+            format!(
+                "no checkpoint was saved: `{step}` was neither renamed into place nor has a `{DONE}` in it"
+            )
+        });
+        self.refused.clone().or(unfinished)
+    }
+
+    /// The newest that were saved, oldest first.
+    pub(super) fn told(&self) -> Vec<SavedCheckpoint> {
+        let told = |saved: &Saved| {
+            let Saved { step, root, bytes, saved_ms } = saved.clone();
+            SavedCheckpoint { step, root, bytes, saved_ms }
+        };
+        self.memory.saved.iter().map(told).collect()
+    }
+
+    /// Leaves word for the next agent. Without it that saves some again, which costs it the reading.
+    pub(super) fn remember(&self, own: &Path) {
+        let written = serde_json::to_vec(&self.memory)
+            .map_err(io::Error::from)
+            .and_then(|bytes| replace(&own.join(MEMORY), &bytes));
+        if let Err(error) = written {
+            tracing::warn!(folder = %own.display(), %error, "what is known of checkpoints is not kept");
+        }
+    }
+
+    /// Takes in what was renamed into the folder since the last look.
+    fn listen(&mut self, folder: &Path) {
+        if self.renames.is_none() {
+            self.unheard = true;
+            self.renames = watch(folder).ok();
+        }
+        let Some(inotify) = &self.renames else { return };
+        loop {
+            match inotify.read_events() {
+                Ok(events) => {
+                    for event in events {
+                        if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
+                            self.unheard = true;
+                        } else if event.mask.contains(AddWatchFlags::IN_IGNORED) {
+                            // The folder itself was removed; there may be another.
+                            (self.unheard, self.renames) = (true, watch(folder).ok());
+                            return;
+                        } else if let Some(name) =
+                            event.name.and_then(|name| name.into_string().ok())
+                        {
+                            self.moved.insert(name);
+                        }
+                    }
+                }
+                Err(Errno::EINTR) => {}
+                Err(_) => return,
+            }
+        }
+    }
+}
+
+impl Version {
+    /// That of a checkpoint now; `folder` is where it lies.
+    fn of(folder: &Path, step: &str, meta: &Metadata) -> Self {
+        let done = || folder.join(step).join(DONE).symlink_metadata().ok();
+        let done = meta.is_dir().then(done).flatten();
+        let done = done.map(|done| done.mtime() * 1_000_000_000 + done.mtime_nsec());
+        let born = meta.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let born = born.and_then(|born| u64::try_from(born.as_nanos()).ok());
+        Self { inode: meta.ino(), born, done, moved: false }
+    }
+
+    /// Whether it is what it was.
+    fn is(&self, now: &Version) -> bool {
+        let is_same = (self.inode, self.born) == (now.inode, now.born);
+        is_same && (self.done == now.done || (self.moved && self.done.is_none()))
+    }
+}
+
+/// What could be a checkpoint, by its name. Names that begin with a dot are those of something unfinished, and links
+/// lead to others.
+fn entries(folder: &Path) -> io::Result<BTreeMap<String, Metadata>> {
+    let mut found = BTreeMap::new();
+    for entry in std::fs::read_dir(folder)? {
+        let entry = entry?;
+        let Ok(name) = entry.file_name().into_string() else { continue };
+        // It may be gone by now.
+        let Ok(meta) = entry.metadata() else { continue };
+        if !name.starts_with('.') && (meta.is_dir() || meta.is_file()) {
+            found.insert(name, meta);
+        }
+    }
+    Ok(found)
+}
+
+fn watch(folder: &Path) -> nix::Result<Inotify> {
+    let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+    let flags =
+        AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_ONLYDIR | AddWatchFlags::IN_DONT_FOLLOW;
+    inotify.add_watch(folder, flags)?;
+    Ok(inotify)
+}
+
+/// Whether something was renamed after all that it holds was written, by its times. In doubt it was not.
+fn was_moved(path: &Path, meta: &Metadata) -> bool {
+    let changed = |meta: &Metadata| (meta.ctime(), meta.ctime_nsec());
+    if changed(meta) <= (meta.mtime(), meta.mtime_nsec()) {
+        return false;
+    }
+    let (mut open, mut left) = (vec![path.to_owned()], ENTRIES_MAX);
+    while let Some(folder) = open.pop().filter(|_| meta.is_dir()) {
+        let Ok(entries) = std::fs::read_dir(&folder) else { return false };
+        for entry in entries {
+            let Ok(inner) =
+                entry.as_ref().map_err(|_| ()).and_then(|one| one.metadata().map_err(|_| ()))
+            else {
+                return false;
+            };
+            left = left.saturating_sub(1);
+            if left == 0 || changed(&inner) > changed(meta) {
+                return false;
+            }
+            if let (true, Ok(entry)) = (inner.is_dir(), entry) {
+                open.push(entry.path());
+            }
+        }
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use fs_err as fs;
+
+    use super::*;
+
+    struct Place {
+        dir: tempfile::TempDir,
+        folder: PathBuf,
+        own: PathBuf,
+    }
+
+    fn path() -> RelPath {
+        RelPath::parse("work/ckpt").expect("a path")
+    }
+
+    fn place() -> Place {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (folder, own) = (dir.path().join("work/ckpt"), dir.path().join("own"));
+        fs::create_dir_all(&folder).expect("made");
+        fs::create_dir(&own).expect("made");
+        Place { dir, folder, own }
+    }
+
+    impl Place {
+        fn begin(&self) -> Shelf {
+            Shelf::begin(self.dir.path(), path()).expect("begun")
+        }
+        fn write(&self, path: &str, text: &str) {
+            let path = self.folder.join(path);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("made");
+            fs::write(path, text).expect("written");
+        }
+        fn rename(&self, from: &str, to: &str) {
+            fs::rename(self.folder.join(from), self.folder.join(to)).expect("renamed");
+        }
+    }
+
+    /// The names of what is complete; it is saved then.
+    fn take(shelf: &mut Shelf) -> Vec<String> {
+        let ripe = shelf.look().expect("a look");
+        for one in &ripe {
+            let saved = SavedCheckpoint { step: one.step.clone(), ..Default::default() };
+            shelf.note_saved(one, saved, 2);
+        }
+        ripe.into_iter().map(|one| one.step).collect()
+    }
+
+    #[test]
+    fn a_checkpoint_is_complete_once_it_is_renamed_into_place_or_says_so() {
+        let place = place();
+        place.write("old/state", "0");
+        let mut shelf = place.begin();
+        assert_eq!(take(&mut shelf), [""; 0], "what lay there before is known");
+        // Half written, under whatever name.
+        place.write(".tmp/state", "1");
+        place.write("step-1/state", "1");
+        assert_eq!(take(&mut shelf), [""; 0]);
+        let said = shelf.complaint().expect("nothing was saved");
+        assert!(said.contains("`step-1` was neither renamed"), "{said}");
+        place.rename(".tmp", "step-2");
+        assert_eq!(take(&mut shelf), ["step-2"]);
+        assert_eq!(take(&mut shelf), [""; 0], "once");
+        place.write("step-1/.done", "");
+        // That it says so, too, makes no other one of it.
+        place.write("step-2/.done", "");
+        assert_eq!(take(&mut shelf), ["step-1"]);
+        // One file that is replaced again and again.
+        for _ in 0..3 {
+            place.write(".last", "x");
+            place.rename(".last", "last.pt");
+            assert_eq!(take(&mut shelf), ["last.pt"]);
+        }
+        std::os::unix::fs::symlink("step-2", place.folder.join(".link")).expect("linked");
+        place.rename(".link", "latest");
+        assert_eq!(take(&mut shelf), [""; 0], "a link is none");
+        assert_eq!(shelf.told().len(), 2);
+    }
+
+    #[test]
+    fn what_is_replaced_while_it_is_read_is_not_what_was_seen() {
+        let place = place();
+        let mut shelf = place.begin();
+        place.write(".a", "1");
+        place.rename(".a", "last");
+        let ripe = shelf.look().expect("a look").remove(0);
+        assert!(shelf.is_unchanged(&ripe));
+        place.write(".b", "2");
+        place.rename(".b", "last");
+        assert!(!shelf.is_unchanged(&ripe));
+        assert_eq!(take(&mut shelf), ["last"]);
+    }
+
+    #[test]
+    fn a_later_agent_finds_what_was_completed_meanwhile_and_nothing_half_written() {
+        let place = place();
+        let mut shelf = place.begin();
+        place.write(".a/state", "1");
+        place.rename(".a", "step-1");
+        assert_eq!(take(&mut shelf), ["step-1"]);
+        shelf.remember(&place.own);
+        drop(shelf);
+        // Times have a grain; what is renamed within that of its last change may be missed.
+        let grain = || std::thread::sleep(std::time::Duration::from_millis(20));
+        place.write(".b/state", "2");
+        grain();
+        place.rename(".b", "step-2");
+        place.write("step-3/state", "half");
+        place.write(".c/state", "4");
+        grain();
+        place.rename(".c", "step-4");
+        grain();
+        place.write("step-4/more", "it goes on");
+        let mut shelf = Shelf::adopt(place.dir.path(), path(), &place.own);
+        assert_eq!(take(&mut shelf), ["step-2"]);
+        assert_eq!(shelf.told().len(), 2);
+        // The folder itself may be made anew.
+        fs::remove_dir_all(&place.folder).expect("removed");
+        assert_eq!(take(&mut shelf), [""; 0]);
+        fs::create_dir(&place.folder).expect("made");
+        assert_eq!(take(&mut shelf), [""; 0]);
+        place.write(".d/state", "5");
+        place.rename(".d", "step-5");
+        assert_eq!(take(&mut shelf), ["step-5"]);
+    }
+
+    #[test]
+    fn a13_a_link_on_the_way_to_the_checkpoints_leads_nowhere() {
+        let place = place();
+        let mut shelf = place.begin();
+        // As an agent's own files lie, each renamed into place.
+        fs::create_dir(place.own.join("ckpt")).expect("made");
+        fs::write(place.own.join("ckpt/.key"), "secret").expect("written");
+        fs::rename(place.own.join("ckpt/.key"), place.own.join("ckpt/key")).expect("renamed");
+        let way = place.dir.path().join("work");
+        fs::rename(&way, place.dir.path().join("moved")).expect("renamed");
+        std::os::unix::fs::symlink(&place.own, &way).expect("linked");
+        let error = shelf.look().expect_err("it leads through a link");
+        assert!(shelf.open().is_err());
+        assert!(shelf.refuse_all(&error));
+        assert!(!shelf.refuse_all(&error), "once is enough");
+        let said = shelf.complaint().expect("its author should know");
+        assert!(said.contains("`work/ckpt`") && said.contains("link"), "{said}");
+    }
+}

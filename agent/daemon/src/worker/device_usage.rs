@@ -1,0 +1,84 @@
+//! Per-worker device usage: saved periodically so that it survives a restart of the agent, and
+//! reported with the worker's result.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_devices::{Devices, Uses};
+use runyard_proto::v1;
+use runyard_types::NodeName;
+
+use super::handle::Adopted;
+use super::{Job, WorkerRegistry, directory};
+use crate::state_dir::Paths;
+
+/// Between two notes of what workers have made of their devices: a small file each.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Saves the device usage of all workers to their directories.
+#[derive(Debug, Clone)]
+pub(crate) struct DeviceUsageRecorder {
+    pub(crate) paths: Paths,
+    pub(crate) devices: Arc<Devices>,
+    pub(crate) registry: Arc<WorkerRegistry>,
+}
+
+impl DeviceUsageRecorder {
+    /// Notes now and then what workers have made of their devices: so much of it outlasts an agent that is killed.
+    pub(crate) async fn run(self) {
+        loop {
+            tokio::time::sleep(SAVE_INTERVAL).await;
+            self.save().await;
+        }
+    }
+
+    /// Saves the current usage.
+    pub(crate) async fn save(&self) {
+        let Self { paths, devices, registry } = self.clone();
+        let kept = tokio::task::spawn_blocking(move || {
+            for job in registry.device_holders().iter().filter_map(|key| registry.get(key)) {
+                match directory::save_device_usage(&job.folder(&paths), &uses(&devices, &job)) {
+                    // It is still being prepared.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    Err(error) => {
+                        tracing::warn!(worker = %job.key, %error, "what it makes of its devices is not noted: a restart forgets it");
+                    }
+                    Ok(()) => {}
+                }
+            }
+        });
+        if let Err(error) = kept.await {
+            tracing::error!(%error, "what workers make of their devices is not noted");
+        }
+    }
+}
+
+fn uses(devices: &Devices, job: &Job) -> Uses {
+    match job.adopted() {
+        // What its devices have done since an end that no agent saw is not its own.
+        Some(Adopted { runs: false, uses }) => uses,
+        _ => devices.uses(&job.key),
+    }
+}
+
+/// What a worker has made of its devices.
+pub(super) fn to_wire(devices: &Devices, node: &NodeName, job: &Job) -> Vec<v1::DeviceUse> {
+    let told = uses(devices, job).sums().into_iter().map(|one| v1::DeviceUse {
+        worker: job.key.to_string(),
+        node: node.to_string(),
+        device: one.uuid,
+        time_ms: one.time.0,
+        unread_ms: one.unread.0,
+        utilization_ratio: one.utilization_ratio,
+        utilization_parts: one
+            .utilization_parts
+            .into_iter()
+            .map(|part| part.unwrap_or(f64::NAN))
+            .collect(),
+        memory_peak_bytes: one.memory_peak.map(|bytes| bytes.get()),
+        energy_joules: one.energy_joules,
+        slowed_ms: one.slowed.map(|slowed| slowed.0),
+    });
+    told.collect()
+}

@@ -1,0 +1,146 @@
+//! The set of workers on this node, and which of them holds each device.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use runyard_proto::agent as wire;
+use runyard_types::WorkerKey;
+use tokio_util::sync::CancellationToken;
+
+use super::Job;
+use super::handle::uid;
+use super::watcher::Signals;
+use crate::error::AgentError;
+use crate::outbox::Board;
+use crate::state_dir::Paths;
+
+/// The workers on this node.
+#[derive(Debug)]
+pub(crate) struct WorkerRegistry {
+    /// Makes worker uids unique among the agents of a host; see [`crate::state_dir::Memory`].
+    pub(crate) agent_id: String,
+    pub(crate) watcher: Signals,
+    /// The agent's stop token, and the parent of each worker's `cancel` token.
+    stop: CancellationToken,
+    jobs: Mutex<BTreeMap<WorkerKey, Arc<Job>>>,
+    /// The worker that holds each device, by device UUID.
+    holders: Mutex<BTreeMap<String, WorkerKey>>,
+}
+
+impl WorkerRegistry {
+    /// Creates an empty registry that watches the shim directories in `paths`.
+    pub(crate) fn new(
+        agent_id: String,
+        paths: &Paths,
+        stop: CancellationToken,
+    ) -> Result<Self, AgentError> {
+        let watcher = Signals::new(&paths.workers())?;
+        Ok(Self { agent_id, watcher, stop, jobs: Mutex::default(), holders: Mutex::default() })
+    }
+
+    /// The job of a worker; `None` once it was removed.
+    pub(crate) fn get(&self, key: &WorkerKey) -> Option<Arc<Job>> {
+        self.lock().get(key).cloned()
+    }
+
+    /// Takes up a worker, or notes what is wanted of it now.
+    pub(crate) fn upsert_worker(
+        &self,
+        key: &WorkerKey,
+        wanted: Arc<wire::DesiredWorker>,
+    ) -> Arc<Job> {
+        let mut jobs = self.lock();
+        if let Some(job) = jobs.get(key) {
+            job.set_wanted(wanted);
+            return job.clone();
+        }
+        let uid = uid(&self.agent_id, key);
+        let events = self.watcher.subscribe(&uid);
+        let job = Arc::new(Job::new(key.clone(), uid, wanted, events, self.stop.child_token()));
+        jobs.insert(key.clone(), job.clone());
+        job
+    }
+
+    /// Whether a worker of this name on this host is looked after.
+    pub(crate) fn contains_uid(&self, uid: &str) -> bool {
+        self.lock().values().any(|job| job.uid == uid)
+    }
+
+    /// Whether anything of a worker is here that the group has not let go of.
+    pub(crate) fn has_workers(&self) -> bool {
+        !self.lock().is_empty()
+    }
+
+    /// The folders of each worker that is here.
+    pub(crate) fn directories(&self, paths: &Paths) -> Vec<(String, [PathBuf; 2])> {
+        let jobs = self.lock();
+        let folders = |job: &Arc<Job>| [job.folder(paths), job.shim_path(paths)];
+        jobs.iter().map(|(key, job)| (key.to_string(), folders(job))).collect()
+    }
+
+    /// The workers that have a Python environment, by its key.
+    pub(crate) fn environment_users(&self) -> BTreeMap<String, Vec<String>> {
+        let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (key, job) in self.lock().iter() {
+            if let Some(built) = job.environment_key() {
+                users.entry(built).or_default().push(key.to_string());
+            }
+        }
+        users
+    }
+
+    /// The workers that run in containers, by their image.
+    pub(crate) fn image_users(&self) -> BTreeMap<String, Vec<String>> {
+        let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (key, job) in self.lock().iter() {
+            let spec = job.spec();
+            if !spec.image.is_empty() {
+                users.entry(spec.image.clone()).or_default().push(key.to_string());
+            }
+        }
+        users
+    }
+
+    /// The workers of which nothing runs any more, with their names on this host.
+    pub(crate) fn released(&self, outbox: &Board) -> Vec<(WorkerKey, String)> {
+        let released = wire::Phase::Released as i32;
+        let jobs = self.lock();
+        let all = jobs.iter().map(|(key, job)| (key.clone(), job.uid.clone()));
+        let all: Vec<_> = all.collect();
+        drop(jobs);
+        let over = |key: &WorkerKey| outbox.get(key).is_some_and(|one| one.phase == released);
+        all.into_iter().filter(|(key, _)| over(key)).collect()
+    }
+
+    /// Forgets a worker.
+    pub(crate) fn remove(&self, key: &WorkerKey) {
+        if let Some(job) = self.lock().remove(key) {
+            self.watcher.forget(&job.uid);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<WorkerKey, Arc<Job>>> {
+        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that a worker has a device.
+    pub(crate) fn hold_device(&self, uuid: String, key: &WorkerKey) {
+        let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
+        holders.insert(uuid, key.clone());
+    }
+
+    /// The workers that have devices.
+    pub(crate) fn device_holders(&self) -> BTreeSet<WorkerKey> {
+        let holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
+        holders.values().cloned().collect()
+    }
+
+    /// Removes the worker's hold on its devices and returns their UUIDs.
+    pub(crate) fn release_devices(&self, key: &WorkerKey) -> Vec<String> {
+        let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
+        let (held, rest) = std::mem::take(&mut *holders).into_iter().partition(|(_, by)| by == key);
+        *holders = rest;
+        BTreeMap::into_keys(held).collect()
+    }
+}

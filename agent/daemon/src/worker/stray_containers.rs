@@ -1,0 +1,43 @@
+//! Removal of containers that belong to no worker any more.
+
+use std::sync::Arc;
+
+use runyard_runtime::State;
+use runyard_runtime::container::Engine;
+
+use super::WorkerRegistry;
+use super::handle::shim_at;
+use crate::fault::{Fault, blocking};
+use crate::state_dir::Paths;
+
+/// Removes containers of this agent whose worker is gone: a client or an agent was killed at the wrong moment. Whoever
+/// watches a worker removes its own.
+pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths: Paths) {
+    // Another than the one in use may have been so before.
+    for engine in Engine::all() {
+        let (registry, paths) = (registry.clone(), paths.clone());
+        let removed = blocking(move || {
+            let all =
+                engine.containers_of(&registry.agent_id).map_err(|error| Fault::caused(&error))?;
+            for uid in
+                all.into_iter().filter(|uid| !registry.contains_uid(uid) && !may_live(&paths, uid))
+            {
+                tracing::info!(uid, "a container that no worker has; removed");
+                engine.remove(&uid).map_err(|error| Fault::caused(&error))?;
+            }
+            Ok(())
+        });
+        if let Err(fault) = removed.await {
+            tracing::warn!(reason = fault.reason, "containers that no worker has may be left");
+        }
+    }
+}
+
+/// Whether a worker of this name is here, or can't be looked at.
+fn may_live(paths: &Paths, uid: &str) -> bool {
+    let shim = shim_at(&paths.workers().join(uid));
+    match shim.and_then(|shim| shim.map(|one| one.state()).transpose()) {
+        Ok(None | Some(State::Released)) => false,
+        Ok(Some(_)) | Err(_) => true,
+    }
+}

@@ -1,0 +1,172 @@
+//! What workers left, made durable before their ends are told: by one call for all that ended meanwhile.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use fs_err as fs;
+use tokio::sync::Mutex;
+
+use super::{Job, open_stage_file};
+use crate::fault::{Fault, blocking};
+use crate::host::{Extent, SyncFile};
+use crate::state_dir::Paths;
+
+/// A call writes out what everybody has written, the checkpoints of other workers included. Who has waited for it
+/// so long has its own files made durable by themselves.
+const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The calls that make everything durable, one at a time.
+#[derive(Debug)]
+pub(crate) struct Syncs {
+    sync: SyncFile,
+    root: PathBuf,
+    /// How many have begun.
+    begun: AtomicU64,
+    /// The number of the last that has ended well; held while one is under way.
+    ended: Arc<Mutex<u64>>,
+}
+
+impl Syncs {
+    /// Of the file system of `root`.
+    pub(crate) fn new(sync: SyncFile, root: &Path) -> Self {
+        let (begun, ended) = (AtomicU64::new(0), Arc::default());
+        Self { sync, root: root.to_owned(), begun, ended }
+    }
+
+    /// Returns when all that was written before is durable: by a call that began since, and that all share who
+    /// asked before it did.
+    async fn all(&self) -> Result<(), Fault> {
+        let before = self.begun.load(Ordering::SeqCst);
+        let mut ended = self.ended.clone().lock_owned().await;
+        if *ended > before {
+            return Ok(());
+        }
+        let own = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let (sync, root) = (self.sync, self.root.clone());
+        // The call has the lock to its own end, also when nobody waits for it any more: there is never a second.
+        let mut all = move || -> io::Result<()> {
+            sync(fs::File::open(&root)?.file(), Extent::All)?;
+            *ended = own;
+            Ok(())
+        };
+        blocking(move || all().map_err(|error| Fault::caused(&error))).await
+    }
+
+    /// Returns when what the worker left is durable. Where the disk refuses, that is logged, and its end is told all
+    /// the same: the result is known, and its log is still on its way to the store.
+    pub(crate) async fn sync_worker(&self, paths: &Paths, job: &Job) {
+        let alone = async {
+            tokio::time::sleep(BATCH_TIMEOUT).await;
+            let (shim, own) = (job.shim_path(paths), job.folder(paths));
+            let sync = self.sync;
+            let files = move || sync_files(sync, &shim, &own);
+            blocking(move || files().map_err(|error| Fault::caused(&error))).await
+        };
+        // Cancel-safe: a call that nobody waits for goes on, and others share it.
+        let done = tokio::select! {
+            done = self.all() => done,
+            done = alone => done,
+        };
+        if let Err(fault) = done {
+            tracing::error!(
+                worker = %job.key, reason = fault.reason,
+                "what it wrote is not durable yet; a power cut now would cut its log"
+            );
+        }
+    }
+}
+
+/// Makes durable what a worker's log and metrics are found and read by.
+fn sync_files(sync: SyncFile, shim: &Path, own: &Path) -> io::Result<()> {
+    let one = |path: &Path| match fs::File::open(path) {
+        Ok(file) => sync(file.file(), Extent::One),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    };
+    for folder in [&shim.join("spool"), shim, own] {
+        for entry in fs::read_dir(folder)? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                one(&entry.path())?;
+            }
+        }
+        one(folder)?;
+    }
+    // The stage's own: what is no file any more holds no metrics either.
+    if let Ok(metrics) = open_stage_file(&own.join("space"), "run/metrics.jsonl") {
+        sync(&metrics, Extent::One)?;
+    }
+    [shim, own].into_iter().filter_map(Path::parent).try_for_each(one)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::sync::atomic::AtomicBool;
+
+    use super::*;
+    use crate::host::sync;
+
+    static CALLS: AtomicU64 = AtomicU64::new(0);
+    static HOLDS: AtomicBool = AtomicBool::new(true);
+
+    fn slow(_: &File, extent: Extent) -> io::Result<()> {
+        assert_eq!(extent, Extent::All);
+        CALLS.fetch_add(1, Ordering::SeqCst);
+        while HOLDS.load(Ordering::SeqCst) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn who_asks_while_a_call_runs_waits_for_the_next_and_shares_it() {
+        let syncs = Syncs::new(slow, Path::new("/"));
+        let late = async {
+            while CALLS.load(Ordering::SeqCst) == 0 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            let asked = async { tokio::join!(syncs.all(), syncs.all(), syncs.all()) };
+            let free = async { HOLDS.store(false, Ordering::SeqCst) };
+            tokio::join!(asked, free).0
+        };
+        let (first, (a, b, c)) = tokio::join!(syncs.all(), late);
+        for done in [first, a, b, c] {
+            done.expect("no error");
+        }
+        assert_eq!(CALLS.load(Ordering::SeqCst), 2);
+    }
+
+    #[tokio::test]
+    async fn a_call_that_nobody_waits_for_any_more_is_still_the_only_one() {
+        static UNDER_WAY: AtomicU64 = AtomicU64::new(0);
+        static MOST: AtomicU64 = AtomicU64::new(0);
+        fn slow(_: &File, _: Extent) -> io::Result<()> {
+            let now = UNDER_WAY.fetch_add(1, Ordering::SeqCst) + 1;
+            MOST.fetch_max(now, Ordering::SeqCst);
+            std::thread::sleep(Duration::from_millis(50));
+            UNDER_WAY.fetch_sub(1, Ordering::SeqCst);
+            Ok(())
+        }
+        let syncs = Syncs::new(slow, Path::new("/"));
+        for _ in 0..5 {
+            let _ = tokio::time::timeout(Duration::from_millis(5), syncs.all()).await;
+        }
+        syncs.all().await.expect("no error");
+        assert_eq!(MOST.load(Ordering::SeqCst), 1);
+    }
+
+    #[test]
+    fn a_workers_own_files_are_enough_where_some_are_missing() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (shim, own) = (dir.path().join("workers/w"), dir.path().join("spaces/w"));
+        assert!(sync_files(sync, &shim, &own).is_err(), "nothing is there");
+        fs::create_dir_all(shim.join("spool")).expect("made");
+        fs::create_dir_all(own.join("space")).expect("made");
+        fs::write(shim.join("spool/0.seg"), "x").expect("written");
+        sync_files(sync, &shim, &own).expect("synced");
+    }
+}
