@@ -10,8 +10,6 @@
 mod convert;
 mod lease;
 mod message;
-#[doc(hidden)]
-pub mod planted;
 mod state;
 mod step;
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_planted::{Bug, planted};
 use runyard_types::{Cause, Outcome, WorkerKey};
 
-use crate::planted::{Bug, planted};
 use crate::state::{Step, Worker};
 use crate::{Core, DesiredSet, DesiredWorker, Effect, Found, FoundStep, Input, Tombstone};
 
