@@ -1,4 +1,5 @@
-//! Checks of the repository itself: crate layering, and the table of faults in the docs.
+//! Checks of the repository itself: crate layering, module cycles, and the table of faults in the docs.
 
 mod faults;
 mod layers;
+mod module_cycles;
