@@ -1,4 +1,4 @@
-//! The core and the world: what happens goes in, what is to be done is done.
+//! Feeds inputs to the state machine of [`runyard_agent_core`] and executes its effects.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

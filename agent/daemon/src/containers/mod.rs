@@ -1,4 +1,4 @@
-//! What runs containers on this node, and the images that it has.
+//! The node's container engine (podman or docker): detection, image pulls and image usage.
 
 mod digest_lookup;
 mod image_usage;

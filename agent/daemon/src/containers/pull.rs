@@ -89,19 +89,19 @@ impl Containers {
         let engine = self.engine()?;
         let (requester, image) = (requester.clone(), image.clone());
         blocking(move || {
-        // It may have been removed since it was got.
-        if !engine.has_image(&image) {
-            pull(&engine, &requester, &image)?;
-        }
-        let program = engine.program_of(&image).map_err(|error| fault(&error))?;
-        match program.argv.is_empty() {
-            true => Err(Fault::failure(format!(
-                "the image {image} has no command of its own; say by `run:` how its server starts"
-            ))),
-            false => Ok(program),
-        }
-    })
-    .await
+            // It may have been removed since it was got.
+            if !engine.has_image(&image) {
+                pull(&engine, &requester, &image)?;
+            }
+            let program = engine.program_of(&image).map_err(|error| fault(&error))?;
+            match program.argv.is_empty() {
+                true => Err(Fault::failure(format!(
+                    "the image {image} has no command of its own; say by `run:` how its server starts"
+                ))),
+                false => Ok(program),
+            }
+        })
+        .await
     }
 }
 

@@ -1,5 +1,5 @@
-//! A look at the host: what stages need, and what often is missing. The same look is taken by the agent, when
-//! the coordinator asks, and by `runyard doctor` on the host itself.
+//! Host diagnostics: checks for what stages need and hosts often lack. The agent runs them on
+//! request of the coordinator, and `runyard doctor` runs them on the host itself.
 
 pub(crate) mod disk;
 mod gpus;

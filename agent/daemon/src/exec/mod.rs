@@ -1,6 +1,6 @@
-//! What users do inside of workers: commands beside the stage's own processes, and connections to its ports.
+//! Interactive access to running workers: command execution and port forwarding.
 //!
-//! As for the live end of a log, the agent dials a coordinator with the ticket that came by the session.
+//! As for a live log, the agent calls a coordinator back with the ticket that it received in the session.
 
 mod process;
 mod terminal;

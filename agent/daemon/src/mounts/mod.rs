@@ -1,5 +1,5 @@
-//! What a mount holds, as a digest: told to the coordinator before a stage is placed, which thereby knows whether equal
-//! work was done, and looked at again when the stage has read it.
+//! Fingerprints of `mount:` inputs. The coordinator requests one before it places a stage, to look
+//! for a cached result. The agent computes it again after the stage, to detect a change meanwhile.
 
 mod allowlist;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Putting the parts together, and taking them down.
+//! Startup and shutdown of the agent: creates the components and spawns their tasks.
 
 mod components;
 mod host_setup;
@@ -20,24 +20,21 @@ use host_setup::Host;
 
 use crate::cache::{self, CacheContext};
 use crate::client::CoordinatorClient;
-use crate::config::Config;
-use crate::config::Phase;
+use crate::config::{Config, Phase};
 use crate::containers::{self, Containers, Images};
 use crate::error::AgentError;
-use crate::health::Room;
-use crate::health::metrics;
+use crate::gpus;
+use crate::health::{self, Room, metrics};
 use crate::inbox::ReconcilerInbox;
 use crate::mounts::Surveys;
 use crate::outbox::Board;
 use crate::reconciler::{self, Reconciler};
-use crate::session::Inventory;
-use crate::session::{Joined, Session, drain, renewal};
+use crate::session::{self, Inventory, Joined, Session, drain, renewal};
 use crate::state_dir::{Memory, StateDir};
 use crate::stores::LocalStores;
 use crate::tasks::TaskSpawner;
 use crate::upgrade::{self, UpgradeContext};
 use crate::worker::{self, Syncs, WorkerContext, WorkerRegistry};
-use crate::{gpus, health, session};
 
 /// Time for what is under way to notice the stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! The agent's folder: who has it, what it remembers.
+//! The agent's state directory: its layout, its lock, and the state that survives a restart.
 
 mod position;
 

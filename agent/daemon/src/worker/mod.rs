@@ -1,4 +1,5 @@
-//! A worker's life on this node, from its spec to its result.
+//! The workers on this node: their registry, and each step of their life cycle (prepare, start,
+//! supervise, stop, publish, clean up), including adoption after a restart of the agent.
 
 mod adoption;
 mod checkpoints;
