@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use runyard_client::{Env, split_addresses};
-use runyard_daemon::{Account, AgentError, Config, OwnLog, Phase, StageUsers, checkup};
+use runyard_daemon::{Account, AgentError, Config, OwnLog, Phase, StageUsers, diagnostics};
 use runyard_errors::{Context as _, Error, Exit, Kind, Result};
 use runyard_transport::task;
 use runyard_transport::token::JoinToken;
@@ -242,7 +242,7 @@ pub(crate) fn own_dir() -> Option<PathBuf> {
     let is_at_work = |dir: &PathBuf| {
         Running::read(dir).ok().flatten().is_some_and(|agent| agent.process.is_alive())
     };
-    all.into_iter().flatten().filter(|dir| checkup::is_agent(dir)).max_by_key(is_at_work)
+    all.into_iter().flatten().filter(|dir| diagnostics::is_agent(dir)).max_by_key(is_at_work)
 }
 
 fn config(args: Offer) -> Result<Config> {

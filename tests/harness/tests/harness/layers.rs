@@ -37,6 +37,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
                 "runyard-types",
             ],
         ),
+        ("runyard-agent-core", &["runyard-planted", "runyard-proto", "runyard-types"]),
         ("runyard-devices", &["runyard-types"]),
         ("runyard-runtime", &["runyard-blobs", "runyard-types"]),
         (
@@ -46,7 +47,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         (
             "runyard-daemon",
             &[
-                "runyard-planted",
+                "runyard-agent-core",
                 "runyard-devices",
                 "runyard-runtime",
                 "runyard-gateway",

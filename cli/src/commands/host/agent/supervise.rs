@@ -36,7 +36,7 @@ const FINAL: [Kind; 2] = [Kind::Usage, Kind::Auth];
 /// Runs agents, one after the other, until a signal; then their workers leave, and have `grace` to do so in order.
 pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<Exit> {
     // Into the agent's leaf of the control group, before there are others who would have to move.
-    runyard_daemon::settle();
+    runyard_daemon::join_agent_cgroup();
     // What a worker leaves comes here, to be buried.
     let _ = nix::sys::prctl::set_child_subreaper(true);
     let (mut ended, mut anew) =

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use runyard_client::{Client, Env, once};
-use runyard_daemon::checkup;
+use runyard_daemon::diagnostics;
 use runyard_errors::Kind;
 use runyard_output::{age, bytes, duration};
 use runyard_proto::v1::{self, HostCheck};
@@ -18,9 +18,9 @@ const SLOW: Duration = Duration::from_millis(500);
 /// All checks, in order: those that need a cluster only where one answers.
 pub(super) async fn all(env: &Env) -> Vec<HostCheck> {
     // Python matters here for `dev` and `demo`.
-    let mut checks = vec![git().await, checkup::python().await, checkup::open_files()];
+    let mut checks = vec![git().await, diagnostics::python().await, diagnostics::open_files()];
     if let Some(dir) = crate::commands::host::agent::own_dir() {
-        checks.extend(checkup::look(&dir).await);
+        checks.extend(diagnostics::look(&dir).await);
     }
     let connection = match env.connection() {
         Ok(connection) => connection,
@@ -227,7 +227,7 @@ async fn nodes(client: &Client, checks: &mut Vec<HostCheck>) {
 }
 
 async fn git() -> HostCheck {
-    match checkup::first_line("git", &["--version"]).await {
+    match diagnostics::first_line("git", &["--version"]).await {
         Some(version) => HostCheck::ok("git", version),
         None => HostCheck::warn("git", "not found", "runs will not know their commit; install git"),
     }
