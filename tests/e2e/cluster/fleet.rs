@@ -1,6 +1,6 @@
 //! F12: many agents at a group whose leader dies. None that lives is taken for lost; those that are dead are missed.
 
-use runyard_harness::{Fleet, exclusive_host};
+use runyard_harness::{Fleet, Surroundings, exclusive_host};
 
 use super::*;
 
@@ -10,25 +10,28 @@ const FRESH: Duration = Duration::from_secs(3);
 
 #[test]
 fn leader_change_loses_no_agent_of_a_small_fleet() {
-    change_leader_under(8);
+    change_leader_under(8, Duration::from_secs(5));
 }
 
 #[test]
 #[ignore = "long: 60 agents"]
 fn f12_of_many_agents_a_change_of_leader_loses_none_and_only_the_dead_are_missed() {
     let _host = exclusive_host();
-    change_leader_under(AGENTS);
+    change_leader_under(AGENTS, Duration::from_secs(10));
 }
 
 /// Kills the leader of a fleet, then stops six agents. Only those six may be reported as unreachable.
-fn change_leader_under(agents: usize) {
-    let mut group = Group::start(BINARY, 3, 0);
+fn change_leader_under(agents: usize, unreachable_after: Duration) {
+    let timeout = format!("{}s", unreachable_after.as_secs());
+    let coordinators_env = [("RUNYARD_NODE_UNREACHABLE_AFTER".to_owned(), timeout)].into();
+    let surroundings = Surroundings { coordinators_env, ..Surroundings::default() };
+    let mut group = Group::start_in(surroundings, BINARY, 3, 0);
     let mut fleet = Fleet::of(&group);
     fleet.join(&group, agents);
     let leader = group.leader();
     group.kill(&leader);
     // Longer than a silence may last.
-    std::thread::sleep(Duration::from_secs(13));
+    std::thread::sleep(unreachable_after + Duration::from_secs(3));
     group.begin(&leader);
     // On a busy machine some may have been unheard for a while.
     group.wait_nodes(agents);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 /// Between two looks at a condition, at first.
 const LOOK: Duration = Duration::from_millis(30);
 /// The same where it takes seconds. A look is a call of the program, as a rule, and other tests want the processors, too.
-const LOOK_MAX: Duration = Duration::from_millis(250);
+const LOOK_MAX: Duration = Duration::from_millis(400);
 
 /// How many times as long everything is waited for: `RUNYARD_TEST_PATIENCE`, for runs that get only what others leave of the
 /// machine.
@@ -37,7 +37,7 @@ pub fn wait_for<T>(
             Err(last) if begun.elapsed() >= patience => {
                 panic!("waited {patience:?} for {what}; last: {last}")
             }
-            Err(_) => std::thread::sleep((begun.elapsed() / 20).clamp(LOOK, LOOK_MAX)),
+            Err(_) => std::thread::sleep((begun.elapsed() / 10).clamp(LOOK, LOOK_MAX)),
         }
     }
 }

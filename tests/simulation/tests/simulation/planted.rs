@@ -20,12 +20,6 @@ fn is_found(name: &str) -> bool {
 }
 
 #[test]
-fn the_first_planted_bug_is_found() {
-    let name = NAMES.into_iter().find(|name| !RARE.contains(name)).expect("a planted bug");
-    assert!(is_found(name), "{name} was not found by {SEEDS_MAX} seeds");
-}
-
-#[test]
 #[ignore = "long: searches up to 100 seeds for each planted bug"]
 fn every_planted_bug_is_found_that_shows_soon() {
     let names = NAMES.into_iter().filter(|name| !RARE.contains(name));

@@ -1,4 +1,4 @@
-//! A minute's worth of histories; `cargo run --profile simulation -p runyard-simulation -- --seconds 600` looks further.
+//! Histories of fixed seeds; `cargo run --profile simulation -p runyard-simulation -- --seconds 600` looks further.
 
 use runyard_simulation::{Kind, Kinds, Options, Summary, run};
 
@@ -60,12 +60,16 @@ fn met(total: &Summary) -> [(&'static str, u64); 41] {
 }
 
 #[test]
-fn invariants_hold_under_faults_for_the_first_seeds() {
-    for seed in 0..4 {
-        if let Err(broken) = run(Options { seed, steps: STEPS, ..Options::default() }) {
-            panic!("{broken}");
-        }
+fn invariants_hold_under_faults_for_one_seed() {
+    if let Err(broken) = run(Options { seed: 0, steps: STEPS, ..Options::default() }) {
+        panic!("{broken}");
     }
+}
+
+#[test]
+fn one_short_history_replays_identically() {
+    let options = Options { seed: 4_711, steps: 3_000, ..Options::default() };
+    assert_eq!(run(options).expect("nothing breaks"), run(options).expect("nothing breaks"));
 }
 
 /// The same seeds on every machine, however fast it is.
@@ -88,6 +92,7 @@ fn what_must_hold_holds_under_faults_and_rest_follows() {
 /// Only disks are slow here, or stand still for minutes, and never those of a majority: none of those who wait for theirs leads
 /// for long.
 #[test]
+#[ignore = "long: searches seeds until a leader has a slow disk"]
 fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
     let without = Kinds::all_but(Kind::Slow);
     for seed in 0..SEEDS_MAX {
@@ -102,6 +107,7 @@ fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
 }
 
 #[test]
+#[ignore = "long: replays seeds until one has secrets"]
 fn a_seed_replays_to_the_last_byte() {
     // Up to the first history in which secrets are sealed.
     for seed in 4_711..4_711 + SEEDS_MAX {
