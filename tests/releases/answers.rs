@@ -1,0 +1,177 @@
+//! Compares JSON answers with recorded ones. Added fields are allowed.
+
+use runyard_harness::wait_for;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cluster::{RecordedCluster, TIMEOUT};
+
+/// Fields whose value may differ, by the start of the command. Their type is still compared.
+///
+/// Text that a release stored, such as the reason of a task, must not be listed here.
+const MASKED: &[(&str, &str)] = &[
+    // Prose that the binary composes when it answers.
+    ("", "error.message"),
+    ("", "error.help"),
+    ("", "error.causes"),
+    ("events", "items.message"),
+    ("why", "events.message"),
+    ("why", "items.sentence"),
+    ("why", "items.next"),
+    ("gate show", "text"),
+    ("gate show", "markdown"),
+    ("results check", "notes"),
+    ("whoami", "origin"),
+    // Without its agent, the node turns from `ready` to `unreachable` some seconds after the coordinator starts.
+    ("nodes ls", "items.liveness"),
+    ("nodes get", "liveness"),
+    // The port and the temporary folder of this test run.
+    ("whoami", "addresses"),
+    ("backup ls", "items.file"),
+];
+
+/// An entry of `answers.json`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct RecordedAnswer {
+    pub(crate) command: String,
+    exit_code: i32,
+    pub(crate) json: Value,
+}
+
+impl RecordedAnswer {
+    /// Runs the command again and returns how its answer differs.
+    fn differences(&self, cluster: &RecordedCluster) -> Vec<String> {
+        let output = cluster.cli(&format!("{} -o json", self.command));
+        let document = match output.stdout.as_str() {
+            "" => output.stderr.lines().last().unwrap_or_default(),
+            stdout => stdout,
+        };
+        let mut current: Value = match serde_json::from_str(document) {
+            Ok(current) if output.code == Some(self.exit_code) => current,
+            _ => {
+                return vec![format!("expected JSON and exit code {} of {output}", self.exit_code)];
+            }
+        };
+        let mut masked: Vec<&str> = MASKED
+            .iter()
+            .filter(|(start, _)| self.command.starts_with(start))
+            .map(|(_, field)| *field)
+            .collect();
+        // A list names the raft index at which it was read, and every start of a coordinator raises that.
+        if self.json["items"].is_array() {
+            masked.push("index");
+        }
+        // The audit log grows with every call, so the recorded entries are only its beginning.
+        if self.command.starts_with("audit")
+            && let Some(items) = current["items"].as_array_mut()
+        {
+            items.truncate(self.json["items"].as_array().map_or(0, Vec::len));
+        }
+        let differences = value_differences(&self.json, &current, "", &masked).into_iter();
+        differences.map(|difference| format!("`{}`: {difference}", self.command)).collect()
+    }
+}
+
+/// Waits until every command gives its recorded answer. A coordinator may first have to rebuild its read model.
+#[track_caller]
+pub(crate) fn assert_answers<'a>(
+    cluster: &RecordedCluster,
+    answers: impl IntoIterator<Item = &'a RecordedAnswer>,
+) {
+    let mut pending: Vec<_> = answers.into_iter().collect();
+    assert!(!pending.is_empty(), "no answers to compare");
+    wait_for("the recorded answers", TIMEOUT, || {
+        let mut report = Vec::new();
+        pending.retain(|answer| {
+            let differences = answer.differences(cluster);
+            report.extend_from_slice(&differences);
+            !differences.is_empty()
+        });
+        if report.is_empty() { Ok(()) } else { Err(format!("\n{}", report.join("\n"))) }
+    });
+}
+
+/// Lists the recorded values that `current` lacks or has changed. A path joins keys with dots and omits list indices.
+pub(crate) fn value_differences(
+    recorded: &Value,
+    current: &Value,
+    path: &str,
+    masked: &[&str],
+) -> Vec<String> {
+    match (recorded, current) {
+        _ if masked.contains(&path) && type_name(recorded) == type_name(current) => Vec::new(),
+        (Value::Object(recorded), Value::Object(current)) => recorded
+            .iter()
+            .flat_map(|(key, value)| match current.get(key) {
+                Some(now) => value_differences(value, now, &join(path, key), masked),
+                None => vec![format!("{} is missing", join(path, key))],
+            })
+            .collect(),
+        (Value::Array(recorded), Value::Array(current)) if recorded.len() == current.len() => {
+            let pairs = recorded.iter().zip(current);
+            pairs.flat_map(|(value, now)| value_differences(value, now, path, masked)).collect()
+        }
+        _ if recorded == current => Vec::new(),
+        _ => vec![format!("{path} was {recorded}, is {current}")],
+    }
+}
+
+/// Lists the fields of a recorded shape that none of `values` has with that type.
+///
+/// A shape is a JSON value with type names in place of scalars, and with one merged item in each list.
+pub(crate) fn shape_differences(shape: &Value, values: &[&Value], path: &str) -> Vec<String> {
+    let expected = shape.as_str().unwrap_or_else(|| type_name(shape));
+    if !values.iter().any(|value| type_name(value) == expected) {
+        return vec![format!("{path} is missing, or is no {expected}")];
+    }
+    match shape {
+        Value::Object(fields) => fields
+            .iter()
+            .flat_map(|(key, field)| {
+                let found: Vec<_> = values.iter().filter_map(|value| value.get(key)).collect();
+                shape_differences(field, &found, &join(path, key))
+            })
+            .collect(),
+        Value::Array(item) => {
+            let found: Vec<_> =
+                values.iter().filter_map(|value| value.as_array()).flatten().collect();
+            item.iter().flat_map(|item| shape_differences(item, &found, path)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn join(path: &str, key: &str) -> String {
+    if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
+}
+
+fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+        Value::Array(_) => "list",
+        Value::Object(_) => "object",
+    }
+}
+
+#[test]
+fn comparison_allows_added_fields_and_reports_every_other_change() {
+    use serde_json::json;
+
+    let recorded = json!({ "items": [{ "name": "a", "text": "old words" }] });
+    let shape = json!({ "items": [{ "name": "string", "text": "string" }] });
+    for (current, same_values, same_shape) in [
+        (json!({ "items": [{ "name": "a", "text": "new words", "added": 1 }] }), true, true),
+        (json!({ "items": [{ "name": "b", "text": "old words" }] }), false, true),
+        (json!({ "items": [{ "name": "a", "text": 1 }] }), false, false),
+        (json!({ "items": [{ "name": "a" }] }), false, false),
+        (json!({ "items": [] }), false, false),
+    ] {
+        let differences = value_differences(&recorded, &current, "", &["items.text"]);
+        assert_eq!(differences.is_empty(), same_values, "{current}: {differences:?}");
+        let differences = shape_differences(&shape, &[&current], "");
+        assert_eq!(differences.is_empty(), same_shape, "{current}: {differences:?}");
+    }
+}

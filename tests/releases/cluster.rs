@@ -1,0 +1,206 @@
+//! Runs the current binary on a temporary copy of a release's directories.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::PathBuf;
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use runyard_harness::{Said, Sweep, patient, wait_for};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::release::Release;
+
+/// How long any one step may take.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Returns a command for the current binary that ignores the caller's Runyard settings.
+pub(crate) fn runyard(arguments: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_runyard"));
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("RUNYARD_") {
+            command.env_remove(name);
+        }
+    }
+    command.args(arguments.split_whitespace()).env("NO_COLOR", "1").env_remove("CLICOLOR_FORCE");
+    command.stdin(Stdio::null());
+    command
+}
+
+/// An unpacked `stored.tar.gz`, and the daemons that run on it.
+#[derive(Debug)]
+pub(crate) struct RecordedCluster {
+    /// The coordinator's address; empty until it has started.
+    address: String,
+    daemons: Vec<Child>,
+    // Declared before `root`: workers must be gone before their files are removed.
+    _sweep: Sweep,
+    root: TempDir,
+}
+
+impl RecordedCluster {
+    pub(crate) fn unpack(release: &Release) -> Self {
+        let root = tempfile::tempdir().expect("a temporary folder");
+        let mut tar = Command::new("tar");
+        tar.arg("-xpzf").arg(release.path("stored.tar.gz")).arg("-C").arg(root.path());
+        let output = tar.arg("--no-same-owner").output().expect("tar starts");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Self { address: String::new(), daemons: Vec::new(), _sweep: Sweep::of(root.path()), root }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs_err::read_to_string(self.path(name)).expect("a file of the cluster")
+    }
+
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = runyard(arguments);
+        command.current_dir(self.path("project")).env("XDG_CONFIG_HOME", self.path("config"));
+        command
+    }
+
+    fn spawn(&mut self, arguments: &str, dir: &str) {
+        let log = std::fs::File::create(self.path(&format!("{dir}.log"))).expect("a log file");
+        let mut command = self.command(arguments);
+        command.arg("--dir").arg(self.path(dir)).stdout(Stdio::null()).stderr(log);
+        self.daemons.push(command.spawn().expect("the daemon starts"));
+    }
+
+    /// Starts a coordinator on the directory `dir`, on a free port.
+    pub(crate) fn start_server(&mut self, dir: &str) {
+        self.spawn("server --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0", dir);
+        let file = self.path(dir).join("address.json");
+        let server = self.daemons.last_mut().expect("it was just started");
+        let announced = wait_for("the coordinator to listen", TIMEOUT, || {
+            assert_eq!(server.try_wait().expect("a status"), None, "the coordinator exited");
+            fs_err::read(&file).map_err(|error| error.to_string())
+        });
+        let announced: Value = serde_json::from_slice(&announced).expect("JSON");
+        self.address = announced["address"].as_str().expect("an address").to_owned();
+    }
+
+    /// Starts the recorded agent and returns the address of its metrics.
+    ///
+    /// An agent whose certificate has expired renews it by itself, so the age of the recording does not matter.
+    pub(crate) fn start_agent(&mut self) -> SocketAddr {
+        // The agent remembers the coordinator's port, which is different in every test run.
+        let mut memory: Value = serde_json::from_str(&self.read("agent/agent.json")).expect("JSON");
+        memory["addresses"] = [self.address.as_str()].as_slice().into();
+        fs_err::write(self.path("agent/agent.json"), memory.to_string()).expect("written");
+
+        let metrics = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+        let metrics = metrics.expect("a free port");
+        let arguments = format!(
+            "agent --node node-1 --simulate-gpus 2 --cpus 4 --memory 4GB --label rack=a1 \
+             --advertise 127.0.0.1 --gateway 127.0.0.1:0 --metrics {metrics} --cache-age never"
+        );
+        self.spawn(&arguments, "agent");
+        metrics
+    }
+
+    /// Stops the daemons in an orderly way.
+    pub(crate) fn stop(&mut self) {
+        while let Some(mut daemon) = self.daemons.pop() {
+            let pid = Pid::from_raw(daemon.id().try_into().expect("a pid"));
+            kill(pid, Signal::SIGTERM).expect("the daemon runs");
+            daemon.wait().expect("the daemon exits");
+        }
+    }
+
+    /// Runs a command with the token in `token_file`, and returns its raw output.
+    pub(crate) fn output_as(&self, token_file: &str, arguments: &str) -> Output {
+        let mut command = self.command(arguments);
+        command.env("RUNYARD_CA", self.path("ca.pem"));
+        command.env("RUNYARD_TOKEN", self.read(token_file).trim());
+        if !self.address.is_empty() {
+            command.env("RUNYARD_ADDRESS", &self.address);
+        }
+        command.output().expect("the command starts")
+    }
+
+    /// Runs a command with the token in `token_file`.
+    pub(crate) fn cli_as(&self, token_file: &str, arguments: &str) -> Said {
+        let output = self.output_as(token_file, arguments);
+        Said {
+            call: format!("runyard {arguments}"),
+            code: output.status.code(),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }
+    }
+
+    /// Runs a command as the recorded admin.
+    pub(crate) fn cli(&self, arguments: &str) -> Said {
+        self.cli_as(ADMIN, arguments)
+    }
+
+    /// Returns the JSON answer of a command that must succeed.
+    #[track_caller]
+    pub(crate) fn json(&self, arguments: &str) -> Value {
+        self.cli(&format!("{arguments} -o json")).exits(0).json()
+    }
+
+    /// Waits until a run has succeeded.
+    #[track_caller]
+    pub(crate) fn wait_succeeded(&self, run: &str) {
+        let seconds = patient(TIMEOUT).as_secs();
+        self.cli(&format!("watch {run} --wait-for succeeded --timeout {seconds}s")).exits(0);
+    }
+
+    /// Returns the body of an HTTP route of the coordinator.
+    pub(crate) fn https_get(&self, path: &str) -> String {
+        let mut roots = rustls::RootCertStore::empty();
+        let ca = CertificateDer::from_pem_file(self.path("ca.pem")).expect("a certificate");
+        roots.add(ca).expect("a CA");
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("TLS versions")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let name = "127.0.0.1".try_into().expect("an address");
+        let tls = rustls::ClientConnection::new(Arc::new(config), name).expect("a TLS client");
+        let tcp = TcpStream::connect(&self.address).expect("the coordinator listens");
+        tcp.set_read_timeout(Some(patient(TIMEOUT))).expect("a timeout");
+        let mut stream = rustls::StreamOwned::new(tls, tcp);
+
+        // HTTP/1.0 has no chunked encoding, so the body is all that follows the header.
+        let (host, token) = (&self.address, self.read(ADMIN));
+        let header = format!("host: {host}\r\nauthorization: Bearer {}", token.trim());
+        write!(stream, "GET {path} HTTP/1.0\r\n{header}\r\n\r\n").expect("the request is sent");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("a response");
+        let (header, body) = response.split_once("\r\n\r\n").expect("a header");
+        assert_eq!(header.split(' ').nth(1), Some("200"), "GET {path}: {response}");
+        body.to_owned()
+    }
+}
+
+/// The token files in `stored.tar.gz`. Alice is a submitter in the project `default`.
+pub(crate) const ADMIN: &str = "server/admin.token";
+pub(crate) const ALICE: &str = "alice.token";
+
+impl Drop for RecordedCluster {
+    fn drop(&mut self) {
+        for daemon in &mut self.daemons {
+            let _ = daemon.kill();
+            let _ = daemon.wait();
+        }
+        if std::thread::panicking() {
+            for name in ["server.log", "restored.log", "agent.log"] {
+                if let Ok(log) = fs_err::read_to_string(self.path(name)) {
+                    eprintln!("--- {name}\n{log}");
+                }
+            }
+        }
+    }
+}

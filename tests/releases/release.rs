@@ -1,0 +1,63 @@
+//! Finds the recorded releases and reads their files.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde::de::DeserializeOwned;
+
+/// The folder that `record.py` wrote for one release.
+#[derive(Debug)]
+pub(crate) struct Release {
+    pub(crate) version: String,
+    dir: PathBuf,
+}
+
+impl Release {
+    /// Returns every folder of `tests/releases` whose name is a version.
+    pub(crate) fn all() -> Vec<Self> {
+        let parent = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/releases");
+        let releases: Vec<Self> = fs_err::read_dir(parent)
+            .expect("the folder of releases")
+            .map(|entry| entry.expect("an entry"))
+            .map(|entry| Self {
+                version: entry.file_name().display().to_string(),
+                dir: entry.path(),
+            })
+            .filter(|release| release.version.starts_with(|first: char| first.is_ascii_digit()))
+            .collect();
+        assert!(releases.iter().any(|release| release.version == "0.1.0"), "{releases:?}");
+        releases
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    pub(crate) fn json<T: DeserializeOwned>(&self, name: &str) -> T {
+        let bytes = fs_err::read(self.path(name)).expect("a recorded file");
+        serde_json::from_slice(&bytes).expect("recorded JSON")
+    }
+
+    /// Fails with the list of differences, unless it is empty.
+    #[track_caller]
+    pub(crate) fn assert_no_differences(&self, differences: &[String]) {
+        let (version, list) = (&self.version, differences.join("\n"));
+        assert!(differences.is_empty(), "differences from release {version}:\n{list}");
+    }
+}
+
+/// Returns the content of every file below `dir`, by its relative path.
+pub(crate) fn read_tree(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs_err::read_dir(dir).expect("a folder") {
+        let entry = entry.expect("an entry");
+        let name = entry.file_name().display().to_string();
+        if entry.path().is_dir() {
+            let below = read_tree(&entry.path()).into_iter();
+            files.extend(below.map(|(path, bytes)| (format!("{name}/{path}"), bytes)));
+        } else {
+            files.insert(name, fs_err::read(entry.path()).expect("a file"));
+        }
+    }
+    files
+}

@@ -1,0 +1,79 @@
+//! Opens a release's coordinator directory and its backup, and reads everything back.
+
+use crate::answers::{RecordedAnswer, assert_answers};
+use crate::cluster::{ADMIN, RecordedCluster};
+use crate::gates::assert_decisions_recompute;
+use crate::release::{Release, read_tree};
+
+/// The commands whose answers a restore keeps. It changes others by design: it revokes join tokens, for example.
+const KEPT_BY_RESTORE: &[&str] = &[
+    "describe",
+    "why",
+    "events",
+    "logs",
+    "artifacts",
+    "metrics",
+    "gate",
+    "models",
+    "secrets",
+    "user",
+];
+
+#[test]
+fn coordinator_directory_gives_the_recorded_answers_before_and_after_finalize() {
+    for release in Release::all() {
+        let answers: Vec<RecordedAnswer> = release.json("answers.json");
+        let mut cluster = RecordedCluster::unpack(&release);
+        cluster.start_server("server");
+        // The audit log is read first and only once: the next audited call removes files that are over 400 days old.
+        assert!(answers[0].command.starts_with("audit"));
+        assert_answers(&cluster, &answers);
+
+        cluster.cli("cluster finalize --yes").exits(0);
+        cluster.stop();
+        cluster.start_server("server");
+        assert_answers(&cluster, &answers[1..]);
+        assert_logs_and_outputs(&cluster, &release);
+        assert_decisions_recompute(&cluster, &release, &answers);
+    }
+}
+
+#[test]
+fn backup_verifies_and_restores() {
+    for release in Release::all() {
+        let answers: Vec<RecordedAnswer> = release.json("answers.json");
+        let mut cluster = RecordedCluster::unpack(&release);
+        let backup = "../state.backup --key ../server/sealing.key";
+        let verified = cluster.json(&format!("backup verify {backup} --blobs ../server/blobs"));
+        assert_eq!(verified["blobs"]["missing"], 0, "{verified}");
+
+        cluster.cli(&format!("backup restore {backup} --dir ../restored")).exits(0);
+        fs_err::rename(cluster.path("server/blobs"), cluster.path("restored/blobs"))
+            .expect("the blobs are moved");
+        cluster.start_server("restored");
+        let is_kept = |answer: &&RecordedAnswer| {
+            KEPT_BY_RESTORE.iter().any(|verb| answer.command.starts_with(verb))
+        };
+        assert_answers(&cluster, answers.iter().filter(is_kept));
+        assert_logs_and_outputs(&cluster, &release);
+    }
+}
+
+/// Compares logs and artifacts byte for byte. The artifacts stay in the cluster's folder `outputs`.
+fn assert_logs_and_outputs(cluster: &RecordedCluster, release: &Release) {
+    for (task, recorded) in read_tree(&release.path("logs")) {
+        let output = cluster.output_as(ADMIN, &format!("logs {task} --raw"));
+        assert_eq!(output.stdout, recorded, "the log of {task}: {output:?}");
+    }
+    for run in fs_err::read_dir(release.path("outputs")).expect("recorded outputs") {
+        let run = run.expect("an entry").file_name().display().to_string();
+        cluster.cli(&format!("artifacts get {run} --into ../outputs/{run}")).exits(0);
+    }
+    let recorded = read_tree(&release.path("outputs"));
+    let current = read_tree(&cluster.path("outputs"));
+    let differences: Vec<String> = (recorded.keys().chain(current.keys()))
+        .filter(|path| recorded.get(*path) != current.get(*path))
+        .map(|path| format!("the artifact {path} differs"))
+        .collect();
+    release.assert_no_differences(&differences);
+}
