@@ -1,64 +1,55 @@
-//! The coordinator: services, reconcilers and the read model.
+//! The coordinator: gRPC and HTTP services, agent sessions, controllers and startup.
 //!
-//! Invariant: nothing here is the truth. What the replicated state does not hold can be lost at any moment
-//! and is found again: from the agents' reports, the log's events or the blob store.
+//! Invariant: only the replicated state is authoritative. Everything else here can be lost at any moment and is rebuilt
+//! from the agents' reports, the log's events or the blob store.
+//!
+//! The modules form layers. Each uses only modules in the rows below its own, or earlier in its row.
+//!
+//! | Modules | Subject |
+//! |---|---|
+//! | `startup` | Starts and stops a coordinator, builds its context and its routes |
+//! | `api`, `web` | The gRPC services for users; the status page and its JSON API |
+//! | `context` | The full set of handles, from which each part below gets its own subset |
+//! | `cluster`, `controllers` | Coordinators among themselves; the leader's control loops |
+//! | `agents` | Enrolment, sessions, reports and logs of agents |
+//! | `metrics`, `admission`, `audit`, `auth` | What every request passes through |
+//! | all others | Small helpers and tables |
 
-mod access;
-mod archive;
-mod authority;
-mod backup;
-mod certificate;
-mod clock;
-mod commit;
+mod admission;
+mod agents;
+mod api;
+mod audit;
+mod auth;
+mod build_info;
+mod cluster;
 mod config;
-mod contentkey;
-mod core;
-mod disks;
-mod errors;
-mod expiry;
-mod http;
-mod jointoken;
-mod latest;
-pub mod leader;
-mod live;
-mod load;
-mod logs;
-mod moving;
-mod neighbours;
-mod node_timeouts;
-mod peers;
-mod place;
-mod readers;
-mod readmodel;
-mod reconcile;
-mod replace;
-mod revocation;
+mod context;
+mod controllers;
+mod grpc_status;
+mod http_error;
+mod metrics;
+mod proposals;
 mod rpc_policy;
-mod run;
-mod sealing;
-mod services;
-mod session;
-mod shorten;
-mod stagecache;
-mod stagespec;
-mod surveys;
-mod tally;
-mod timings;
-mod trend;
-mod truth;
-mod versions;
-mod views;
+mod stage_cache;
+mod startup;
+#[cfg(test)]
+mod testing;
+mod web;
 
-pub use authority::AuthorityError;
-pub use backup::{
+pub use build_info::COMMIT;
+pub use cluster::certificate_renewal::RenewError;
+pub use cluster::join::{EnterError, Entered, join as enter};
+pub use cluster::versions::KeepError;
+pub use config::ServerConfig;
+pub use controllers::gate::child_process::gate_child_main;
+pub use runyard_backup::{
     Authority, BackupError, FoundBlobs, Listed, Recovered, Recovery, Restored, StoreSummary,
     Summary, Verified, backups_of, check_whole, inspect, list, recover, restore, verify,
 };
-pub use certificate::RenewError;
-pub use commit::{COMMIT, VERSION};
-pub use config::{GivenAuthority, InitError, Initialised, ServerConfig, init, init_under};
-pub use node_timeouts::{NodeTimeoutError, NodeTimeouts};
-pub use peers::{EnterError, Entered, SharedError, enter};
-pub use reconcile::gate_child::gate_child_main;
-pub use run::{Ended, ServerError, Started, start};
-pub use versions::KeepError;
+pub use runyard_datadir::error::InitError;
+pub use runyard_datadir::init::{GivenAuthority, Initialised, init, init_under};
+pub use runyard_datadir::shared_blob_dir::SharedError;
+pub use runyard_leader::node_timeouts::{NodeTimeoutError, NodeTimeouts};
+pub use runyard_pki::error::AuthorityError;
+pub use runyard_support::VERSION;
+pub use startup::{Ended, ServerError, Started, start};

@@ -4,10 +4,15 @@
 //! A request without a row is refused, and a test compares the rows with the protobuf descriptors. This module imports
 //! nothing else of the server.
 
-use runyard_state::entity::Role;
-
 use Role::{Admin, Operator, Submitter, Viewer};
 use TrafficClass::{Bulk, Control, Download, Stream};
+use runyard_state::entity::Role;
+
+/// Whether a call ends or gives back something, or says how things are.
+pub(crate) fn gives_back(call: &str) -> bool {
+    let rule = find(CALLS, call).or_else(|| find(ROUTES, call));
+    rule.is_some_and(|rule| rule.gives_back)
+}
 
 /// A row.
 #[derive(Debug, Clone, Copy)]
@@ -18,11 +23,11 @@ pub(crate) struct Rule {
     /// What it needs instead where a field is set.
     pub(crate) also: Option<Also>,
     /// The number of the field that says what the call is about; 0 if none does.
-    pub(crate) about: u32,
+    pub(crate) subject_field: u32,
     /// What else of the message the audit has.
-    pub(crate) tells: &'static [Tell],
+    pub(crate) audit_fields: &'static [Tell],
     /// Whether the audit notes each such call, and not only one that is refused.
-    pub(crate) is_noted: bool,
+    pub(crate) is_audited: bool,
     /// Whether it ends or gives back something, or says how things are: there is memory for it when there is none for anything new.
     pub(crate) gives_back: bool,
     /// Whether its caller sends for as long as he likes. Such calls have bounds of their own.
@@ -124,9 +129,9 @@ impl Rule {
             call,
             whom,
             also: None,
-            about: 0,
-            tells: &[],
-            is_noted: false,
+            subject_field: 0,
+            audit_fields: &[],
+            is_audited: false,
             gives_back: false,
             is_long: false,
             consistency: ReadConsistency::Leader,
@@ -139,11 +144,11 @@ impl Rule {
         let service = self.call.strip_prefix("/runyard.").and_then(|call| call.rsplit_once('.'));
         service.map_or(self.call, |(_, name)| name)
     }
-    const fn about(self, about: u32) -> Self {
-        Self { about, ..self }
+    const fn subject_field(self, subject_field: u32) -> Self {
+        Self { subject_field, ..self }
     }
-    const fn noted(self) -> Self {
-        Self { is_noted: true, ..self }
+    const fn audited(self) -> Self {
+        Self { is_audited: true, ..self }
     }
     const fn giving_back(self) -> Self {
         Self { gives_back: true, ..self }
@@ -163,8 +168,8 @@ impl Rule {
     const fn traffic(self, traffic: TrafficClass) -> Self {
         Self { traffic, ..self }
     }
-    const fn tells(self, tells: &'static [Tell]) -> Self {
-        Self { tells, ..self }
+    const fn audit_fields(self, audit_fields: &'static [Tell]) -> Self {
+        Self { audit_fields, ..self }
     }
     const fn with(self, field: u32, words: &'static str, role: Role, scope: Scope) -> Self {
         let need = Need { role: Some(role), scope };
@@ -187,36 +192,36 @@ const ANY_USER: Whom = Whom::Users(Need { role: None, scope: Scope::Somewhere })
 /// gRPC.
 pub(crate) const CALLS: &[Rule] = &[
     // The run has its name from the service.
-    users("/runyard.v1.Runs/Submit", Submitter, Scope::Project).noted(),
+    users("/runyard.v1.Runs/Submit", Submitter, Scope::Project).audited(),
     users("/runyard.v1.Runs/Plan", Viewer, Scope::Project),
     users("/runyard.v1.Runs/Get", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Runs/List", Viewer, Scope::Project).follower_read(),
     users("/runyard.v1.Runs/Cancel", Submitter, Scope::Project)
         .giving_back()
-        .about(2)
-        .noted()
-        .tells(&[Tell::Text(3, "reason")]),
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[Tell::Text(3, "reason")]),
     users("/runyard.v1.Runs/Retry", Submitter, Scope::Project)
-        .about(2)
-        .noted()
-        .tells(&[Tell::Text(3, "stage")]),
-    users("/runyard.v1.Runs/Delete", Operator, Scope::Project).about(2).noted(),
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[Tell::Text(3, "stage")]),
+    users("/runyard.v1.Runs/Delete", Operator, Scope::Project).subject_field(2).audited(),
     users("/runyard.v1.Runs/Why", Viewer, Scope::Project).follower_read(),
     users("/runyard.v1.Runs/Lineage", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Runs/Events", Viewer, Scope::Project).follower_read().traffic(Stream),
     users("/runyard.v1.Runs/Logs", Viewer, Scope::Project)
         .stale_read()
         .traffic(Stream)
-        .about(2)
+        .subject_field(2)
         .with(10, "of agents (`system`)", Operator, Scope::All),
     users("/runyard.v1.Runs/Metrics", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Models/ListModels", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Models/GetModel", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Models/SetAlias", Operator, Scope::Project)
-        .about(2)
-        .noted()
+        .subject_field(2)
+        .audited()
         .with(6, "past its gate (`override_reason`)", Admin, Scope::Project)
-        .tells(&[
+        .audit_fields(&[
             Tell::Text(3, "alias"),
             Tell::Number(4, "version"),
             Tell::Flag(5, "remove"),
@@ -224,20 +229,20 @@ pub(crate) const CALLS: &[Rule] = &[
         ]),
     users("/runyard.v1.Models/GetGate", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Models/DecideGate", Operator, Scope::Project)
-        .about(2)
-        .noted()
-        .tells(&[Tell::Either(3, "approve", "reject"), Tell::Text(4, "reason")]),
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[Tell::Either(3, "approve", "reject"), Tell::Text(4, "reason")]),
     users("/runyard.v1.Models/ListDeployments", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Models/GetDeployment", Viewer, Scope::Project).stale_read(),
     users("/runyard.v1.Models/Rollback", Operator, Scope::Project)
         .giving_back()
-        .about(2)
-        .noted()
-        .tells(&[Tell::Number(3, "to_revision"), Tell::Text(4, "reason")]),
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[Tell::Number(3, "to_revision"), Tell::Text(4, "reason")]),
     users("/runyard.v1.Models/RemoveDeployment", Operator, Scope::Project)
         .giving_back()
-        .about(2)
-        .noted(),
+        .subject_field(2)
+        .audited(),
     blobs("/runyard.v1.Blobs/FindMissing", Viewer),
     blobs("/runyard.v1.Blobs/ReadChunks", Viewer).stale_read().traffic(Download),
     blobs("/runyard.v1.Blobs/LocateChunks", Viewer).stale_read(),
@@ -247,130 +252,144 @@ pub(crate) const CALLS: &[Rule] = &[
     // Whose the worker is, the service judges.
     users("/runyard.v1.Workers/Open", Submitter, Scope::Project)
         .traffic(Stream)
-        .about(2)
-        .noted()
+        .subject_field(2)
+        .audited()
         .long(),
     Rule::new("/runyard.v1.Fleet/Status", ANY_USER).stale_read().for_recovery().giving_back(),
     users("/runyard.v1.Fleet/ListNodes", Viewer, Scope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/GetNode", Viewer, Scope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/CheckNode", Operator, Scope::All).about(1),
+    users("/runyard.v1.Fleet/CheckNode", Operator, Scope::All).subject_field(1),
     users("/runyard.v1.Fleet/NodeCache", Operator, Scope::All)
-        .about(1)
-        .noted()
-        .tells(&[Tell::Either(2, "prune", "look")]),
-    users("/runyard.v1.Fleet/UpgradeNodes", Admin, Scope::All).about(1).noted().tells(&[
-        Tell::Number(5, "max_unavailable"),
-        Tell::Number(6, "max_unavailable_percent"),
-        Tell::Number(7, "settle_ms"),
-    ]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Either(2, "prune", "look")]),
+    users("/runyard.v1.Fleet/UpgradeNodes", Admin, Scope::All)
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[
+            Tell::Number(5, "max_unavailable"),
+            Tell::Number(6, "max_unavailable_percent"),
+            Tell::Number(7, "settle_ms"),
+        ]),
     users("/runyard.v1.Fleet/GetUpgrade", Viewer, Scope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/SteerUpgrade", Admin, Scope::All)
         .giving_back()
-        .about(1)
-        .noted()
-        .tells(&[Tell::Text(2, "reason")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Text(2, "reason")]),
     users("/runyard.v1.Fleet/ListCertificates", Viewer, Scope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/RotateAuthority", Admin, Scope::All)
-        .noted()
-        .tells(&[Tell::Flag(1, "finish"), Tell::Flag(2, "force")]),
+        .audited()
+        .audit_fields(&[Tell::Flag(1, "finish"), Tell::Flag(2, "force")]),
     users("/runyard.v1.Fleet/RotateCertificate", Admin, Scope::All)
-        .about(1)
-        .noted()
-        .tells(&[Tell::Text(2, "peer")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Text(2, "peer")]),
     users("/runyard.v1.Fleet/SetEligibility", Operator, Scope::All)
-        .about(1)
-        .noted()
-        .tells(&[Tell::Text(2, "eligibility"), Tell::Text(3, "reason")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Text(2, "eligibility"), Tell::Text(3, "reason")]),
     users("/runyard.v1.Fleet/TaintNode", Operator, Scope::All)
-        .about(1)
-        .noted()
-        .tells(&[Tell::Text(2, "add"), Tell::Text(3, "remove")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Text(2, "add"), Tell::Text(3, "remove")]),
     users("/runyard.v1.Fleet/LabelNode", Operator, Scope::All)
-        .about(1)
-        .noted()
-        .tells(&[Tell::Text(2, "add"), Tell::Text(3, "remove")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Text(2, "add"), Tell::Text(3, "remove")]),
     users("/runyard.v1.Fleet/ListMaintenance", Viewer, Scope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/PlanMaintenance", Operator, Scope::All).about(1).noted().tells(&[
-        Tell::Text(2, "label"),
-        Tell::Number(3, "from_ms"),
-        Tell::Number(4, "lasts_ms"),
-        Tell::Text(6, "reason"),
-    ]),
+    users("/runyard.v1.Fleet/PlanMaintenance", Operator, Scope::All)
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[
+            Tell::Text(2, "label"),
+            Tell::Number(3, "from_ms"),
+            Tell::Number(4, "lasts_ms"),
+            Tell::Text(6, "reason"),
+        ]),
     users("/runyard.v1.Fleet/CancelMaintenance", Operator, Scope::All)
-        .noted()
-        .tells(&[Tell::Number(1, "number")]),
+        .audited()
+        .audit_fields(&[Tell::Number(1, "number")]),
     users("/runyard.v1.Fleet/RemoveNode", Operator, Scope::All)
         .giving_back()
-        .about(1)
-        .noted()
-        .tells(&[Tell::Flag(2, "force")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Flag(2, "force")]),
     users("/runyard.v1.Fleet/StopOrphan", Operator, Scope::All)
         .giving_back()
-        .about(2)
-        .noted()
-        .tells(&[Tell::Text(1, "node"), Tell::Text(3, "reason")]),
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[Tell::Text(1, "node"), Tell::Text(3, "reason")]),
     users("/runyard.v1.Fleet/CreateToken", Admin, Scope::ProjectOrAll(4))
-        .about(2)
-        .noted()
-        .tells(&[Tell::Text(1, "kind"), Tell::Text(5, "role"), Tell::Number(3, "ttl_ms")]),
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[Tell::Text(1, "kind"), Tell::Text(5, "role"), Tell::Number(3, "ttl_ms")]),
     users("/runyard.v1.Fleet/ListTokens", Admin, Scope::ProjectOrAll(1)).follower_read(),
     users("/runyard.v1.Fleet/RevokeToken", Admin, Scope::ProjectOrAll(2))
         .giving_back()
-        .about(1)
-        .noted(),
+        .subject_field(1)
+        .audited(),
     users("/runyard.v1.Fleet/ListUsers", Admin, Scope::ProjectOrAll(1)).stale_read(),
     users("/runyard.v1.Fleet/SetUser", Admin, Scope::ProjectOrAll(1))
-        .about(2)
-        .noted()
-        .tells(&[Tell::Text(3, "role"), Tell::Flag(4, "disabled")]),
-    users("/runyard.v1.Fleet/RemoveUser", Admin, Scope::All).giving_back().about(1).noted(),
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[Tell::Text(3, "role"), Tell::Flag(4, "disabled")]),
+    users("/runyard.v1.Fleet/RemoveUser", Admin, Scope::All)
+        .giving_back()
+        .subject_field(1)
+        .audited(),
     users("/runyard.v1.Fleet/ListSecrets", Submitter, Scope::Project).stale_read(),
-    users("/runyard.v1.Fleet/SetSecret", Admin, Scope::Project).about(2).noted(),
-    users("/runyard.v1.Fleet/RemoveSecret", Admin, Scope::Project).giving_back().about(2).noted(),
-    users("/runyard.v1.Fleet/RotateSealingKey", Admin, Scope::All).noted(),
+    users("/runyard.v1.Fleet/SetSecret", Admin, Scope::Project).subject_field(2).audited(),
+    users("/runyard.v1.Fleet/RemoveSecret", Admin, Scope::Project)
+        .giving_back()
+        .subject_field(2)
+        .audited(),
+    users("/runyard.v1.Fleet/RotateSealingKey", Admin, Scope::All).audited(),
     users("/runyard.v1.Fleet/ListQuotas", Viewer, Scope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/SetQuota", Admin, Scope::All).about(1).noted().tells(&[
-        Tell::Number(2, "runs"),
-        Tell::Number(3, "tasks"),
-        Tell::Flag(4, "unlimited_runs"),
-        Tell::Flag(5, "unlimited_tasks"),
-        Tell::Number(6, "stored_bytes"),
-        Tell::Flag(7, "unlimited_stored"),
-        Tell::Number(8, "gpus"),
-        Tell::Flag(9, "unlimited_gpus"),
-    ]),
+    users("/runyard.v1.Fleet/SetQuota", Admin, Scope::All).subject_field(1).audited().audit_fields(
+        &[
+            Tell::Number(2, "runs"),
+            Tell::Number(3, "tasks"),
+            Tell::Flag(4, "unlimited_runs"),
+            Tell::Flag(5, "unlimited_tasks"),
+            Tell::Number(6, "stored_bytes"),
+            Tell::Flag(7, "unlimited_stored"),
+            Tell::Number(8, "gpus"),
+            Tell::Flag(9, "unlimited_gpus"),
+        ],
+    ),
     // Each coordinator has its own audit log.
-    users("/runyard.v1.Fleet/Audit", Admin, Scope::All).follower_read().noted(),
-    users("/runyard.v1.Fleet/Backup", Admin, Scope::All).follower_read().for_recovery().noted(),
-    users("/runyard.v1.Fleet/MoveBlobs", Admin, Scope::All).about(1).noted(),
+    users("/runyard.v1.Fleet/Audit", Admin, Scope::All).follower_read().audited(),
+    users("/runyard.v1.Fleet/Backup", Admin, Scope::All).follower_read().for_recovery().audited(),
+    users("/runyard.v1.Fleet/MoveBlobs", Admin, Scope::All).subject_field(1).audited(),
     users("/runyard.v1.Fleet/AddPeer", Admin, Scope::All)
-        .about(1)
-        .noted()
-        .tells(&[Tell::Flag(2, "two")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Flag(2, "two")]),
     users("/runyard.v1.Fleet/ReplacePeer", Admin, Scope::All)
-        .about(1)
-        .noted()
-        .tells(&[Tell::Text(2, "host")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Text(2, "host")]),
     users("/runyard.v1.Fleet/ListBackups", Admin, Scope::All).stale_read().for_recovery(),
-    users("/runyard.v1.Fleet/ScheduleBackups", Admin, Scope::All).noted().tells(&[
+    users("/runyard.v1.Fleet/ScheduleBackups", Admin, Scope::All).audited().audit_fields(&[
         Tell::Number(1, "every_ms"),
         Tell::Number(2, "keep"),
         Tell::Flag(3, "off"),
     ]),
     users("/runyard.v1.Fleet/RemovePeer", Admin, Scope::All)
         .giving_back()
-        .about(1)
-        .noted()
-        .tells(&[Tell::Flag(2, "two")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Flag(2, "two")]),
     users("/runyard.v1.Fleet/TransferLeader", Admin, Scope::All)
         .giving_back()
-        .about(1)
-        .noted()
-        .tells(&[Tell::Text(2, "to")]),
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[Tell::Text(2, "to")]),
     users("/runyard.v1.Fleet/Finalize", Admin, Scope::All)
-        .noted()
-        .tells(&[Tell::Text(1, "oldest_agent")]),
-    Rule::new("/runyard.agent.v1.Enrol/Join", Whom::Newcomers).noted(),
+        .audited()
+        .audit_fields(&[Tell::Text(1, "oldest_agent")]),
+    Rule::new("/runyard.agent.v1.Enrol/Join", Whom::Newcomers).audited(),
     Rule::new("/runyard.agent.v1.Agent/Session", Whom::Agents).traffic(Control),
     Rule::new("/runyard.agent.v1.Agent/Heartbeat", Whom::Agents).traffic(Control),
     Rule::new("/runyard.agent.v1.Agent/Seal", Whom::Agents),
@@ -383,7 +402,7 @@ pub(crate) const CALLS: &[Rule] = &[
     Rule::new("/runyard.agent.v1.Agent/Renew", Whom::Agents),
     // Noted by the service, which knows for what worker they were.
     Rule::new("/runyard.agent.v1.Agent/Secrets", Whom::Agents),
-    Rule::new("/runyard.peer.v1.Group/Enter", Whom::Newcomers).noted(),
+    Rule::new("/runyard.peer.v1.Group/Enter", Whom::Newcomers).audited(),
     Rule::new("/runyard.peer.v1.Peer/Deliver", Whom::Peers),
     Rule::new("/runyard.peer.v1.Peer/Snapshot", Whom::Peers),
     Rule::new("/runyard.peer.v1.Peer/Announce", Whom::Peers),
@@ -402,7 +421,7 @@ pub(crate) const ROUTES: &[Rule] = &[
     Rule::new("/page.js", Whom::Everybody),
     Rule::new("/page.css", Whom::Everybody),
     Rule::new("/icon.svg", Whom::Everybody),
-    Rule::new("/login", Whom::Everybody).noted(),
+    Rule::new("/login", Whom::Everybody).audited(),
     Rule::new("/logout", Whom::Everybody),
     users("/metrics", Viewer, Scope::All).giving_back(),
     Rule::new("/api/v1/status", ANY_USER),

@@ -1,4 +1,4 @@
-//! A leader's sessions with its agents. What it decides is the product's own, see [`runyard_server::leader`]; here it is told
+//! A leader's sessions with its agents. What it decides is the product's own, see [`runyard_leader`]; here it is told
 //! what arrives, and what follows is proposed or sent.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use runyard_blobs::StoreError;
 use runyard_consensus::Fatal;
+use runyard_leader as leader;
+use runyard_leader::{Abilities, Live, Pushed, TakenIn};
 use runyard_proto::agent::{Hello, Report, SealRequest, WorkerReport};
-use runyard_server::leader::{self, Abilities, Live, Pushed, TakenIn};
 use runyard_state::entity::Node;
 use runyard_state::{Command, Seal, SealChannel, State};
 use runyard_types::{Digest, NodeName, ProjectName, WorkerKey};
@@ -122,7 +123,8 @@ impl Server {
             ToServer::Report(number, report) => match session {
                 Some(session) if session.number > number => return Ok(()),
                 Some(session)
-                    if session.number == number && leader.live.heard(from, session.id) =>
+                    if session.number == number
+                        && leader.live.record_heartbeat(from, session.id) =>
                 {
                     self.note(turn, from, report)?;
                 }
@@ -290,7 +292,8 @@ impl Server {
     ) -> Result<(), Fatal> {
         let view = self.view();
         let Some(leader) = &self.leader else { return Ok(()) };
-        let TakenIn { commands, finished, .. } = leader::take_in(leader, &view, node, reports);
+        let TakenIn { commands, finished, .. } =
+            leader::ingest_reports(leader, &view, node, reports);
         self.propose(turn, commands, After::Report { node: node.clone(), finished })
     }
 

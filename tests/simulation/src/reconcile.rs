@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_consensus::Fatal;
+use runyard_leader as leader;
+use runyard_leader::{Kept, Outlook};
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
-use runyard_server::leader::{self, Kept, Outlook, Written};
+use runyard_replication::Written;
 use runyard_state::entity::{GateVerdict, Run, Task, TaskState};
 use runyard_state::{ArchiveRuns, Command, DecideGate, Deploy, Resolution, ResolveTasks, State};
 use runyard_types::{Cause, Digest, DurationMs, TaskKey};
@@ -47,7 +49,7 @@ impl Server {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let commands = leader::monitor(&leader.live, &view.state, now);
-        let untold = leader::untold(&leader.live, &view.state);
+        let untold = leader::unapplied_reports(&leader.live, &view.state);
         self.propose(turn, commands, After::Nothing)?;
         for (node, worker) in untold {
             let report = self.leader.as_ref().and_then(|leader| leader.live.worker(&worker));

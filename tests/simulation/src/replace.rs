@@ -2,7 +2,7 @@
 //! that this gave, and the leader lets the old one go once the new one votes.
 
 use runyard_consensus::{Change, Fatal, Input, PeerId};
-use runyard_server::leader::{allows_two, relieved};
+use runyard_leader::{allows_two, replaced_peers};
 use runyard_state::entity::{Replacement, TokenKind};
 use runyard_state::{Command, CreateToken, EnterPeer, ReplacePeer, RevokeToken};
 use runyard_types::Digest;
@@ -158,7 +158,7 @@ impl Server {
     /// Whose place another one has taken leaves; and where only one votes that is to leave, another one may.
     pub(crate) fn relieve(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
         let members = self.peer.status().members;
-        let relieved = relieved(self.state(), &members).into_iter();
+        let relieved = replaced_peers(self.state(), &members).into_iter();
         let relieved = relieved.map(|(_, remove)| Command::RemovePeer(remove)).collect();
         let allows_two = allows_two(self.state(), &members);
         self.step(turn, Input::AllowTwo(allows_two))?;

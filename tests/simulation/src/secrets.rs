@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_consensus::sim::SimDisk;
+use runyard_encryption::{Nonce, SealingKey};
+use runyard_leader as leader;
 use runyard_pipeline::SecretName;
-use runyard_server::leader::{self, Nonce, SealingKey, View};
+use runyard_replication::View;
 use runyard_state::entity::{Role, WorkerPhase};
 use runyard_state::{Applied, Command, State};
 use runyard_types::{NodeName, Parent, ProjectName, WorkerKey, encode};
@@ -186,7 +188,7 @@ impl Secrets {
     pub(crate) fn check_opens(&self, index: u64, state: &State) -> Result<(), String> {
         let mut opened = Values::new();
         for ((project, name), secret) in state.secrets.iter() {
-            let value = leader::open_secret(&key(), project, name, &secret.sealed);
+            let value = runyard_encryption::open_secret(&key(), project, name, &secret.sealed);
             let value =
                 value.ok_or_else(|| format!("the secret {name} does not open at {index}"))?;
             opened.insert(name.to_string(), value);

@@ -9,8 +9,9 @@ use runyard_consensus::{
     Change, Config, Effects, Envelope, Fatal, Founding, GroupId, Input, Lockstep, PeerId,
     ProposeError, Remains, Role, SLOW_DISK, SnapshotMark, StartError, init,
 };
+use runyard_leader::releases;
 use runyard_proto::agent::Hello;
-use runyard_server::leader::{View, releases};
+use runyard_replication::View;
 use runyard_state::{Applied, ArchiveRuns, Command, Deploy, Entry, Reply, SetPeer, Stamp, State};
 use runyard_types::{AttemptKey, DurationMs, NodeName, TimestampMs, WorkerKey, encode};
 

@@ -1,0 +1,290 @@
+//! The file: parts under a rolling checksum, so that damage is found where it is, then a digest of all, and the
+//! group's seal on that.
+//!
+//! `RUNYBACK`, the format; then parts, each with its length, its checksum and its bytes. The first is the [`Header`] as
+//! JSON, the others are the state as snapshots have it. A part without bytes is the last.
+
+use std::io::{self, BufReader, Read as _, Write};
+use std::path::{Path, PathBuf};
+
+use runyard_encryption::SealingKey;
+
+use crate::error::BackupError;
+use crate::header::{Header, Summary};
+
+const MAGIC: &[u8; 8] = b"RUNYBACK";
+/// Raised when older programs could not read what this one writes.
+const FORMAT: u32 = 1;
+/// Bytes of state in one part.
+const PART_BYTES: usize = 256 << 10;
+/// A longer part is damage.
+const PART_BYTES_MAX: usize = 4 << 20;
+
+/// Writes a backup; what is written to it is the state.
+pub(crate) struct Writer<W> {
+    out: W,
+    crc: u32,
+    digest: blake3::Hasher,
+    part: Vec<u8>,
+}
+
+impl<W: Write> Writer<W> {
+    pub(crate) fn begin(out: W, header: &Header) -> io::Result<Self> {
+        let (digest, part) = (blake3::Hasher::new(), Vec::with_capacity(PART_BYTES));
+        let mut writer = Self { out, crc: 0, digest, part };
+        let start = [MAGIC.as_slice(), &FORMAT.to_le_bytes()].concat();
+        writer.digest.update(&start);
+        writer.out.write_all(&start)?;
+        writer.put(&serde_json::to_vec(header)?)?;
+        Ok(writer)
+    }
+
+    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+        self.crc = crc32c::crc32c_append(self.crc, bytes);
+        // In one piece: whoever takes it may send it as it comes.
+        let (length, crc) = (length.to_le_bytes(), self.crc.to_le_bytes());
+        let part = [length.as_slice(), crc.as_slice(), bytes].concat();
+        self.digest.update(&part);
+        self.out.write_all(&part)
+    }
+
+    fn put_part(&mut self) -> io::Result<()> {
+        let part = std::mem::take(&mut self.part);
+        let done = if part.is_empty() { Ok(()) } else { self.put(&part) };
+        self.part = part;
+        self.part.clear();
+        done
+    }
+
+    /// Ends the file, sealed with `key`.
+    pub(crate) fn finish(mut self, key: &SealingKey) -> io::Result<()> {
+        self.put_part()?;
+        self.put(&[])?;
+        let digest = self.digest.finalize();
+        self.out.write_all(&[*digest.as_bytes(), *key.vouch(&digest).as_bytes()].concat())?;
+        self.out.flush()
+    }
+}
+
+impl<W: Write> Write for Writer<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = bytes.len().min(PART_BYTES - self.part.len());
+        self.part.extend_from_slice(&bytes[..taken]);
+        if self.part.len() == PART_BYTES {
+            self.put_part()?;
+        }
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Reads a backup part by part.
+pub(crate) struct Reader {
+    path: PathBuf,
+    from: BufReader<fs_err::File>,
+    at: u64,
+    crc: u32,
+    digest: blake3::Hasher,
+}
+
+/// The end of a file that is whole.
+pub(crate) struct Ending {
+    digest: blake3::Hash,
+    seal: blake3::Hash,
+}
+
+impl Ending {
+    /// Whether a holder of the key wrote the file as it is.
+    pub(crate) fn is_sealed_by(&self, key: &SealingKey) -> bool {
+        // Of `blake3::Hash`, this takes the same time wherever they differ.
+        key.vouch(&self.digest) == self.seal
+    }
+}
+
+/// A part of the state, or the end.
+pub(crate) enum Next {
+    State(Vec<u8>),
+    End(Ending),
+}
+
+impl Reader {
+    pub(crate) fn open(path: &Path) -> Result<(Header, Self), BackupError> {
+        let file = fs_err::File::open(path).map_err(BackupError::io(path))?;
+        let mut reader = Self {
+            path: path.to_owned(),
+            from: BufReader::with_capacity(64 << 10, file),
+            at: 0,
+            crc: 0,
+            digest: blake3::Hasher::new(),
+        };
+        let foreign = || BackupError::Foreign { path: path.to_owned() };
+        let mut magic = [0; 8];
+        match reader.from.read_exact(&mut magic) {
+            Ok(()) if magic == *MAGIC => {}
+            Ok(()) => return Err(foreign()),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(foreign()),
+            Err(error) => return Err(BackupError::io(path)(error)),
+        }
+        reader.digest.update(&magic);
+        reader.at = magic.len() as u64;
+        let format = u32::from_le_bytes(reader.take_array()?);
+        if format != FORMAT {
+            return Err(BackupError::Newer { path: path.to_owned(), found: format, known: FORMAT });
+        }
+        let at = reader.at;
+        let header = serde_json::from_slice(&reader.part()?)
+            .map_err(|error| reader.damaged(at, format!("its header is garbled ({error})")))?;
+        Ok((header, reader))
+    }
+
+    fn damaged(&self, offset: u64, what: impl Into<String>) -> BackupError {
+        BackupError::Damaged { path: self.path.clone(), offset, what: what.into() }
+    }
+
+    fn take(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
+        self.from.read_exact(bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => self.damaged(self.at, "it is cut off in what follows"),
+            _ => BackupError::io(&self.path)(error),
+        })?;
+        self.digest.update(bytes);
+        self.at += bytes.len() as u64;
+        Ok(())
+    }
+
+    fn take_array<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
+        let mut bytes = [0; N];
+        self.take(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn part(&mut self) -> Result<Vec<u8>, BackupError> {
+        let at = self.at;
+        let length = u32::from_le_bytes(self.take_array()?) as usize;
+        let crc = u32::from_le_bytes(self.take_array()?);
+        if length > PART_BYTES_MAX {
+            return Err(self.damaged(at, "a part of it has an impossible length"));
+        }
+        let mut bytes = vec![0; length];
+        self.take(&mut bytes)?;
+        self.crc = crc32c::crc32c_append(self.crc, &bytes);
+        if crc != self.crc {
+            let what = format!("the checksum of the {length} bytes there is wrong");
+            return Err(self.damaged(at, what));
+        }
+        Ok(bytes)
+    }
+
+    pub(crate) fn next(&mut self) -> Result<Next, BackupError> {
+        let part = self.part()?;
+        if !part.is_empty() {
+            return Ok(Next::State(part));
+        }
+        let (at, digest) = (self.at, self.digest.finalize());
+        let (said, seal) = (self.take_array::<32>()?, self.take_array::<32>()?);
+        if digest != said {
+            return Err(self.damaged(at, "its digest is not that of what stands before"));
+        }
+        let more = self.from.read(&mut [0]).map_err(BackupError::io(&self.path))?;
+        if more > 0 {
+            return Err(self.damaged(self.at, "something follows its end"));
+        }
+        Ok(Next::End(Ending { digest, seal: seal.into() }))
+    }
+}
+
+/// Reads a backup from end to end, keeping nothing of it: an error if it is not whole.
+pub fn check_whole(path: &Path) -> Result<Summary, BackupError> {
+    let (header, mut reader) = Reader::open(path)?;
+    while let Next::State(_) = reader.next()? {}
+    Ok(header.summary)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::header::StoreSummary;
+
+    fn header() -> Header {
+        let store = StoreSummary { dir: "/blobs".into(), shared: false, references: 3 };
+        let summary = Summary {
+            group: "G".into(),
+            generation: 1,
+            peer: "07".into(),
+            index: 9,
+            saved_ms: 5,
+            age_ms: 0,
+            state_version: 1,
+            version: "0.1.0".into(),
+            runs: 1,
+            tasks: 2,
+            nodes: 3,
+            models: 4,
+            deployments: 5,
+            store,
+            key: "k".into(),
+        };
+        Header { summary, ca_pem: "pem".into(), ca_key: "00".into() }
+    }
+
+    fn read(path: &Path, key: &SealingKey) -> Result<(Vec<u8>, bool), BackupError> {
+        let (_, mut reader) = Reader::open(path)?;
+        let mut state = Vec::new();
+        loop {
+            match reader.next()? {
+                Next::State(part) => state.extend(part),
+                Next::End(ending) => return Ok((state, ending.is_sealed_by(key))),
+            }
+        }
+    }
+
+    #[test]
+    fn a44_what_is_damaged_cut_swapped_or_forged_is_refused_by_place() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("backup");
+        let key = SealingKey::generate().expect("random bytes");
+        let state: Vec<u8> = (0..PART_BYTES as u32 * 2 + 77).map(|n| (n / 7) as u8).collect();
+        let mut bytes = Vec::new();
+        let mut writer = Writer::begin(&mut bytes, &header()).expect("written");
+        // In pieces of any size.
+        state.chunks(100_003).for_each(|piece| writer.write_all(piece).expect("written"));
+        writer.finish(&key).expect("written");
+        let written = |bytes: &[u8]| fs_err::write(&path, bytes).expect("written");
+
+        written(&bytes);
+        assert_eq!(read(&path, &key).expect("whole"), (state, true));
+        assert_eq!(check_whole(&path).expect("whole"), header().summary);
+        let other = SealingKey::generate().expect("random bytes");
+        assert!(!read(&path, &other).expect("whole").1, "another's seal is none");
+
+        for at in (0..bytes.len()).step_by(9_973).chain(bytes.len() - 65..bytes.len() - 32) {
+            let mut wrong = bytes.clone();
+            wrong[at] ^= 4;
+            written(&wrong);
+            match check_whole(&path) {
+                Err(BackupError::Damaged { offset, .. }) => {
+                    let near = (at as u64).abs_diff(offset) <= PART_BYTES as u64 + 8;
+                    assert!(near, "a flip at {at} is told as {offset}");
+                }
+                Err(BackupError::Foreign { .. } | BackupError::Newer { .. }) if at < 12 => {}
+                other => panic!("a flip at {at}: {other:?}"),
+            }
+        }
+        for length in [0, 7, 12, 400, bytes.len() / 2, bytes.len() - 1] {
+            written(&bytes[..length]);
+            assert!(check_whole(&path).is_err(), "cut at {length}");
+        }
+        written(&[bytes.as_slice(), b"x"].concat());
+        assert!(check_whole(&path).is_err(), "something follows");
+        // Sums can be made right by anybody, the seal can't.
+        let mut forged = Vec::new();
+        let mut writer = Writer::begin(&mut forged, &header()).expect("written");
+        writer.write_all(b"another state").expect("written");
+        writer.finish(&other).expect("written");
+        written(&forged);
+        assert_eq!(read(&path, &key).expect("whole"), (b"another state".to_vec(), false));
+    }
+}

@@ -1,0 +1,23 @@
+//! Backups of the replicated state: the file format, verification, the schedule, restore, and recovery from the last coordinator.
+//!
+//! Invariant: a backup holds the CA's private key only in encrypted form, and never holds the key that decrypts it.
+
+mod directory;
+mod error;
+mod format;
+mod header;
+#[cfg(test)]
+mod recovery_tests;
+mod restore;
+mod schedule;
+mod verify;
+mod write;
+
+pub use directory::{Listed, backups_of, create_scheduled, list, list_in_store, prune};
+pub use error::BackupError;
+pub use format::check_whole;
+pub use header::{StoreSummary, Summary};
+pub use restore::{Authority, Recovered, Recovery, Restored, recover, restore};
+pub use schedule::{Next, next_due};
+pub use verify::{FoundBlobs, Verified, inspect, verify};
+pub use write::write;

@@ -1,0 +1,141 @@
+//! What is left of a group of two, when its last word was that one of them leaves.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use runyard_consensus::{Change, Config, GroupId, Input, Lockstep, OsDisk, PeerId, Role};
+use runyard_datadir::{directory, init};
+use runyard_encryption::SealingKey;
+use runyard_replication::{Machine, Published};
+use runyard_state::{Command, Entry, RemovePeer, SetPeer, Stamp};
+use runyard_transport::ca::Ca;
+use runyard_types::{TimestampMs, encode};
+
+use crate::error::BackupError;
+use crate::restore::recover;
+
+/// Coordinators 1 and 2 and their directories. Messages go where the test lets them.
+struct Two {
+    root: tempfile::TempDir,
+    peers: Vec<Lockstep<Machine>>,
+}
+
+fn start(dir: &Path) -> Lockstep<Machine> {
+    let (identity, _) = directory::load(dir).expect("a group");
+    let group = GroupId(directory::group_number(&identity.group));
+    let settings = Config::new(directory::raft_dir(dir), group, PeerId(identity.peer));
+    Lockstep::start(settings, Arc::new(OsDisk), Machine::new(Published::new())).expect("it starts")
+}
+
+impl Two {
+    fn new() -> Self {
+        let root = tempfile::tempdir().expect("a folder");
+        let group = ulid::Ulid::generate().to_string();
+        let ca = Ca::create(&group, SystemTime::now()).expect("a CA");
+        let sealing_key = SealingKey::generate().expect("random bytes");
+        let mut two = Self { root, peers: Vec::new() };
+        for peer in [1, 2] {
+            let dir = two.dir(peer);
+            init::prepare(&dir).expect("made");
+            let entry = init::Entry {
+                group: &group,
+                peer,
+                generation: 1,
+                founders: &[1, 2],
+                ca_pem: runyard_transport::certificate_to_pem(ca.certificate()),
+                ca_key: ca.key_der(),
+                first_token: None,
+                sealing_key: &sealing_key,
+                authorities: None,
+                state: None,
+            };
+            init::found(&dir, &entry).expect("founded");
+            two.peers.push(start(&dir));
+        }
+        two
+    }
+
+    fn dir(&self, peer: u64) -> PathBuf {
+        self.root.path().join(peer.to_string())
+    }
+
+    /// What follows from an input, as long as messages get through to `reached`.
+    fn step(&mut self, peer: u64, input: Input, reached: &[u64]) {
+        let mut waiting = vec![(peer, input)];
+        while let Some((peer, input)) = waiting.pop() {
+            let effects = self.peers[peer as usize - 1].step([input]).expect("the disk works");
+            assert!(effects.replies.iter().all(|(_, reply)| reply.is_ok()));
+            let sent = effects.messages.into_iter().filter(|sent| reached.contains(&sent.to.0));
+            waiting.extend(sent.map(|sent| (sent.to.0, Input::Message(sent.bytes))));
+        }
+    }
+
+    /// The leader, and who follows it.
+    fn leader(&mut self) -> (u64, u64) {
+        loop {
+            for peer in [1, 2] {
+                self.step(peer, Input::Tick, &[1, 2]);
+                if self.peers[peer as usize - 1].status().role == Role::Leader {
+                    return (peer, 3 - peer);
+                }
+            }
+        }
+    }
+
+    fn propose(&mut self, leader: u64, command: Command, reached: &[u64]) {
+        let at = Stamp { wall: TimestampMs(7), delta: Default::default() };
+        let data = encode(&Entry { min_version: 1, at, commands: vec![command] });
+        self.step(leader, Input::Propose { id: 1, data }, reached);
+    }
+
+    fn introduce(&mut self, leader: u64) {
+        for peer in [1, 2] {
+            let command = SetPeer {
+                peer,
+                address: format!("c{peer}:7444"),
+                addresses: Vec::new(),
+                version: "0.1.0".into(),
+                state_version: 1,
+            };
+            self.propose(leader, Command::SetPeer(command), &[1, 2]);
+        }
+    }
+}
+
+#[test]
+fn one_of_two_is_not_alone_until_raft_says_so() {
+    let mut two = Two::new();
+    let (leader, other) = two.leader();
+    two.introduce(leader);
+    let remove = Command::RemovePeer(RemovePeer { peer: other, principal: "ada".into() });
+    // It reaches the other, and no answer comes back.
+    two.propose(leader, remove, &[other]);
+    two.peers.clear();
+    for (left, lost) in [(leader, other), (other, leader)] {
+        let dir = two.dir(left);
+        let recovery = recover(&dir).expect("the other one's vote is missing");
+        assert_eq!(recovery.found.others.len(), 1, "{:?}", recovery.found);
+        assert_eq!(recovery.found.others[0].0, format!("{lost:016x}"));
+        recovery.carry_out().expect("the disk works");
+        let mut peer = start(&dir);
+        peer.step([]).expect("the disk works");
+        assert_eq!(peer.status().role, Role::Leader);
+        drop(peer);
+        let alone = recover(&dir).expect_err("it needs nobody any more");
+        assert!(matches!(alone, BackupError::Alone { .. }), "{alone}");
+    }
+}
+
+#[test]
+fn one_of_two_is_alone_once_the_other_has_left() {
+    let mut two = Two::new();
+    let (leader, other) = two.leader();
+    two.introduce(leader);
+    let leave = Input::Change { id: 2, change: Change::Remove(PeerId(other)) };
+    two.step(leader, leave, &[1, 2]);
+    two.peers.clear();
+    // The state does not say so yet.
+    let alone = recover(&two.dir(leader)).expect_err("it needs nobody any more");
+    assert!(matches!(alone, BackupError::Alone { .. }), "{alone}");
+}

@@ -1,0 +1,114 @@
+//! When the next backup by schedule is due, and which old ones go. Nothing here reads a clock or a file.
+//!
+//! Each is due at a multiple of the schedule's time since 1970, so that whoever leads then comes to the same: the state
+//! says for which one the last was made.
+
+use std::time::Duration;
+
+use runyard_state::entity::BackupSchedule;
+use runyard_types::TimestampMs;
+
+/// What is to be done about backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Next {
+    /// One that was due at this time.
+    Make(TimestampMs),
+    /// One is due after this time.
+    In(Duration),
+    Never,
+}
+
+/// What a leader has to do at `now`, when the last backup was made for the time `made`.
+pub fn next_due(schedule: &BackupSchedule, made: Option<TimestampMs>, now: TimestampMs) -> Next {
+    let Some(every) = schedule.every.filter(|every| every.0 > 0) else { return Next::Never };
+    let due = now.0 - now.0 % every.0;
+    let after = due.saturating_add(every.0);
+    match made {
+        // The clock of the leader before may have been a little ahead, and that was no reason for two. One that was far
+        // ahead does not count.
+        Some(made) if (due..=after).contains(&made.0) => {
+            Next::In(Duration::from_millis(after - now.0))
+        }
+        _ => Next::Make(TimestampMs(due)),
+    }
+}
+
+/// Which of the backups go, of which the newest stand first: all behind the newest one that is whole and the
+/// others that are to stay with it.
+pub(crate) fn superfluous<T>(
+    newest_first: &[T],
+    keep: u32,
+    is_whole: impl FnMut(&T) -> bool,
+) -> &[T] {
+    let Some(good) = newest_first.iter().position(is_whole) else { return &[] };
+    let stay = good.saturating_add(keep.max(1) as usize);
+    newest_first.get(stay..).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_types::DurationMs;
+
+    use super::*;
+
+    const HOUR: u64 = 3_600_000;
+
+    fn every(hours: u64) -> BackupSchedule {
+        BackupSchedule { every: Some(DurationMs(hours * HOUR)), keep: 3 }
+    }
+
+    /// Leads from `from` on, looks every `step`, and makes what is due; when it was made, and for when.
+    fn lead(
+        schedule: &BackupSchedule,
+        made: &mut Option<TimestampMs>,
+        from: u64,
+        to: u64,
+        step: usize,
+    ) -> Vec<(u64, u64)> {
+        let mut all = Vec::new();
+        for now in (from..to).step_by(step) {
+            if let Next::Make(due) = next_due(schedule, *made, TimestampMs(now)) {
+                *made = Some(due);
+                all.push((now, due.0));
+            }
+        }
+        all
+    }
+
+    #[test]
+    fn each_is_made_once_whoever_leads_and_one_that_was_missed_is_made_late() {
+        let (schedule, mut made) = (every(6), None);
+        let mut lead = |from, to| lead(&schedule, &mut made, from, to, 60_000);
+        assert_eq!(lead(0, 13 * HOUR), [(0, 0), (6 * HOUR, 6 * HOUR), (12 * HOUR, 12 * HOUR)]);
+        // The clock of the next leader is three seconds behind, and it is the time at which one is due.
+        assert_eq!(lead(18 * HOUR, 18 * HOUR + 1), [(18 * HOUR, 18 * HOUR)]);
+        assert_eq!(lead(18 * HOUR - 3_000, 24 * HOUR), []);
+        // Nobody leads for two days.
+        assert_eq!(lead(75 * HOUR, 78 * HOUR), [(75 * HOUR, 72 * HOUR)]);
+        // A clock that was a year ahead is put right.
+        let ahead = 9_000 * HOUR;
+        assert_eq!(lead(ahead, ahead + 1), [(ahead, ahead)]);
+        assert_eq!(lead(80 * HOUR, 84 * HOUR), [(80 * HOUR, 78 * HOUR)]);
+    }
+
+    #[test]
+    fn another_schedule_holds_at_once_and_none_makes_none() {
+        let at = |hours| TimestampMs(hours * HOUR);
+        let made = Some(at(24));
+        assert_eq!(next_due(&every(24), made, at(31)), Next::In(Duration::from_secs(17 * 3_600)));
+        assert_eq!(next_due(&every(1), made, at(31)), Next::Make(at(31)));
+        assert_eq!(next_due(&every(48), made, at(31)), Next::In(Duration::from_secs(17 * 3_600)));
+        let off = BackupSchedule { every: None, ..every(1) };
+        assert_eq!(next_due(&off, None, at(31)), Next::Never);
+    }
+
+    #[test]
+    fn the_newest_that_is_whole_stays_whatever_lies_before_it() {
+        let all = [9, 8, 7, 6, 5];
+        assert_eq!(superfluous(&all, 2, |_| true), [7, 6, 5]);
+        assert_eq!(superfluous(&all, 2, |one| *one < 8), [5], "two are damaged and don't count");
+        assert_eq!(superfluous(&all, 0, |_| true), [8, 7, 6, 5]);
+        assert!(superfluous(&all, 2, |_| false).is_empty());
+        assert!(superfluous(&all, 9, |_| true).is_empty());
+    }
+}

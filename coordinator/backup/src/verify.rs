@@ -1,0 +1,225 @@
+//! Looking at a backup, and holding it to what it must be.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use runyard_blobs::segment::Manifest;
+use runyard_blobs::{LocalStore, StoreError};
+use runyard_consensus::StateMachine as _;
+use runyard_encryption::SealingKey;
+use runyard_replication::{Machine, Published};
+use runyard_state::{Shape, State, check_invariants};
+use runyard_transport::ca::Ca;
+use runyard_types::{Digest, ProjectName};
+use serde::Serialize;
+
+use crate::error::BackupError;
+use crate::format::{Ending, Next, Reader};
+use crate::header::{Header, Summary};
+
+/// Names of things without their blobs that are told; all are counted.
+const NAMED_MAX: usize = 10;
+
+/// What a backup is, by its own word.
+///
+/// # Errors
+///
+/// If it is none, or its beginning is damaged.
+pub fn inspect(path: &Path) -> Result<Summary, BackupError> {
+    Ok(Reader::open(path)?.0.summary)
+}
+
+/// What a backup turned out to be.
+#[derive(Debug, Serialize)]
+pub struct Verified {
+    pub summary: Summary,
+    /// The size of the state.
+    pub state_bytes: u64,
+    /// Its seal is right, and the authority's key opens: `false` if no key was given.
+    pub opened: bool,
+    /// `None` if no store was given.
+    pub blobs: Option<FoundBlobs>,
+}
+
+/// How much of what the state names is in a blob store.
+#[derive(Debug, Default, Serialize)]
+pub struct FoundBlobs {
+    /// Trees, records and logs, each counted once.
+    pub needed: u64,
+    pub missing: u64,
+    /// Whose they are, of the first few.
+    pub examples: Vec<String>,
+}
+
+/// Reads a backup to its end: its sums, that the state in it loads and holds together; with the sealing key in the file
+/// `key` that nobody changed it and that the authority's key opens; with `blobs` that the store there, which may be in use,
+/// has what the state names.
+///
+/// # Errors
+///
+/// If anything but the blobs is wrong.
+pub fn verify(
+    path: &Path,
+    key: Option<&Path>,
+    blobs: Option<&Path>,
+) -> Result<Verified, BackupError> {
+    let loaded = Loaded::read(path)?;
+    if let Some(key) = key {
+        loaded.open(&read_key(key)?, key)?;
+    }
+    let blobs = blobs.map(|dir| find_blobs(&loaded.state, dir)).transpose()?;
+    let summary = loaded.header.summary;
+    Ok(Verified { summary, state_bytes: loaded.state_bytes, opened: key.is_some(), blobs })
+}
+
+/// A backup in memory, sound as far as can be told without a key.
+pub(crate) struct Loaded {
+    path: std::path::PathBuf,
+    pub(crate) header: Header,
+    pub(crate) state: State,
+    state_bytes: u64,
+    ending: Ending,
+}
+
+impl Loaded {
+    pub(crate) fn read(path: &Path) -> Result<Self, BackupError> {
+        let (header, mut reader) = Reader::open(path)?;
+        let mut bytes = Vec::new();
+        let ending = loop {
+            match reader.next()? {
+                Next::State(part) => bytes.extend_from_slice(&part),
+                Next::End(ending) => break ending,
+            }
+        };
+        let unusable = |what: String| BackupError::State { path: path.to_owned(), what };
+        let mut machine = Machine::new(Published::new());
+        machine.restore(&bytes).map_err(|error| unusable(error.to_string()))?;
+        let state = machine.state_mut().clone();
+        if let Some(wrong) = check_invariants(&state).into_iter().next() {
+            return Err(unusable(wrong.0));
+        }
+        let state_bytes = bytes.len() as u64;
+        Ok(Self { path: path.to_owned(), header, state, state_bytes, ending })
+    }
+
+    /// The group's authority; `from` is where the key was found.
+    pub(crate) fn open(&self, key: &SealingKey, from: &Path) -> Result<Ca, BackupError> {
+        let Summary { group, key: wanted, .. } = &self.header.summary;
+        let other = || BackupError::OtherKey {
+            path: from.to_owned(),
+            found: key.id(),
+            wanted: wanted.clone(),
+        };
+        let key = &key.named(wanted).ok_or_else(other)?;
+        let changed = || BackupError::Changed { path: self.path.clone() };
+        if !self.ending.is_sealed_by(key) {
+            return Err(changed());
+        }
+        let sealed = hex::decode(&self.header.ca_key).map_err(|_| changed())?;
+        let opened = key.open(group, &sealed).ok_or_else(changed)?;
+        Ca::from_pem(&self.header.ca_pem, &opened).map_err(|_| changed())
+    }
+}
+
+fn find_blobs(state: &State, dir: &Path) -> Result<FoundBlobs, BackupError> {
+    if !dir.join("projects").is_dir() {
+        return Err(BackupError::NoStore { dir: dir.to_owned() });
+    }
+    let store = LocalStore::view(dir)?;
+    let mut seen: BTreeSet<(ProjectName, Digest)> = BTreeSet::new();
+    let (mut found, mut missing, mut failed) = (FoundBlobs::default(), Vec::new(), None);
+    state.each_held(|held| {
+        if failed.is_some() || !seen.insert((held.project.clone(), held.digest)) {
+            return;
+        }
+        found.needed += 1;
+        match has(&store, held.project, held.digest, held.shape) {
+            Ok(true) => {}
+            Ok(false) => {
+                let name = format!("{} of {}", held.digest.short(), held.owner);
+                missing.push((held.project.clone(), held.digest, held.shape, name));
+            }
+            Err(error) => failed = Some(error),
+        }
+    });
+    if let Some(error) = failed {
+        return Err(error.into());
+    }
+    // Whoever writes there may have moved it meanwhile.
+    let store = if missing.is_empty() { store } else { LocalStore::view(dir)? };
+    for (project, digest, shape, name) in missing {
+        if !has(&store, &project, digest, shape)? {
+            found.missing += 1;
+            if found.examples.len() < NAMED_MAX {
+                found.examples.push(name);
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn has(
+    store: &LocalStore,
+    project: &ProjectName,
+    digest: Digest,
+    shape: Shape,
+) -> Result<bool, StoreError> {
+    match shape {
+        Shape::Tree => store.has_tree(project, digest),
+        Shape::Blob => Ok(store.find_missing(project, &[digest]).is_empty()),
+        Shape::Manifest => {
+            let mut next = Some(digest);
+            while let Some(digest) = next {
+                let bytes = match store.get_blob(project, &digest) {
+                    Ok(bytes) => bytes,
+                    Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => return Ok(false),
+                    Err(error) => return Err(error),
+                };
+                let Ok(manifest) = Manifest::decode(&bytes) else { return Ok(false) };
+                let segments: Vec<Digest> =
+                    manifest.segments.iter().map(|one| one.digest).collect();
+                if !store.find_missing(project, &segments).is_empty() {
+                    return Ok(false);
+                }
+                next = manifest.before;
+            }
+            Ok(true)
+        }
+    }
+}
+
+/// Reads a sealing key from a file that only its owner can read.
+pub(crate) fn read_key(path: &Path) -> Result<SealingKey, BackupError> {
+    let text = runyard_transport::read_secret(path)
+        .map_err(|source| BackupError::Key { path: path.to_owned(), source })?;
+    SealingKey::parse(&text).ok_or_else(|| BackupError::NoKey { path: path.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_blobs::segment::SegmentRef;
+    use runyard_types::encode;
+
+    use super::*;
+
+    #[test]
+    fn an_archive_is_whole_if_its_oldest_segments_are_there_too() {
+        #[derive(Serialize)]
+        struct List {
+            segments: Vec<SegmentRef>,
+            before: Option<Digest>,
+        }
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = LocalStore::open(dir.path()).expect("a store");
+        let project = ProjectName::default_project();
+        let put = |list: &List| store.put_blob(&project, encode(list)).expect("written");
+        let kept = store.put_blob(&project, "a segment").expect("written");
+        for (digest, is_whole) in [(kept, true), (Digest::of(b"lost"), false)] {
+            let segment = SegmentRef { from: 0, to: 9, digest, lines: 0, last_at_ms: 7 };
+            let before = Some(put(&List { segments: vec![segment], before: None }));
+            let newest = put(&List { segments: Vec::new(), before });
+            let found = has(&store, &project, newest, Shape::Manifest).expect("it reads");
+            assert_eq!(found, is_whole);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Writes a backup of one view of the replicated state.
+
+use std::io::{self, Write as _};
+
+use runyard_blobs::LocalStore;
+use runyard_encryption::sealed_with;
+use runyard_pki::identity::Group;
+use runyard_replication::{View, write_state};
+use runyard_support::{VERSION, error_chain, wall_ms};
+
+use crate::format::Writer;
+use crate::header::{Header, StoreSummary, Summary};
+
+/// Writes the same to wherever it is wanted.
+pub fn write(
+    store: &LocalStore,
+    group: &Group,
+    view: &View,
+    age_ms: u64,
+    out: impl io::Write,
+) -> io::Result<()> {
+    let authorities = group.authorities();
+    let ca = &authorities.shown;
+    let key =
+        group.sealing_key_of(&view.state).map_err(|error| io::Error::other(error_chain(&error)))?;
+    let sealed = key.seal(&group.id, ca.key_der()).map_err(io::Error::other)?;
+    let header = Header {
+        summary: summary(store, group, view, age_ms, key.id()),
+        ca_pem: ca.to_pem(),
+        ca_key: hex::encode(sealed),
+    };
+    let mut writer = Writer::begin(out, &header)?;
+    let state = sealed_with(&key, &group.id, view.state.without_keys());
+    write_state(&state, &mut writer).map_err(|error| match error {
+        // What is wrong is said by where it goes, not by MessagePack.
+        rmp_serde::encode::Error::InvalidValueWrite(write) => write.into(),
+        other => io::Error::other(other),
+    })?;
+    writer.flush()?;
+    writer.finish(&key)
+}
+
+fn summary(store: &LocalStore, group: &Group, view: &View, age_ms: u64, key: String) -> Summary {
+    let state = &view.state;
+    let mut references = 0;
+    state.each_held(|_| references += 1);
+    let count = |size: usize| size as u64;
+    Summary {
+        group: group.id.clone(),
+        generation: group.generation,
+        peer: format!("{:016x}", group.peer),
+        index: view.index,
+        saved_ms: wall_ms(),
+        age_ms,
+        state_version: state.version,
+        version: VERSION.to_owned(),
+        runs: count(state.runs.size()),
+        tasks: count(state.tasks.size()),
+        nodes: count(state.nodes.size()),
+        models: count(state.models.size()),
+        deployments: count(state.deployments.size()),
+        store: StoreSummary {
+            dir: store.dir().display().to_string(),
+            shared: store.is_shared(),
+            references,
+        },
+        key,
+    }
+}

@@ -1,0 +1,119 @@
+//! Where the other peers are reached: needed before the state can say it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use runyard_state::entity::Peer;
+
+/// Addresses of peers, `host:port` by id, kept in a file beside the log.
+#[derive(Debug)]
+pub struct Book {
+    path: PathBuf,
+    known: Mutex<BTreeMap<u64, String>>,
+}
+
+pub fn path(dir: &Path) -> PathBuf {
+    dir.join("peers.json")
+}
+
+impl Book {
+    /// The one in the coordinator's directory. One that is not there or not readable is empty: whoever calls
+    /// says where it is.
+    pub fn open(dir: &Path) -> Self {
+        let path = path(dir);
+        let known = match fs_err::read(&path) {
+            Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|error| {
+                tracing::warn!(path = %path.display(), %error, "the peers' addresses are unreadable");
+                BTreeMap::new()
+            }),
+            Err(_) => BTreeMap::new(),
+        };
+        Self { path, known: Mutex::new(known) }
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn address(&self, peer: u64) -> Option<String> {
+        self.known().get(&peer).cloned()
+    }
+
+    pub fn all(&self) -> BTreeMap<u64, String> {
+        self.known().clone()
+    }
+
+    /// A peer said where it is.
+    pub fn note(&self, peer: u64, address: &str) {
+        if !address.is_empty()
+            && self.known().insert(peer, address.to_owned()).as_deref() != Some(address)
+        {
+            self.save();
+        }
+    }
+
+    /// The state says where all are; of one that was removed, as long as it is a member, this book alone knows it.
+    pub fn take<'a>(
+        &self,
+        peers: impl Iterator<Item = (&'a u64, &'a Peer)>,
+        is_member: impl Fn(u64) -> bool,
+    ) {
+        let mut changed = false;
+        {
+            let mut known = self.known();
+            for (id, peer) in peers {
+                changed |= match (peer.removed, peer.address.as_str()) {
+                    (true, _) => !is_member(*id) && known.remove(id).is_some(),
+                    (false, "") => false,
+                    (false, address) => {
+                        known.insert(*id, address.to_owned()).as_deref() != Some(address)
+                    }
+                };
+            }
+        }
+        if changed {
+            self.save();
+        }
+    }
+
+    fn save(&self) {
+        if let Err(error) = write(&self.path, &self.all()) {
+            tracing::warn!(path = %self.path.display(), %error, "the peers' addresses were not kept");
+        }
+    }
+}
+
+/// Writes a book's file.
+pub fn write(
+    path: &Path,
+    known: &BTreeMap<u64, String>,
+) -> Result<(), runyard_transport::SecretFileError> {
+    let text = serde_json::to_string_pretty(known).expect("numbers and strings have a JSON form");
+    runyard_transport::write_secret(path, &text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_outlive_a_restart_and_follow_the_state() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let book = Book::open(dir.path());
+        book.note(1, "a:1");
+        book.note(2, "b:1");
+        book.note(2, "");
+        let here = Peer { address: "b:2".into(), ..Peer::default() };
+        let gone = Peer { removed: true, ..Peer::default() };
+        let peers = [(&1, &gone), (&2, &here), (&3, &Peer::default())];
+        book.take(peers.into_iter(), |id| id == 1);
+        assert_eq!(book.address(1).as_deref(), Some("a:1"), "its vote is needed still");
+        book.take(peers.into_iter(), |_| false);
+        let again = Book::open(dir.path());
+        assert_eq!(again.all(), BTreeMap::from([(2, "b:2".to_owned())]));
+        assert_eq!((again.address(1), again.address(2)), (None, Some("b:2".into())));
+        fs_err::write(path(dir.path()), "{").expect("written");
+        assert!(Book::open(dir.path()).all().is_empty(), "damage is no reason not to start");
+    }
+}

@@ -1,0 +1,164 @@
+//! Paths in the data directory, and the identity and key files stored there.
+
+use std::path::{Path, PathBuf};
+
+use runyard_encryption::SealingKey;
+use runyard_state::entity::Authorities;
+use runyard_transport::ca::{Ca, CaError};
+use runyard_types::{Digest, decode, encode};
+use serde::{Deserialize, Serialize};
+
+use crate::error::InitError;
+
+/// The directory's own description.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Identity {
+    pub(crate) format: u32,
+    pub group: String,
+    pub peer: u64,
+    /// Who the group's log begins with; empty in a group of one that is older than this field.
+    #[serde(default)]
+    pub founders: Vec<u64>,
+    pub ca_pem: String,
+    /// Id and hash of the first token, which the first start puts into the state. Only the group's first
+    /// peer has one.
+    pub first_token: Option<(String, Digest)>,
+}
+
+impl Identity {
+    /// Who the group's log begins with.
+    pub fn founders(&self) -> Vec<u64> {
+        if self.founders.is_empty() { vec![self.peer] } else { self.founders.clone() }
+    }
+}
+
+pub(crate) const FORMAT: u32 = 1;
+
+pub fn raft_dir(dir: &Path) -> PathBuf {
+    dir.join("raft")
+}
+
+pub fn store_dir(dir: &Path) -> PathBuf {
+    dir.join("blobs")
+}
+
+pub fn read_model_dir(dir: &Path) -> PathBuf {
+    dir.join("read-model")
+}
+
+pub fn identity_path(dir: &Path) -> PathBuf {
+    dir.join("group.json")
+}
+
+pub(crate) fn key_path(dir: &Path) -> PathBuf {
+    dir.join("ca.key")
+}
+
+pub(crate) fn sealing_path(dir: &Path) -> PathBuf {
+    dir.join("sealing.key")
+}
+
+pub(crate) fn authorities_path(dir: &Path) -> PathBuf {
+    dir.join("authorities")
+}
+
+/// The group's authorities as this coordinator goes by them, sealed; `None`: as at its beginning.
+pub fn load_authorities(dir: &Path) -> Result<Option<Authorities>, InitError> {
+    let path = authorities_path(dir);
+    if !path.try_exists().map_err(InitError::io(&path))? {
+        return Ok(None);
+    }
+    let text = runyard_transport::read_secret(&path)
+        .map_err(|source| InitError::Secret { path: path.clone(), source })?;
+    let damaged = |what: String| InitError::Damaged { path: path.clone(), what };
+    let bytes = hex::decode(text.trim()).map_err(|error| damaged(error.to_string()))?;
+    decode("the group's authorities", &bytes).map(Some).map_err(|error| damaged(error.to_string()))
+}
+
+/// Keeps a sealing key that took the place of the one before, for the next start.
+pub fn save_sealing_key(dir: &Path, key: &SealingKey) -> Result<(), InitError> {
+    write(&sealing_path(dir), &format!("{}\n", key.expose()))
+}
+
+/// Keeps them for the next start.
+pub fn save_authorities(dir: &Path, known: &Authorities) -> Result<(), InitError> {
+    write(&authorities_path(dir), &hex::encode(encode(known)))
+}
+
+/// Removes a file that one who broke off may have left.
+pub(crate) fn forget(path: &Path) -> Result<(), InitError> {
+    match fs_err::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(InitError::io(path)(error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The group's id as a number.
+pub fn group_number(group: &str) -> u128 {
+    ulid::Ulid::from_string(group).map_or(0, |group| group.0)
+}
+
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), InitError> {
+    runyard_transport::write_secret(path, text)
+        .map_err(|source| InitError::Secret { path: path.to_owned(), source })
+}
+
+/// Fails where this process can't write: said before anything is begun, with the folder's name.
+pub fn check_writable(dir: &Path) -> Result<(), InitError> {
+    let inner = [raft_dir(dir), store_dir(dir), read_model_dir(dir)];
+    for folder in
+        std::iter::once(dir.to_owned()).chain(inner.into_iter().filter(|one| one.exists()))
+    {
+        let probe = folder.join(format!(".probe.{:016x}", ulid::Ulid::generate().0 as u64));
+        fs_err::write(&probe, b"")
+            .and_then(|()| fs_err::remove_file(&probe))
+            .map_err(InitError::io(&folder))?;
+    }
+    Ok(())
+}
+
+/// Reads who the directory belongs to, with the authority's key.
+pub fn load(dir: &Path) -> Result<(Identity, Ca), InitError> {
+    let path = identity_path(dir);
+    // A folder that can't be looked into is not an empty one.
+    if !path.try_exists().map_err(InitError::io(&path))? {
+        return Err(InitError::Missing { dir: dir.to_owned() });
+    }
+    let read = |path: &Path| {
+        runyard_transport::read_secret(path)
+            .map_err(|source| InitError::Secret { path: path.to_owned(), source })
+    };
+    let damaged = |path: &Path, what: String| InitError::Damaged { path: path.to_owned(), what };
+    let identity: Identity =
+        serde_json::from_str(&read(&path)?).map_err(|error| damaged(&path, error.to_string()))?;
+    if identity.format > FORMAT {
+        return Err(damaged(
+            &path,
+            format!("format {} is newer than this program", identity.format),
+        ));
+    }
+    let key_file = key_path(dir);
+    let key = hex::decode(read(&key_file)?.trim())
+        .map_err(|error| damaged(&key_file, error.to_string()))?;
+    let ca = Ca::from_pem(&identity.ca_pem, &key).map_err(|error| match error {
+        CaError::Pem(error) => damaged(&path, error.to_string()),
+        error => error.into(),
+    })?;
+    Ok((identity, ca))
+}
+
+/// The key that seals backups. A directory that is older than it gets the one that all peers of its group come to.
+pub fn sealing_key(dir: &Path, ca: &Ca) -> Result<SealingKey, InitError> {
+    let path = sealing_path(dir);
+    if !path.try_exists().map_err(InitError::io(&path))? {
+        let key = SealingKey::of_older_group(ca.key_der());
+        save_sealing_key(dir, &key)?;
+        return Ok(key);
+    }
+    let text = runyard_transport::read_secret(&path)
+        .map_err(|source| InitError::Secret { path: path.clone(), source })?;
+    SealingKey::parse(&text)
+        .ok_or_else(|| InitError::Damaged { path, what: "it is no sealing key".to_owned() })
+}

@@ -1,0 +1,235 @@
+//! Creates the data directory of a new cluster, or of a coordinator that joins one.
+
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use runyard_consensus::{Founding, GroupId, OsDisk, PeerId, discard_unstarted};
+use runyard_encryption::SealingKey;
+use runyard_state::entity::Authorities;
+use runyard_transport::ca::Ca;
+use runyard_transport::token::UserToken;
+use runyard_types::Digest;
+
+use crate::blob_dir;
+use crate::directory::{
+    self, FORMAT, Identity, authorities_path, forget, group_number, identity_path, key_path,
+    raft_dir, save_authorities, save_sealing_key, sealing_path, write,
+};
+use crate::error::InitError;
+
+/// Removes what was made in a directory without a group: whoever made it broke off before the end.
+pub fn clear_unfinished(dir: &Path) -> Result<(), InitError> {
+    check_free(dir)?;
+    blob_dir::forget(dir)?;
+    discard_unstarted(&directory::raft_dir(dir), &OsDisk)
+        .map_err(|source| InitError::Log { dir: dir.to_owned(), source })
+}
+
+/// The size of a log segment; two are always there.
+const SEGMENT_BYTES: u64 = 8 << 20;
+
+/// What `server init` made.
+#[derive(Debug)]
+pub struct Initialised {
+    pub group: String,
+    /// The first admin's token; it is kept nowhere else in clear but in `admin_file`.
+    pub token: String,
+    pub ca_pem: String,
+    pub pin: String,
+    /// The 0600 file with the token.
+    pub admin_file: PathBuf,
+    /// The 0600 file with the key that opens backups.
+    pub sealing_file: PathBuf,
+}
+
+/// A peer's beginning in its group.
+pub struct Entry<'a> {
+    pub group: &'a str,
+    pub peer: u64,
+    pub generation: u64,
+    /// Who the group's log begins with; this peer is among them only if it is alone.
+    pub founders: &'a [u64],
+    pub ca_pem: String,
+    /// PKCS #8, DER.
+    pub ca_key: &'a [u8],
+    pub first_token: Option<(String, Digest)>,
+    /// What seals backups, the same in all peers.
+    pub sealing_key: &'a SealingKey,
+    /// The group's authorities of now, where the log begins with others: by those of the past nobody knows it any more.
+    pub authorities: Option<&'a Authorities>,
+    /// What the log begins with, if not with nothing.
+    pub state: Option<&'a [u8]>,
+}
+
+// Not derived: the output must not contain key material.
+impl std::fmt::Debug for Entry<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Entry")
+            .field("group", &self.group)
+            .field("peer", &self.peer)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A fresh id for a peer: random, and never 0.
+pub fn new_peer() -> u64 {
+    (ulid::Ulid::generate().0 as u64).max(1)
+}
+
+/// Makes `dir` if it is not there; it must not have a group yet.
+pub fn prepare(dir: &Path) -> Result<(), InitError> {
+    fs_err::create_dir_all(dir).map_err(InitError::io(dir))?;
+    set_private(dir)?;
+    check_free(dir)
+}
+
+/// Fails if there is a group in `dir`.
+pub fn check_free(dir: &Path) -> Result<(), InitError> {
+    match identity_path(dir).exists() {
+        true => Err(InitError::Exists { dir: dir.to_owned() }),
+        false => Ok(()),
+    }
+}
+
+/// A certificate authority that an operator has, for a group that is to make none of its own.
+#[derive(Debug, Clone)]
+pub struct GivenAuthority {
+    /// PEM: its certificate, and those of the ones above it if clients are to be shown them.
+    pub certificates: PathBuf,
+    /// PEM, PKCS #8; a file that nobody else can read.
+    pub key: PathBuf,
+}
+
+impl GivenAuthority {
+    fn read(&self) -> Result<Ca, InitError> {
+        let certificates = fs_err::read_to_string(&self.certificates)
+            .map_err(InitError::io(&self.certificates))?;
+        let key = runyard_transport::read_secret(&self.key)
+            .map_err(|source| InitError::Secret { path: self.key.clone(), source })?;
+        Ca::given(&certificates, &key, SystemTime::now()).map_err(|source| InitError::Authority {
+            path: self.certificates.clone(),
+            source: Box::new(source),
+        })
+    }
+}
+
+/// The authority of a group that begins: the one that is given, or else a new one.
+pub fn authority(group: &str, given: Option<&GivenAuthority>) -> Result<Ca, InitError> {
+    match given {
+        Some(given) => given.read(),
+        None => Ok(Ca::create(group, SystemTime::now())?),
+    }
+}
+
+/// Makes a new group of one in `dir`.
+pub fn init(dir: &Path) -> Result<Initialised, InitError> {
+    init_under(dir, None)
+}
+
+/// The same under the authority that is given, if one is.
+///
+/// # Errors
+///
+/// If `dir` has a group or can't be written, or the authority won't do; then nothing is made.
+pub fn init_under(dir: &Path, given: Option<&GivenAuthority>) -> Result<Initialised, InitError> {
+    check_free(dir)?;
+    let group = ulid::Ulid::generate().to_string();
+    let ca = authority(&group, given)?;
+    prepare(dir)?;
+    clear_unfinished(dir)?;
+    let sealing_key = SealingKey::generate().map_err(|_| InitError::Random)?;
+    found_alone(dir, &group, &ca, &sealing_key, 1, None)
+}
+
+/// Makes the first peer of a group in `dir`, and a first token; `state` is what its log begins with.
+pub fn found_alone(
+    dir: &Path,
+    group: &str,
+    ca: &Ca,
+    sealing_key: &SealingKey,
+    generation: u64,
+    state: Option<&[u8]>,
+) -> Result<Initialised, InitError> {
+    let peer = new_peer();
+    let token = UserToken::generate();
+    let admin_file = dir.join("admin.token");
+    write(&admin_file, &token.expose())?;
+    let ca_pem = ca.to_pem();
+    found(
+        dir,
+        &Entry {
+            group,
+            peer,
+            generation,
+            founders: &[peer],
+            ca_pem: ca_pem.clone(),
+            ca_key: ca.key_der(),
+            first_token: Some((token.id.as_str().to_owned(), token.hash())),
+            sealing_key,
+            authorities: None,
+            state,
+        },
+    )?;
+    let (group, token, pin) = (group.to_owned(), token.expose(), ca.pin().to_string());
+    Ok(Initialised { group, token, ca_pem, pin, admin_file, sealing_file: sealing_path(dir) })
+}
+
+/// Writes a peer's log, keys and description. The description is written last: a directory without it is none.
+pub fn found(dir: &Path, entry: &Entry<'_>) -> Result<(), InitError> {
+    let founding = Founding {
+        group: GroupId(group_number(entry.group)),
+        peer: PeerId(entry.peer),
+        generation: entry.generation,
+        voters: entry.founders.iter().copied().map(PeerId).collect(),
+        segment_bytes: SEGMENT_BYTES,
+    };
+    let (log, is_founder) = (raft_dir(dir), entry.founders.contains(&entry.peer));
+    let made = match entry.state {
+        Some(state) => runyard_consensus::begin_from(&log, &OsDisk, &founding, state),
+        None if is_founder => runyard_consensus::init(&log, &OsDisk, &founding),
+        None => runyard_consensus::enter(&log, &OsDisk, &founding),
+    };
+    made.map_err(|source| InitError::Log { dir: dir.to_owned(), source })?;
+    write(&key_path(dir), &hex::encode(entry.ca_key))?;
+    save_sealing_key(dir, entry.sealing_key)?;
+    match entry.authorities {
+        Some(known) => save_authorities(dir, known)?,
+        None => forget(&authorities_path(dir))?,
+    }
+    let identity = Identity {
+        format: FORMAT,
+        group: entry.group.to_owned(),
+        peer: entry.peer,
+        founders: entry.founders.to_vec(),
+        ca_pem: entry.ca_pem.clone(),
+        first_token: entry.first_token.clone(),
+    };
+    let text = serde_json::to_string_pretty(&identity).map_err(|error| InitError::Damaged {
+        path: identity_path(dir),
+        what: error.to_string(),
+    })?;
+    write(&identity_path(dir), &text)
+}
+
+fn set_private(dir: &Path) -> Result<(), InitError> {
+    use std::os::unix::fs::PermissionsExt;
+    fs_err::set_permissions(dir, std::fs::Permissions::from_mode(0o700)).map_err(InitError::io(dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a42_each_group_has_keys_and_a_token_of_its_own() {
+        let made = || {
+            let dir = tempfile::tempdir().expect("a folder");
+            let made = init(dir.path()).expect("a group");
+            let sealing = fs_err::read_to_string(made.sealing_file).expect("it is there");
+            (made.token, made.pin, sealing)
+        };
+        let (one, other) = (made(), made());
+        assert!(one.0 != other.0 && one.1 != other.1 && one.2 != other.2);
+        assert!(one.0.len() > 40, "nobody guesses it");
+    }
+}

@@ -1,0 +1,11 @@
+//! Encryption at rest: the cluster's data encryption key (the "sealing key") and the project secrets that it protects.
+//!
+//! This crate does no file or network I/O.
+
+mod reencrypt;
+mod sealing_key;
+mod secrets;
+
+pub use reencrypt::{reencrypt, sealed_with};
+pub use sealing_key::{KeyError, SealingKey};
+pub use secrets::{Nonce, SealError, nonce, open_secret, seal, seal_by};

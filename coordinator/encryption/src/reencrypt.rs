@@ -1,0 +1,55 @@
+//! Re-encrypts stored secrets with the current key after a key rotation.
+
+use runyard_state::State;
+use runyard_state::entity::{Authorities, Authority, Sealing, Secret};
+use tonic::Status;
+
+use crate::sealing_key::SealingKey;
+use crate::secrets;
+
+/// The same authorities, sealed with the `next` key.
+pub fn reencrypt(
+    known: &Authorities,
+    group: &str,
+    now: &SealingKey,
+    next: &SealingKey,
+) -> Result<Authorities, Status> {
+    let seal = |one: &Authority| {
+        let key = now.open(group, &one.key.0).and_then(|key| next.seal(group, &key).ok());
+        let key = key.ok_or_else(|| {
+            Status::internal("the key of the group's authority can't be sealed anew")
+        })?;
+        let certificates = one.certificates.clone();
+        Ok::<_, Status>(Authority { certificates, key: Sealing(key) })
+    };
+    Ok(Authorities {
+        revision: known.revision,
+        shown: seal(&known.shown)?,
+        next: known.next.as_ref().map(seal).transpose()?,
+        last: known.last.as_ref().map(seal).transpose()?,
+    })
+}
+
+/// The state of a backup: all in it opens with this `key` alone, whichever before it had sealed it. Else whoever has an old key
+/// could read in newer backups, and who kept only the newest could not. What no key opens stays as it is.
+pub fn sealed_with(key: &SealingKey, group: &str, mut state: State) -> State {
+    let (own, number) = (key.alone(), state.sealing_key());
+    let known = state.authorities.as_deref();
+    let known = known.filter(|known| own.open(group, &known.shown.key.0).is_none());
+    if let Some(Ok(anew)) = known.map(|known| reencrypt(known, group, key, key)) {
+        state.authorities = Some(anew.into());
+    }
+    let secrets = state.secrets.iter().filter_map(|(place, secret)| {
+        let (project, name) = place;
+        if secrets::open_secret(&own, project, name, &secret.sealed).is_some() {
+            return None;
+        }
+        let value = secrets::open_secret(key, project, name, &secret.sealed)?;
+        let sealed = secrets::seal(key, project, name, &value).ok()?;
+        Some((place.clone(), Secret { sealed, key: number, ..Secret::clone(secret) }))
+    });
+    for (place, secret) in secrets.collect::<Vec<_>>() {
+        state.secrets.insert_mut(place, secret.into());
+    }
+    state
+}

@@ -1,0 +1,230 @@
+//! The key that seals secrets, authorities and backups.
+
+use std::fmt;
+
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+/// The system gave no random bytes, or what was sealed is too long to be a key.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot make or use a sealing key")]
+pub struct KeyError;
+
+/// 256 random bits.
+#[derive(Clone, PartialEq, Eq)]
+struct One([u8; 32]);
+
+impl One {
+    fn generate() -> Result<Self, KeyError> {
+        let mut bytes = [0; 32];
+        SystemRandom::new().fill(&mut bytes).map_err(|_| KeyError)?;
+        Ok(Self(bytes))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let bytes = hex::decode(text.trim()).ok()?;
+        Some(Self(bytes.try_into().ok()?))
+    }
+
+    fn id(&self) -> String {
+        hex::encode(&self.derived("id")[..8])
+    }
+
+    fn derived(&self, what: &str) -> [u8; 32] {
+        blake3::derive_key(&format!("runyard 2026-12-17 backups: {what}"), &self.0)
+    }
+
+    fn cipher(&self) -> Result<LessSafeKey, KeyError> {
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &self.derived("secrets"));
+        Ok(LessSafeKey::new(key.map_err(|_| KeyError)?))
+    }
+
+    fn open(&self, group: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
+        let (mut secret, aad) = (sealed.to_vec(), Aad::from(group.as_bytes()));
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let opened = self.cipher().ok()?.open_in_place(nonce, aad, &mut secret).ok()?;
+        Some(opened.to_vec())
+    }
+}
+
+/// The group's sealing key, the same in all its peers. It has those with it whose place it took: what they sealed opens still.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SealingKey {
+    own: One,
+    /// The newest first; one more each time that somebody has the key replaced.
+    before: Vec<One>,
+}
+
+impl fmt::Debug for SealingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SealingKey({})", self.id())
+    }
+}
+
+impl From<One> for SealingKey {
+    fn from(own: One) -> Self {
+        Self { own, before: Vec::new() }
+    }
+}
+
+impl SealingKey {
+    pub fn generate() -> Result<Self, KeyError> {
+        One::generate().map(Self::from)
+    }
+
+    /// That of a group that is older than sealing keys: each of its peers comes to the same one by itself.
+    pub fn of_older_group(ca_key: &[u8]) -> Self {
+        One(blake3::derive_key("runyard 2026-12-17 sealing key of an older group", ca_key)).into()
+    }
+
+    /// From its form in files.
+    pub fn parse(text: &str) -> Option<Self> {
+        let all: Option<Vec<One>> = text.trim().lines().map(One::parse).collect();
+        let mut all = all?.into_iter();
+        Some(Self { own: all.next()?, before: all.collect() })
+    }
+
+    /// Its form in files and for a peer that joins: a line, and one for each that was before it.
+    pub fn expose(&self) -> String {
+        let all: Vec<String> = self.all().map(|one| hex::encode(one.0)).collect();
+        all.join("\n")
+    }
+
+    fn all(&self) -> impl Iterator<Item = &One> {
+        std::iter::once(&self.own).chain(&self.before)
+    }
+
+    /// The same without those before it.
+    pub fn alone(&self) -> Self {
+        self.own.clone().into()
+    }
+
+    /// Names it without telling it.
+    pub fn id(&self) -> String {
+        self.own.id()
+    }
+
+    /// The one of that name, by itself, if it is among them.
+    pub fn named(&self, id: &str) -> Option<Self> {
+        self.all().find(|one| one.id() == id).cloned().map(Self::from)
+    }
+
+    /// Keys for another cipher: one of each, its own first.
+    pub(crate) fn derive(&self, context: &str) -> impl Iterator<Item = [u8; 32]> {
+        self.all().map(move |one| blake3::derive_key(context, hex::encode(one.0).as_bytes()))
+    }
+
+    /// A secret that opens with this key, and for this group only.
+    pub fn seal(&self, group: &str, secret: &[u8]) -> Result<Vec<u8>, KeyError> {
+        let mut nonce = [0; NONCE_LEN];
+        SystemRandom::new().fill(&mut nonce).map_err(|_| KeyError)?;
+        let (mut sealed, aad) = (secret.to_vec(), Aad::from(group.as_bytes()));
+        self.own
+            .cipher()?
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed)
+            .map_err(|_| KeyError)?;
+        Ok([nonce.as_slice(), &sealed].concat())
+    }
+
+    /// The secret, if it was sealed with this key, or one before it, for this group.
+    pub fn open(&self, group: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        self.all().find_map(|one| one.open(group, sealed))
+    }
+
+    /// Another one in its place, and how that is handed on to whoever has this one.
+    pub fn replaced(&self, group: &str) -> Result<(Self, Vec<u8>), KeyError> {
+        let next = One::generate()?;
+        let handed_on = self.seal(&handed_on(group), &next.0)?;
+        Ok((self.clone().followed_by(next), handed_on))
+    }
+
+    /// The newest that it comes to by what was handed on since, oldest first: itself where nothing was. `None`: those that lead
+    /// there came after others that it lacks.
+    pub fn follow<'a>(&self, group: &str, all: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
+        let (mut key, mut is_newest) = (self.clone(), true);
+        for sealed in all {
+            let next: Option<[u8; 32]> =
+                key.open(&handed_on(group), sealed).and_then(|next| next.try_into().ok());
+            is_newest = next.is_some();
+            if let Some(next) = next {
+                key = key.followed_by(One(next));
+            }
+        }
+        is_newest.then_some(key)
+    }
+
+    fn followed_by(self, next: One) -> Self {
+        if self.all().any(|known| *known == next) {
+            return self;
+        }
+        let before = std::iter::once(self.own).chain(self.before).collect();
+        Self { own: next, before }
+    }
+
+    /// What only a holder of the key can say of a digest.
+    pub fn vouch(&self, digest: &blake3::Hash) -> blake3::Hash {
+        blake3::keyed_hash(&self.own.derived("files"), digest.as_bytes())
+    }
+}
+
+/// What a key is bound to that takes another's place: no other secret passes as one.
+fn handed_on(group: &str) -> String {
+    format!("{group}: the next sealing key")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a44_a_secret_opens_with_its_own_key_for_its_own_group() {
+        let key = SealingKey::generate().expect("random bytes");
+        let sealed = key.seal("one", b"hush").expect("sealed");
+        assert!(!sealed.windows(4).any(|part| part == b"hush"));
+        assert_ne!(sealed, key.seal("one", b"hush").expect("sealed"), "no nonce comes twice");
+        assert_eq!(key.open("one", &sealed).as_deref(), Some(b"hush".as_slice()));
+        assert_eq!(key.open("two", &sealed), None);
+        assert_eq!(SealingKey::generate().expect("random bytes").open("one", &sealed), None);
+        for at in 0..sealed.len() {
+            let mut wrong = sealed.clone();
+            wrong[at] ^= 1;
+            assert_eq!(key.open("one", &wrong), None, "byte {at}");
+            assert_eq!(key.open("one", &sealed[..at]), None, "cut at {at}");
+        }
+        assert_eq!(SealingKey::parse(&format!("{}\n", key.expose())), Some(key.clone()));
+        assert!(!format!("{key:?}").contains(&key.expose()));
+        assert_eq!(SealingKey::parse("00"), None);
+    }
+
+    #[test]
+    fn whoever_has_a_key_comes_to_those_that_took_its_place_and_by_no_other_way() {
+        let first = SealingKey::generate().expect("random bytes");
+        let (second, to_second) = first.replaced("one").expect("made");
+        let (third, to_third) = second.replaced("one").expect("made");
+        let both = || [to_second.as_slice(), &to_third];
+        for held in [&first, &second, &third] {
+            assert_eq!(held.follow("one", both()), Some(third.clone()), "{held:?}");
+            assert_eq!(held.follow("one", []).as_ref(), Some(held));
+        }
+        let mut text = third.expose();
+        assert_eq!(text.lines().count(), 3);
+        assert_eq!(SealingKey::parse(&format!("{text}\n")), Some(third.clone()));
+        text.pop();
+        assert_eq!(SealingKey::parse(&text), None, "its last line was cut");
+
+        // The old ones' work opens still, and nothing new opens with them.
+        let old = first.seal("one", b"hush").expect("sealed");
+        assert_eq!(third.open("one", &old).as_deref(), Some(b"hush".as_slice()));
+        let new = third.seal("one", b"hush").expect("sealed");
+        assert_eq!((first.open("one", &new), second.open("one", &new)), (None, None));
+        assert!(third.named(&first.id()).is_some() && first.named(&third.id()).is_none());
+
+        // The way to the second is not kept for ever, and a secret is no key.
+        assert_eq!(first.follow("one", [to_third.as_slice()]), None);
+        assert_eq!(second.follow("one", [to_third.as_slice()]), Some(third));
+        assert_eq!(first.follow("two", both()), None);
+        let secret = first.seal("one", &[7; 32]).expect("sealed");
+        assert_eq!(first.follow("one", [secret.as_slice()]), None);
+    }
+}

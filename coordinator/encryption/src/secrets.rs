@@ -1,0 +1,121 @@
+//! Secrets of projects, sealed for the log and the state: XChaCha20-Poly1305 by a key that the group's sealing key gives.
+
+use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
+use chacha20poly1305::{XChaCha20Poly1305, XNonce};
+use ring::rand::{SecureRandom as _, SystemRandom};
+use runyard_pipeline::SecretName;
+use runyard_state::entity::Sealing;
+use runyard_types::ProjectName;
+
+use crate::sealing_key::SealingKey;
+
+const NONCE_BYTES: usize = 24;
+
+/// What makes one sealed value unlike all others. None may come twice with one key.
+pub type Nonce = [u8; NONCE_BYTES];
+
+/// The system gave no random bytes, or the value is beyond all bounds.
+#[derive(Debug, thiserror::Error)]
+#[error("the secret cannot be sealed")]
+pub struct SealError;
+
+/// That of the key, and those of the keys before it.
+fn ciphers(key: &SealingKey) -> impl Iterator<Item = XChaCha20Poly1305> {
+    key.derive("runyard 2026-12-17 secrets of projects")
+        .map(|key| XChaCha20Poly1305::new(&key.into()))
+}
+
+/// What a value is bound to: moved to another place in the state, it does not open.
+fn place(project: &ProjectName, name: &SecretName) -> Vec<u8> {
+    // Neither has a `/`.
+    format!("{project}/{name}").into_bytes()
+}
+
+/// Seals a value for its place.
+pub fn seal(
+    key: &SealingKey,
+    project: &ProjectName,
+    name: &SecretName,
+    value: &[u8],
+) -> Result<Sealing, SealError> {
+    seal_by(nonce()?, key, project, name, value)
+}
+
+/// It must not come twice, also not in a machine that was resumed from a snapshot: only the system's generator knows of that.
+pub fn nonce() -> Result<Nonce, SealError> {
+    let mut nonce = [0; NONCE_BYTES];
+    SystemRandom::new().fill(&mut nonce).map_err(|_| SealError)?;
+    Ok(nonce)
+}
+
+/// Seals a value for its place, by a nonce that was drawn for it alone.
+pub fn seal_by(
+    nonce: Nonce,
+    key: &SealingKey,
+    project: &ProjectName,
+    name: &SecretName,
+    value: &[u8],
+) -> Result<Sealing, SealError> {
+    let payload = Payload { msg: value, aad: &place(project, name) };
+    let cipher = ciphers(key).next().ok_or(SealError)?;
+    let sealed = cipher.encrypt(&XNonce::from(nonce), payload).map_err(|_| SealError)?;
+    Ok(Sealing([nonce.as_slice(), &sealed].concat()))
+}
+
+/// The value, if it was sealed for this place with this key, or one before it.
+pub fn open_secret(
+    key: &SealingKey,
+    project: &ProjectName,
+    name: &SecretName,
+    sealed: &Sealing,
+) -> Option<Vec<u8>> {
+    let (nonce, sealed) = sealed.0.split_first_chunk::<NONCE_BYTES>()?;
+    let place = place(project, name);
+    let payload = || Payload { msg: sealed, aad: &place };
+    ciphers(key).find_map(|cipher| cipher.decrypt(&XNonce::from(*nonce), payload()).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_opens_with_its_own_key_in_its_own_place() {
+        let key = SealingKey::generate().expect("random bytes");
+        let project = |name: &str| name.parse::<ProjectName>().expect("a name");
+        let name = |name: &str| SecretName::new(name).expect("a name");
+        let (here, token) = (project("vision"), name("HF_TOKEN"));
+        let seal = || seal(&key, &here, &token, b"hunter22").expect("sealed");
+        let sealed = seal();
+        assert!(!sealed.0.windows(8).any(|part| part == b"hunter22"));
+        assert_ne!(sealed, seal(), "no nonce comes twice");
+        assert_eq!(
+            open_secret(&key, &here, &token, &sealed).as_deref(),
+            Some(b"hunter22".as_slice())
+        );
+        assert_eq!(open_secret(&key, &project("speech"), &token, &sealed), None);
+        assert_eq!(open_secret(&key, &here, &name("KEY"), &sealed), None);
+        let other = SealingKey::generate().expect("random bytes");
+        assert_eq!(open_secret(&other, &here, &token, &sealed), None);
+        for at in 0..sealed.0.len() {
+            let mut wrong = sealed.clone();
+            wrong.0[at] ^= 1;
+            assert_eq!(open_secret(&key, &here, &token, &wrong), None, "byte {at}");
+            assert_eq!(open_secret(&key, &here, &token, &Sealing(sealed.0[..at].to_vec())), None);
+        }
+    }
+
+    /// The construction is the one of draft-irtf-cfrg-xchacha-03, appendix A.3.1.
+    #[test]
+    fn the_cipher_is_the_one_that_its_name_says() {
+        let bytes = |text: &str| hex::decode(text).expect("hexadecimal digits");
+        let key: [u8; 32] = std::array::from_fn(|n| 0x80 + n as u8);
+        let nonce: [u8; NONCE_BYTES] = std::array::from_fn(|n| 0x40 + n as u8);
+        let text = b"Ladies and Gentlemen of the class of '99: If I could offer you only one tip for the future, sunscreen would be it.";
+        let payload = Payload { msg: text.as_slice(), aad: &bytes("50515253c0c1c2c3c4c5c6c7") };
+        let cipher = XChaCha20Poly1305::new(&key.into());
+        let sealed = cipher.encrypt(&XNonce::from(nonce), payload).expect("sealed");
+        assert_eq!(sealed[..16], bytes("bd6d179d3e83d43b9576579493c0e939"));
+        assert_eq!(sealed[text.len()..], bytes("c0875924c1c7987947deafd8780acf49"));
+    }
+}

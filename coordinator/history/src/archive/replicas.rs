@@ -1,0 +1,93 @@
+//! Replicas of which the state has let go, or has the newest attempts alone.
+
+use std::sync::Arc;
+
+use runyard_blobs::LocalStore;
+use runyard_blobs::segment::Segment;
+use runyard_pipeline::{Stage, StageKind};
+use runyard_replication::Part;
+use runyard_state::State;
+use runyard_state::entity::{Archive, Run, Task};
+use runyard_types::{DeploymentName, ProjectName};
+
+use super::format::ArchiveError;
+use super::read::{part, segments_in};
+
+/// A revision of a deployment.
+pub(crate) type RevisionRef = (DeploymentName, u32);
+
+/// Of `digits@2`.
+pub(crate) fn revision(text: &str) -> Option<RevisionRef> {
+    let (name, number) = text.split_once('@')?;
+    Some((DeploymentName::new(name).ok()?, number.parse().ok()?))
+}
+
+/// The revisions that the stages of a run have made: their logs are those of the replicas.
+pub(crate) fn made_by<'a>(
+    run: &Run,
+    tasks: impl Iterator<Item = &'a Arc<Task>>,
+) -> Vec<RevisionRef> {
+    let deploys = |stage: &Stage| matches!(stage.kind, StageKind::Deploy(_));
+    // Few runs have such a stage, and some have thousands of tasks.
+    if !run.pipeline.stages.iter().any(deploys) {
+        return Vec::new();
+    }
+    let made = tasks.filter_map(|task| {
+        let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+        match &stage.kind {
+            StageKind::Deploy(deploy) => Some((deploy.name.clone(), task.revision?)),
+            _ => None,
+        }
+    });
+    made.collect()
+}
+
+/// Where the archive has something of a revision's replicas.
+pub(crate) fn places(
+    state: &State,
+    project: &ProjectName,
+    (name, number): &RevisionRef,
+) -> Vec<u64> {
+    let gone = state.deployment(project, name).and_then(|own| own.revision(*number));
+    let gone = gone.into_iter().flat_map(|revision| &revision.archived).map(|(_, offset)| *offset);
+    let here = state.replicas(project, name, *number);
+    gone.chain(here.filter_map(|task| Some(task.earlier.as_ref()?.offset))).collect()
+}
+
+/// A replica with all attempts that left the state.
+pub fn replica_at(
+    store: &LocalStore,
+    project: &ProjectName,
+    archive: &Archive,
+    offset: u64,
+) -> Result<Task, ArchiveError> {
+    let mut found = one(store, project, archive, offset)?;
+    let mut last = offset;
+    while let Some(earlier) = found.earlier.take() {
+        if earlier.offset >= last {
+            return Err(ArchiveError::Damaged(format!("the replica at {offset} has no beginning")));
+        }
+        last = earlier.offset;
+        let before = one(store, project, archive, last)?;
+        found.attempts.splice(0..0, before.attempts);
+        found.earlier = before.earlier;
+    }
+    Ok(found)
+}
+
+fn one(
+    store: &LocalStore,
+    project: &ProjectName,
+    archive: &Archive,
+    offset: u64,
+) -> Result<Task, ArchiveError> {
+    let missing = || ArchiveError::Damaged(format!("no replica is at {offset}"));
+    let segments = segments_in(store, project, archive, offset..offset + 1)?;
+    let segment = segments.first().ok_or_else(missing)?;
+    let opened = Segment::open(store.get_blob(project, &segment.digest)?)?;
+    let record = opened.records_from(offset).next().ok_or_else(missing)??;
+    match part(&record)? {
+        Some(Part::Replica(task)) => Ok(Arc::unwrap_or_clone(task)),
+        _ => Err(missing()),
+    }
+}

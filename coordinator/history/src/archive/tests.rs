@@ -1,0 +1,150 @@
+//! The archive's log by itself.
+
+use std::sync::Arc;
+
+use runyard_blobs::LocalStore;
+use runyard_replication::{Part, Written};
+use runyard_state::entity::{Archive, Deleted, Run, Task};
+use runyard_test_state::Env;
+use runyard_types::{Outcome, ProjectName, RunName, TimestampMs};
+
+use super::format::ArchiveError;
+use super::read::{each_in, run_at};
+use super::rewrite::rewrite;
+use super::write::append;
+
+const PIPELINE: &str = "version: 1\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { seed: [0, 1] } } }\n";
+
+/// Finished runs with their tasks.
+fn past(runs: u64) -> Vec<(Arc<Run>, Vec<Arc<Task>>)> {
+    let mut env = Env::new();
+    env.node("n1", &[]);
+    for number in 1..=runs {
+        env.submit(PIPELINE);
+        for index in 0..2 {
+            let key = format!("grid-{number}/sweep[{index}]");
+            env.queue(&key, Vec::new());
+            let attempt = env.place(&key, &["n1"]);
+            env.finish(attempt, Outcome::Succeeded, 0, Default::default());
+        }
+    }
+    let runs = env.state.runs.values().cloned();
+    runs.map(|run| (Arc::clone(&run), env.state.tasks_of(&run).cloned().collect())).collect()
+}
+
+fn parts((run, tasks): &(Arc<Run>, Vec<Arc<Task>>)) -> Vec<Part> {
+    let tasks = tasks.iter().map(|task| Part::Task(Arc::clone(task)));
+    std::iter::once(Part::Run(Arc::clone(run))).chain(tasks).collect()
+}
+
+#[test]
+fn what_was_appended_is_read_back_over_many_segments_and_from_any_part_on() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let store = LocalStore::open(dir.path()).expect("a store");
+    let project = ProjectName::default_project();
+    let (past, mut archive) = (past(3), Archive::default());
+    let mut ends = Vec::new();
+    // More than one list takes.
+    for number in 0..600 {
+        let Written { manifest, end, .. } =
+            append(&store, &project, &archive, parts(&past[number % 3]), 7).expect("written");
+        (archive.manifest, archive.end) = (Some(manifest), end);
+        ends.push(end);
+    }
+    for skipped in [0_usize, 1, 299, 599, 600] {
+        let from = skipped.checked_sub(1).map_or(0, |before| ends[before]);
+        let mut places: Vec<u64> = Vec::new();
+        let mut count = 0;
+        each_in(&store, &project, &archive, from..u64::MAX, |place, part| {
+            count += 1;
+            if let Part::Run(run) = part {
+                assert_eq!(run, past[(skipped + places.len()) % 3].0);
+                places.push(place);
+            }
+            Ok::<_, ArchiveError>(())
+        })
+        .expect("it is whole");
+        assert_eq!((places.len(), count), (600 - skipped, 3 * (600 - skipped)), "from {from}");
+        for (number, place) in places.iter().enumerate().step_by(97) {
+            let found = run_at(&store, &project, &archive, *place).expect("it is there");
+            assert_eq!(found, past[(skipped + number) % 3]);
+        }
+    }
+}
+
+/// A blob has at most 16 MiB.
+#[test]
+fn a_run_that_no_blob_could_hold_is_written_and_read_over_several() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let store = LocalStore::open(dir.path()).expect("a store");
+    let project = ProjectName::default_project();
+    let mut past = past(3);
+    // Text that hardly gets smaller.
+    let mut random = 7_u64;
+    let mut letter = || {
+        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        char::from(b' ' + (random >> 33) as u8 % 95)
+    };
+    let summary: String = (0..1 << 20).map(|_| letter()).collect();
+    let tasks = &mut past[1].1;
+    let mut task = Task::clone(&tasks[0]);
+    task.result.summary = summary;
+    let task = Arc::new(task);
+    *tasks = vec![task; 24];
+
+    let archive = Archive::default();
+    let all = past.iter().flat_map(parts);
+    let Written { manifest, end, .. } =
+        append(&store, &project, &archive, all, 7).expect("written");
+    let archive = Archive { manifest: Some(manifest), end, ..archive };
+    let mut places = Vec::new();
+    each_in(&store, &project, &archive, 0..u64::MAX, |place, part| {
+        if matches!(part, Part::Run(_)) {
+            places.push(place);
+        }
+        Ok::<_, ArchiveError>(())
+    })
+    .expect("it is whole");
+    assert_eq!(places.len(), 3);
+    for (place, known) in places.iter().zip(&past) {
+        assert_eq!(run_at(&store, &project, &archive, *place).expect("it is there"), *known);
+    }
+}
+
+#[test]
+fn deleted_runs_leave_gaps_and_all_else_is_where_it_was() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let store = LocalStore::open(dir.path()).expect("a store");
+    let project = ProjectName::default_project();
+    let (past, mut archive) = (past(3), Archive::default());
+    let hour = 3_600_000;
+    for number in 0..300_u64 {
+        let parts = parts(&past[number as usize % 3]);
+        let written = append(&store, &project, &archive, parts, number * hour).expect("written");
+        (archive.manifest, archive.end) = (Some(written.manifest), written.end);
+    }
+    let read = |archive: &Archive| {
+        let mut all = Vec::new();
+        each_in(&store, &project, archive, 0..u64::MAX, |offset, part| {
+            all.push((offset, part.run().expect("a run").number));
+            Ok::<_, ArchiveError>(())
+        })
+        .expect("it is whole");
+        all
+    };
+    let before = read(&archive);
+    // From the hour 280 on: what is older is not even looked at.
+    let deleted = Deleted { since: TimestampMs(280 * hour), at: TimestampMs(0), runs: 1 };
+    let is_gone = |run: &RunName| run.number == 2;
+    let manifest = rewrite(&store, &project, &archive, &deleted, is_gone).expect("it is read");
+    let anew = Archive { manifest, ..archive };
+    let first = before[3 * 280].0;
+    let wanted = before.iter().filter(|(offset, run)| *run != 2 || *offset < first);
+    assert_eq!(read(&anew), wanted.copied().collect::<Vec<_>>());
+    let behind = before[3 * 282].0;
+    assert_eq!(run_at(&store, &project, &anew, behind).expect("it is there"), past[0]);
+    run_at(&store, &project, &anew, before[3 * 298].0).expect_err("it is gone");
+    // It can go on behind, and once more it changes nothing.
+    let again = rewrite(&store, &project, &anew, &deleted, is_gone).expect("it is read");
+    assert_eq!(again, anew.manifest);
+}

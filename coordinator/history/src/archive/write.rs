@@ -1,0 +1,97 @@
+//! Writing the next segments.
+
+use runyard_blobs::LocalStore;
+use runyard_blobs::segment::{Record, SegmentRef, SegmentWriter};
+use runyard_replication::{Part, Written};
+use runyard_state::entity::Archive;
+use runyard_types::{Digest, ProjectName, decode, encode};
+
+use super::format::{ArchiveError, Chapter};
+
+/// Segments in one list. Each new one writes the list anew.
+const SEGMENTS_MAX: usize = 256;
+/// What the parts of a segment take together, in bytes before compression: half of what a blob may have. A run that
+/// takes more goes on in the next segment.
+const SEGMENT_BYTES: usize = 8 << 20;
+
+/// Makes the parts durable behind what the archive has. Until the state knows of it, nothing has changed. The first part
+/// is no task.
+pub fn append(
+    store: &LocalStore,
+    project: &ProjectName,
+    archive: &Archive,
+    parts: impl IntoIterator<Item = Part>,
+    at_ms: u64,
+) -> Result<Written, ArchiveError> {
+    let chapter = match archive.manifest {
+        Some(newest) => chapter(store, project, &newest)?,
+        None => Chapter::default(),
+    };
+    let mut log = Log { store, project, at_ms, chapter, stored: archive.manifest };
+    let mut writer = SegmentWriter::new(archive.end)?;
+    let (mut from, mut bytes) = (archive.end, 0);
+    let mut replicas = Vec::new();
+    for part in parts {
+        let data = encode(&part);
+        if bytes > 0 && bytes + data.len() > SEGMENT_BYTES {
+            let next = SegmentWriter::new(writer.end())?;
+            log.seal(from, std::mem::replace(&mut writer, next))?;
+            (from, bytes) = (writer.end(), 0);
+        }
+        bytes += data.len();
+        let offset = writer.end();
+        if matches!(part, Part::Replica(_)) {
+            replicas.push(offset);
+        }
+        writer.push(&Record { offset, at_ms, stderr: false, data: data.into(), cut_bytes: 0 })?;
+    }
+    let end = writer.end();
+    log.seal(from, writer)?;
+    let manifest = store.put_blob(project, encode(&log.chapter))?;
+    settle(store, project);
+    Ok(Written { manifest, end, replicas })
+}
+
+/// Lets the other coordinators read the archive as it is now: they list its runs, too, and answer for them where nobody leads.
+pub(super) fn settle(store: &LocalStore, project: &ProjectName) {
+    if store.is_shared()
+        && let Err(error) = store.settle(project)
+    {
+        tracing::warn!(%error, "other coordinators will find what was archived later");
+    }
+}
+
+/// The newest list, as it grows.
+struct Log<'a> {
+    store: &'a LocalStore,
+    project: &'a ProjectName,
+    at_ms: u64,
+    chapter: Chapter,
+    /// The blob that has the list as it is.
+    stored: Option<Digest>,
+}
+
+impl Log<'_> {
+    fn seal(&mut self, from: u64, writer: SegmentWriter) -> Result<(), ArchiveError> {
+        let (to, lines) = (writer.end(), writer.lines());
+        let digest = self.store.put_blob(self.project, writer.finish()?)?;
+        if self.chapter.segments.len() >= SEGMENTS_MAX {
+            let full = match self.stored {
+                Some(stored) => stored,
+                None => self.store.put_blob(self.project, encode(&self.chapter))?,
+            };
+            self.chapter = Chapter { segments: Vec::new(), before: Some(full) };
+        }
+        self.chapter.segments.push(SegmentRef { from, to, digest, lines, last_at_ms: self.at_ms });
+        self.stored = None;
+        Ok(())
+    }
+}
+
+pub(super) fn chapter(
+    store: &LocalStore,
+    project: &ProjectName,
+    digest: &Digest,
+) -> Result<Chapter, ArchiveError> {
+    Ok(decode("a list of the archive's segments", &store.get_blob(project, digest)?)?)
+}

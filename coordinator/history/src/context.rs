@@ -1,0 +1,16 @@
+//! The handles that this crate needs from the coordinator.
+
+use std::sync::Arc;
+
+use runyard_blobs::LocalStore;
+use runyard_replication::Truth;
+
+use crate::read_model::store::ReadModel;
+
+/// The handles that archive lookups and the read model updater use.
+#[derive(Debug, Clone)]
+pub struct HistoryContext {
+    pub replicated: Truth,
+    pub store: Arc<LocalStore>,
+    pub read_model: Arc<ReadModel>,
+}

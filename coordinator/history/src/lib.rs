@@ -1,0 +1,11 @@
+//! Finished runs and past events: the archive in the blob store, and the read model that indexes runs and events for queries.
+//!
+//! [`lookup`] combines the two with the replicated state, so that a request can treat an archived run like a live one.
+
+pub mod archive;
+pub mod context;
+pub mod event_filter;
+pub mod lookup;
+pub mod read_model;
+pub mod read_model_updater;
+pub mod run_summary;

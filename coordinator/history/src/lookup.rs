@@ -1,0 +1,230 @@
+//! Answers about runs that left the state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_replication::{Past, Truth};
+use runyard_state::entity::{Run, Task};
+use runyard_state::{Event, EventNumber, State};
+use runyard_types::{AliasName, ModelName, ProjectName, RunName};
+use tonic::Status;
+
+use crate::archive::format::ArchiveError;
+use crate::archive::read::{events_of, run_at};
+use crate::archive::replicas::{self, RevisionRef};
+use crate::context::HistoryContext;
+use crate::event_filter::is_about;
+use crate::read_model::error::ReadModelError;
+use crate::read_model::query::Events;
+
+/// The read model learns of what was archived a moment later.
+const INDEXING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Between two looks.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Fewer letters of a uid name no run.
+const UID_LETTERS_MIN: usize = 4;
+
+/// The coordinator for a call about `target`, such as `digits-42/train`: its views have that run, though the state may
+/// have let it go, or do so in the middle. Names that are none are the call's own to refuse.
+pub async fn load_archived(
+    ctx: &HistoryContext,
+    project: &str,
+    target: &str,
+) -> Result<Truth, Status> {
+    let project = match project {
+        "" => Ok(ProjectName::default_project()),
+        text => ProjectName::new(text),
+    };
+    let Ok(project) = project else { return Ok(ctx.replicated.clone()) };
+    let head = target.split_once('/').map_or(target, |(head, _)| head);
+    let view = ctx.replicated.local_view();
+    if let Some(revision) = replicas::revision(head) {
+        return put_back(ctx, &project, None, vec![revision]).await;
+    }
+    let name = head.parse::<RunName>().ok();
+    if let Some(run) = name.as_ref().and_then(|name| view.state.run(&project, name)) {
+        // Of a finished run nothing changes: whoever reads it long is not to lose it.
+        let tasks = || view.state.tasks_of(run);
+        let made = replicas::made_by(run, tasks());
+        let pinned = run.state.is_final().then(|| (Arc::clone(run), tasks().cloned().collect()));
+        return put_back(ctx, &project, pinned, made).await;
+    }
+    let archived = name.filter(|name| view.state.is_archived(&project, name));
+    match archived {
+        Some(name) => bring(ctx, project, name).await,
+        None if may_be_uid(head) && view.state.archives.contains_key(&project) => {
+            by_uid(ctx, &view.state, project, head).await
+        }
+        None => Ok(ctx.replicated.clone()),
+    }
+}
+
+/// The same for a call about a model's version: with the run that made it.
+pub async fn load_model_origin(
+    ctx: &HistoryContext,
+    project: &str,
+    model: &str,
+    selector: &str,
+) -> Result<Truth, Status> {
+    let origin = || {
+        let project = match project {
+            "" => ProjectName::default_project(),
+            text => ProjectName::new(text).ok()?,
+        };
+        let view = ctx.replicated.local_view();
+        let model = view.state.model(&project, &ModelName::new(model).ok()?)?;
+        let number = match selector.parse() {
+            Ok(number) => number,
+            Err(_) => model.aliases.get(&AliasName::new(selector).ok()?)?.version,
+        };
+        Some(model.version(number)?.task.run()?.to_string())
+    };
+    match origin() {
+        Some(run) => load_archived(ctx, project, &run).await,
+        None => Ok(ctx.replicated.clone()),
+    }
+}
+
+fn may_be_uid(text: &str) -> bool {
+    text.len() >= UID_LETTERS_MIN && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+}
+
+/// The coordinator whose views have a run, and what the archive has of the replicas of some revisions.
+async fn put_back(
+    ctx: &HistoryContext,
+    project: &ProjectName,
+    run: Option<(Arc<Run>, Vec<Arc<Task>>)>,
+    revisions: Vec<RevisionRef>,
+) -> Result<Truth, Status> {
+    let state = Arc::clone(&ctx.replicated.local_view().state);
+    let places = revisions.iter().flat_map(|one| replicas::places(&state, project, one));
+    let places: Vec<u64> = places.collect();
+    let mut found = Vec::new();
+    if !places.is_empty() {
+        let (store, own) = (Arc::clone(&ctx.store), project.clone());
+        let read = move || -> Result<Vec<Task>, ArchiveError> {
+            let archive = state.archives.get(&own).cloned().unwrap_or_default();
+            let places = places.into_iter();
+            places.map(|offset| replicas::replica_at(&store, &own, &archive, offset)).collect()
+        };
+        found = blocking(read).await?.map_err(|error| {
+            tracing::error!(%project, ?revisions, %error, "archived replicas cannot be read");
+            Status::data_loss(format!("replicas are in the archive, and cannot be read: {error}"))
+        })?;
+    }
+    if run.is_none() && found.is_empty() {
+        return Ok(ctx.replicated.clone());
+    }
+    Ok(ctx.replicated.with(Past::new(run, found)))
+}
+
+async fn by_uid(
+    ctx: &HistoryContext,
+    state: &State,
+    project: ProjectName,
+    beginning: &str,
+) -> Result<Truth, Status> {
+    let wanted = beginning.to_ascii_uppercase();
+    let is_here = |run: &Arc<Run>| run.uid.to_string().starts_with(&wanted);
+    if state.runs.iter().any(|((own, _), run)| *own == project && is_here(run)) {
+        return Ok(ctx.replicated.clone());
+    }
+    let (model, own, asked) = (Arc::clone(&ctx.read_model), project.clone(), wanted.clone());
+    let found = blocking(move || model.runs_by_uid(&own, &asked)).await?.map_err(unread)?;
+    match found.as_slice() {
+        [] => Ok(ctx.replicated.clone()),
+        [one] => match one.parse::<RunName>() {
+            // The read model may still have one that was deleted.
+            Ok(name) if state.is_archived(&project, &name) => bring(ctx, project, name).await,
+            _ => Ok(ctx.replicated.clone()),
+        },
+        [first, second, ..] => Err(Status::invalid_argument(format!(
+            "`{beginning}` is the beginning of several uids ({first}, {second}, …); write more of it"
+        ))),
+    }
+}
+
+async fn bring(ctx: &HistoryContext, project: ProjectName, name: RunName) -> Result<Truth, Status> {
+    let place = place(ctx, &project, &name).await?;
+    let archive =
+        ctx.replicated.local_view().state.archives.get(&project).cloned().unwrap_or_default();
+    let (store, own) = (Arc::clone(&ctx.store), project.clone());
+    let found = blocking(move || run_at(&store, &own, &archive, place)).await?;
+    let (run, tasks) = found.map_err(|error| {
+        let cause = std::error::Error::source(&error).map(ToString::to_string);
+        tracing::error!(%project, run = %name, %error, cause, "an archived run cannot be read");
+        Status::data_loss(format!("run {name} is in the archive, and cannot be read: {error}"))
+    })?;
+    let made = replicas::made_by(&run, tasks.iter());
+    put_back(ctx, &project, Some((run, tasks)), made).await
+}
+
+/// Where the archive has a run.
+async fn place(ctx: &HistoryContext, project: &ProjectName, name: &RunName) -> Result<u64, Status> {
+    let end = tokio::time::Instant::now() + INDEXING_TIMEOUT;
+    loop {
+        let (model, own, run) = (Arc::clone(&ctx.read_model), project.clone(), name.to_string());
+        match blocking(move || model.place(&own, &run)).await? {
+            Ok(Some((place, _))) => return Ok(place),
+            Ok(None) | Err(ReadModelError::NotReady) if tokio::time::Instant::now() < end => {}
+            Ok(None) => return Err(unread(ReadModelError::NotReady)),
+            Err(error) => return Err(unread(error)),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Events of a project from a number on, as the read model has them; about an archived run, from the archive.
+pub async fn events(
+    ctx: &HistoryContext,
+    project: &ProjectName,
+    subject: &str,
+    from: EventNumber,
+    limit: usize,
+) -> Result<Events, ReadModelError> {
+    let (ctx, project, subject) = (ctx.clone(), project.clone(), subject.to_owned());
+    let found = tokio::task::spawn_blocking(move || {
+        let Some(past) = run_events(&ctx, &project, &subject) else {
+            return ctx.read_model.events(&project, &subject, from, limit);
+        };
+        let mut items: Vec<Event> = past?.into_iter().filter(|e| e.number >= from).collect();
+        let next = items.get(limit).map(|event| event.number);
+        items.truncate(limit);
+        // Nothing more will come of it.
+        let next = next.unwrap_or((ctx.replicated.local_view().index, u32::MAX));
+        Ok(Events { items, next })
+    });
+    found.await.unwrap_or(Err(ReadModelError::NotReady))
+}
+
+/// All events about an archived run, or a part of it, in order; `None` of anything else.
+pub fn run_events(
+    ctx: &HistoryContext,
+    project: &ProjectName,
+    subject: &str,
+) -> Option<Result<Vec<Event>, ReadModelError>> {
+    let run: RunName = subject.split_once('/').map_or(subject, |(head, _)| head).parse().ok()?;
+    let view = ctx.replicated.local_view();
+    let archive = view.state.archives.get(project).filter(|archive| archive.has(&run))?;
+    let read = || {
+        let known = ctx.read_model.place(project, &run.to_string())?;
+        let known = known.ok_or(ReadModelError::NotReady)?;
+        let mut events = events_of(&ctx.store, project, archive, &run, known)?;
+        if subject.contains('/') {
+            events.retain(|event| is_about(event, subject));
+        }
+        Ok(events)
+    };
+    Some(read())
+}
+
+fn unread(error: ReadModelError) -> Status {
+    Status::unavailable(format!("archived runs are found by the read model: {error}"))
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|_| Status::internal("looking into the archive was cut off"))
+}

@@ -1,0 +1,330 @@
+//! Events, in pages of a project, and for each page what its events are about. With a row for each event, or for each of
+//! their subjects, they would be most of what a busy coordinator writes.
+//!
+//! Invariant: what a page may hold ends where the next one of its project begins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use runyard_state::{Event, EventKind, EventNumber};
+use runyard_types::{ProjectName, RunName, decode, encode};
+use zstd::bulk::Compressor;
+
+use super::error::ReadModelError;
+use super::keys;
+
+/// Events after which the next one begins. The newest page is written anew with each batch.
+const PAGE_EVENTS: usize = 64;
+/// Of zstd: the fastest.
+const LEVEL: i32 = 1;
+/// Behind all events.
+const END: EventNumber = (u64::MAX, u32::MAX);
+
+/// The pages that a batch changes.
+#[derive(Debug)]
+pub(super) struct Pages<'a> {
+    db: &'a sled::Db,
+    open: BTreeMap<Vec<u8>, Page>,
+}
+
+#[derive(Debug)]
+struct Page {
+    project: Option<ProjectName>,
+    events: Vec<Arc<Event>>,
+    /// The key of the next page.
+    until: Vec<u8>,
+    /// Whether it has rows already.
+    is_stored: bool,
+    is_changed: bool,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn new(db: &'a sled::Db) -> Self {
+        Self { db, open: BTreeMap::new() }
+    }
+
+    /// One that is there changes nothing.
+    pub(super) fn insert(&mut self, event: &Arc<Event>) -> Result<(), ReadModelError> {
+        let prefix = keys::events(event.project.as_ref());
+        let key = keys::numbered(prefix.clone(), event.number);
+        if let Some(page) = self.page_of(&prefix, &key)? {
+            let at = page.events.binary_search_by_key(&event.number, |event| event.number);
+            let Err(at) = at else { return Ok(()) };
+            if at < page.events.len() || at < PAGE_EVENTS {
+                page.events.insert(at, Arc::clone(event));
+                page.is_changed = true;
+                return Ok(());
+            }
+            page.until.clone_from(&key);
+        }
+        let page = Page {
+            project: event.project.clone(),
+            events: vec![Arc::clone(event)],
+            until: self.next(&prefix, &key)?,
+            is_stored: false,
+            is_changed: true,
+        };
+        self.open.insert(key, page);
+        Ok(())
+    }
+
+    /// Lets go of the events of these runs.
+    pub(super) fn forget(
+        &mut self,
+        project: &ProjectName,
+        runs: &BTreeSet<RunName>,
+    ) -> Result<(), ReadModelError> {
+        let prefix = keys::events(Some(project));
+        let signs: BTreeSet<Sign> = runs.iter().map(|run| sign(&run.to_string())).collect();
+        for row in self.db.scan_prefix(keys::subjects(Some(project))) {
+            let (key, subjects) = row?;
+            if !has(&subjects, |sign| signs.contains(sign)) {
+                continue;
+            }
+            let key = keys::numbered(prefix.clone(), keys::number(&key)?);
+            if let Some(page) = self.page_of(&prefix, &key)? {
+                let before = page.events.len();
+                page.events.retain(|event| event.kind.run().is_none_or(|run| !runs.contains(run)));
+                page.is_changed |= page.events.len() < before;
+            }
+        }
+        Ok(())
+    }
+
+    /// The page that has an event, or would have it; `None` before the first one.
+    fn page_of(&mut self, prefix: &[u8], key: &[u8]) -> Result<Option<&mut Page>, ReadModelError> {
+        let before = (Bound::Included(prefix), Bound::Included(key));
+        let open = self.open.range::<[u8], _>(before).next_back();
+        let first = match open.filter(|(_, page)| key < page.until.as_slice()) {
+            Some((first, _)) => first.clone(),
+            None => {
+                let Some(row) = self.db.range::<&[u8], _>(before).next_back() else {
+                    return Ok(None);
+                };
+                let (first, bytes) = row?;
+                if !self.open.contains_key(first.as_ref()) {
+                    let page = self.load(prefix, &first, &bytes)?;
+                    self.open.insert(first.to_vec(), page);
+                }
+                first.to_vec()
+            }
+        };
+        Ok(self.open.get_mut(&first))
+    }
+
+    fn load(&self, prefix: &[u8], key: &[u8], bytes: &[u8]) -> Result<Page, ReadModelError> {
+        let events = events(bytes)?;
+        let project = events.first().and_then(|event| event.project.clone());
+        let until = self.next(prefix, key)?;
+        Ok(Page { project, events, until, is_stored: true, is_changed: false })
+    }
+
+    /// The key of the first page behind `key`.
+    fn next(&self, prefix: &[u8], key: &[u8]) -> Result<Vec<u8>, ReadModelError> {
+        let end = keys::numbered(prefix.to_vec(), END);
+        let behind = (Bound::Excluded(key), Bound::Excluded(end.as_slice()));
+        let stored = self.db.range::<&[u8], _>(behind).next().transpose()?;
+        let stored = stored.map_or_else(|| end.clone(), |(key, _)| key.to_vec());
+        let open = self.open.range::<[u8], _>(behind).next();
+        Ok(open.map_or(&stored, |(key, _)| key.min(&stored)).clone())
+    }
+
+    /// Puts the rows of all that changed into a batch. How many pages there are more than before.
+    pub(super) fn write(self, rows: &mut sled::Batch) -> Result<i64, ReadModelError> {
+        // Making one takes longer than a page does.
+        let (mut more, mut zstd) = (0, Compressor::new(LEVEL).map_err(ReadModelError::Zstd)?);
+        for (key, page) in self.open.into_iter().filter(|(_, page)| page.is_changed) {
+            let subjects = keys::subjects(page.project.as_ref());
+            let subjects = keys::numbered(subjects, keys::number(&key)?);
+            more += i64::from(!page.events.is_empty()) - i64::from(page.is_stored);
+            if page.events.is_empty() {
+                rows.remove(subjects);
+                rows.remove(key);
+            } else {
+                rows.insert(subjects, signs(&page.events));
+                rows.insert(key, row(&mut zstd, &page.events)?);
+            }
+        }
+        Ok(more)
+    }
+}
+
+/// The pages of a project, or of the group, that may have events about a subject, from a number on.
+pub(super) fn about<'a>(
+    db: &'a sled::Db,
+    project: Option<&ProjectName>,
+    subject: &'a str,
+    from: EventNumber,
+) -> Result<
+    impl DoubleEndedIterator<Item = Result<Vec<Arc<Event>>, ReadModelError>> + 'a,
+    ReadModelError,
+> {
+    let pages = keys::events(project);
+    let rows = match subject {
+        "" => pages.clone(),
+        _ => keys::subjects(project),
+    };
+    let wanted = sign(subject);
+    let from = keys::numbered(rows.clone(), from);
+    // The number may be in the middle of a page.
+    let first = db.range(rows.clone()..=from.clone()).next_back().transpose()?;
+    let first = first.map_or(from, |(key, _)| key.to_vec());
+    Ok(db.range(first..keys::numbered(rows, END)).map(move |row| {
+        let (key, value) = row?;
+        if subject.is_empty() {
+            return events(&value);
+        }
+        if !has(&value, |sign| *sign == wanted) {
+            return Ok(Vec::new());
+        }
+        let number = keys::number(&key)?;
+        match db.get(keys::numbered(pages.clone(), number))? {
+            Some(value) => events(&value),
+            // Its run was archived in between, and both rows went.
+            None if !db.contains_key(&key)? => Ok(Vec::new()),
+            None => {
+                let (index, n) = number;
+                Err(ReadModelError::Damaged(format!("the events from {index}.{n} on are missing")))
+            }
+        }
+    }))
+}
+
+/// A page as it is stored: compressed, for sled keeps what was written in memory, well beyond its cache, and the events of a
+/// page are much alike.
+fn row(zstd: &mut Compressor<'_>, events: &[Arc<Event>]) -> Result<Vec<u8>, ReadModelError> {
+    zstd.compress(&encode(&events)).map_err(ReadModelError::Zstd)
+}
+
+fn events(row: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
+    let plain = zstd::decode_all(row).map_err(ReadModelError::Zstd)?;
+    Ok(decode("events of the read model", &plain)?)
+}
+
+/// What stands for a subject and all its parts.
+type Sign = [u8; 4];
+
+/// That two subjects may have the same costs whoever looks for one a page that he reads in vain.
+fn sign(subject: &str) -> Sign {
+    crc32c::crc32c(head(subject).as_bytes()).to_be_bytes()
+}
+
+/// The signs of all that these events are about, behind each other.
+fn signs(events: &[Arc<Event>]) -> Vec<u8> {
+    let mut signs = BTreeSet::new();
+    for kind in events.iter().map(|event| &event.kind) {
+        let run = kind.run().map(ToString::to_string);
+        signs.extend([run, own_subject(kind)].iter().flatten().map(|subject| sign(subject)));
+    }
+    signs.into_iter().flatten().collect()
+}
+
+fn has(signs: &[u8], is_wanted: impl Fn(&Sign) -> bool) -> bool {
+    signs.as_chunks().0.iter().any(is_wanted)
+}
+
+/// What it is about, unless that is a part of its run.
+fn own_subject(kind: &EventKind) -> Option<String> {
+    let is_of_run = kind.run().is_some() && !matches!(kind, EventKind::VersionRegistered { .. });
+    (!is_of_run).then(|| kind.subject())
+}
+
+/// What a subject is a part of, as `digits-42` of `digits-42/train[3].2`: events are found by that.
+fn head(subject: &str) -> &str {
+    let end = subject.match_indices(['/', '@', '[', '.', ':', ' ']).find(|(at, _)| *at > 0);
+    end.map_or(subject, |(at, _)| &subject[..at])
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_types::TimestampMs;
+
+    use super::*;
+    use crate::event_filter::is_about;
+    use crate::read_model::keys::{EVENTS, SUBJECTS};
+    use crate::read_model::store;
+
+    /// Of 20 runs in two projects, and of the group.
+    fn event(index: u64) -> Arc<Event> {
+        let (project, run) = (["a", "b"][index as usize % 2], index / 2 % 20 + 1);
+        let project = ProjectName::new(project).expect("a name");
+        let (project, kind) = match index % 7 {
+            0 => (None, EventKind::PeerJoined { peer: index % 3 }),
+            _ => {
+                let name = format!("digits-{run}/train[{index}]");
+                let task = runyard_types::TaskKey::parse(&project, &name).expect("a key");
+                let attempt = format!("{name}.1");
+                (Some(project), EventKind::AttemptStarted { attempt, task })
+            }
+        };
+        Arc::new(Event { number: (index, 0), at: TimestampMs(index), project, kind })
+    }
+
+    fn found(db: &sled::Db, project: Option<&ProjectName>, subject: &str, from: u64) -> Vec<u64> {
+        let pages = about(db, project, subject, (from, 0)).expect("it opens");
+        let events = pages.flat_map(|page| page.expect("a page"));
+        let events = events.filter(|event| event.number.0 >= from && is_about(event, subject));
+        events.map(|event| event.number.0).collect()
+    }
+
+    #[test]
+    fn a_page_is_stored_in_a_fraction_of_its_bytes_and_a_garbled_one_is_damage() {
+        let page: Vec<_> = (0..PAGE_EVENTS as u64).map(event).collect();
+        let stored =
+            row(&mut Compressor::new(LEVEL).expect("made"), &page).expect("it is compressed");
+        assert!(stored.len() * 4 < encode(&page).len(), "{} bytes", stored.len());
+        assert_eq!(events(&stored).expect("it reads"), page);
+        for garbled in [&stored[..stored.len() - 1], &encode(&page), &[]] {
+            assert!(events(garbled).expect_err("it is none").is_damage());
+        }
+    }
+
+    #[test]
+    fn events_in_any_order_are_found_once_by_all_that_they_are_a_part_of() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let db = store::open(folder.path()).expect("it opens");
+        let (mut held, mut counted) = (BTreeMap::new(), 0);
+        // 1,009 is a prime: each number once, then some again.
+        let mut commit = |pages: Pages| {
+            let mut rows = sled::Batch::default();
+            counted += pages.write(&mut rows).expect("it reads");
+            db.apply_batch(rows).expect("it is written");
+        };
+        for step in 0..30_u64 {
+            let mut pages = Pages::new(&db);
+            for n in step * 50..step * 50 + 50 {
+                let event = event(n * 389 % 1_009);
+                pages.insert(&event).expect("it reads");
+                held.insert(event.number.0, event);
+            }
+            commit(pages);
+            if step % 9 == 8 {
+                let project = ProjectName::new("a").expect("a name");
+                let run: RunName = "digits-3".parse().expect("a name");
+                let mut pages = Pages::new(&db);
+                pages.forget(&project, &[run.clone()].into()).expect("it reads");
+                commit(pages);
+                held.retain(|_, event| {
+                    event.project.as_ref() != Some(&project) || event.kind.run() != Some(&run)
+                });
+            }
+        }
+        let rows = |kind: [u8; 2]| db.scan_prefix(kind).count() as i64;
+        assert_eq!((counted, counted), (rows(EVENTS), rows(SUBJECTS)));
+        assert!(counted < 100, "{counted}");
+        let projects = ["a", "b"].map(|name| Some(ProjectName::new(name).expect("a name")));
+        for project in projects.iter().chain([&None]) {
+            let subjects =
+                ["", "digits-3", "digits-4/train", "digits-4/train[6]", "digits-4/train[6].1"];
+            for (subject, from) in subjects.into_iter().flat_map(|s| [(s, 0), (s, 500)]) {
+                let wanted = held
+                    .range(from..)
+                    .filter(|(_, event)| event.project == *project && is_about(event, subject));
+                let wanted: Vec<u64> = wanted.map(|(number, _)| *number).collect();
+                assert_eq!(found(&db, project.as_ref(), subject, from), wanted, "{subject}");
+            }
+        }
+        assert_eq!(found(&db, projects[0].as_ref(), "digits-4/train[6].1", 0), [6]);
+    }
+}

@@ -1,0 +1,180 @@
+//! Questions that the read model answers.
+
+use std::sync::Arc;
+
+use runyard_state::{Event, EventNumber};
+use runyard_types::{ProjectName, Uid, decode};
+
+use super::error::ReadModelError;
+use super::event_pages;
+use super::keys::{self, META};
+use super::progress::Meta;
+use super::row::RunRow;
+use crate::event_filter::is_about;
+
+/// Rows or events looked at for one answer; then it ends early and says where to go on.
+const SCANNED_MAX: usize = 100_000;
+
+/// Events in order.
+#[derive(Debug, PartialEq)]
+pub struct Events {
+    pub items: Vec<Event>,
+    /// Where to go on; it may be behind items that were passed over.
+    pub next: EventNumber,
+}
+
+/// Which runs are wanted; an empty text is any.
+#[derive(Debug, Clone, Default)]
+pub struct RunQuery {
+    pub pipeline: String,
+    pub state: String,
+    /// Only runs older than this one.
+    pub before: String,
+    pub limit: usize,
+}
+
+pub(super) fn meta(db: &sled::Db) -> Result<Meta, ReadModelError> {
+    let bytes = db.get(META)?.ok_or(ReadModelError::NotReady)?;
+    Ok(decode("the place of the read model", &bytes)?)
+}
+
+/// Events of a project and of the group from a number on; about a subject and its parts if one is named.
+pub(super) fn events(
+    db: &sled::Db,
+    project: &ProjectName,
+    subject: &str,
+    from: EventNumber,
+    limit: usize,
+) -> Result<Events, ReadModelError> {
+    let meta = meta(db)?;
+    if from != (0, 0) && from <= meta.floor {
+        return Err(ReadModelError::Compacted { floor: meta.floor });
+    }
+    let (mut items, mut next) = (Vec::new(), meta.next);
+    for project in [Some(project), None] {
+        let (mut looked, found) = (0, items.len());
+        'pages: for page in event_pages::about(db, project, subject, from)? {
+            for event in page?.into_iter().filter(|event| event.number >= from) {
+                if items.len() - found > limit || looked == SCANNED_MAX {
+                    next = next.min(event.number);
+                    break 'pages;
+                }
+                looked += 1;
+                if is_about(&event, subject) {
+                    items.push(event);
+                }
+            }
+        }
+    }
+    items.sort_unstable_by_key(|event| event.number);
+    next = items.get(limit).map_or(next, |event| next.min(event.number));
+    let items = items.into_iter().take_while(|event| event.number < next);
+    Ok(Events { items: items.map(Arc::unwrap_or_clone).collect(), next })
+}
+
+/// Runs of a project, the newest first, and the name to go on `before` if there are more.
+pub(super) fn runs(
+    db: &sled::Db,
+    project: &ProjectName,
+    query: &RunQuery,
+) -> Result<(Vec<RunRow>, Option<String>), ReadModelError> {
+    let first = keys::runs(project);
+    let mut end = first.clone();
+    end.extend_from_slice(&[0xff; 24]);
+    if !query.before.is_empty() {
+        let key = db.get(keys::name(project, &query.before))?;
+        end = key.ok_or_else(|| ReadModelError::Cursor(query.before.clone()))?.to_vec();
+    }
+    let mut items: Vec<RunRow> = Vec::new();
+    let mut passed = None;
+    for (looked, row) in db.range(first..end).rev().enumerate() {
+        let row: RunRow = decode("a run of the read model", &row?.1)?;
+        if items.len() == query.limit || looked == SCANNED_MAX {
+            return Ok((items, passed));
+        }
+        passed = Some(row.name.clone());
+        let wanted = |want: &str, is: &str| want.is_empty() || want == is;
+        if wanted(&query.pipeline, &row.pipeline) && wanted(&query.state, &row.state) {
+            items.push(row);
+        }
+    }
+    Ok((items, None))
+}
+
+pub(super) fn newest(
+    db: &sled::Db,
+    project: &ProjectName,
+    subject: &str,
+    limit: usize,
+) -> Result<Vec<Event>, ReadModelError> {
+    let mut items = Vec::new();
+    for project in [Some(project), None] {
+        let (mut looked, found) = (0, items.len());
+        for page in event_pages::about(db, project, subject, (0, 0))?.rev() {
+            let page = page?;
+            looked += page.len();
+            items.extend(page.into_iter().rev().filter(|event| is_about(event, subject)));
+            if items.len() - found >= limit || looked >= SCANNED_MAX {
+                break;
+            }
+        }
+    }
+    items.sort_unstable_by_key(|event| event.number);
+    let newest = items.split_off(items.len().saturating_sub(limit));
+    Ok(newest.into_iter().map(Arc::unwrap_or_clone).collect())
+}
+
+pub(super) fn archived_runs(
+    db: &sled::Db,
+    project: &ProjectName,
+    before: Option<(u64, Uid)>,
+    limit: usize,
+) -> Result<Vec<RunRow>, ReadModelError> {
+    meta(db)?;
+    let first = keys::runs(project);
+    let end = match before {
+        Some((created_ms, uid)) => keys::run(project, created_ms, uid),
+        None => [first.as_slice(), &[0xff; 24]].concat(),
+    };
+    let mut items = Vec::new();
+    for row in db.range(first..end).rev() {
+        let row: RunRow = decode("a run of the read model", &row?.1)?;
+        if row.archived.is_some() {
+            items.push(row);
+        }
+        if items.len() >= limit {
+            break;
+        }
+    }
+    Ok(items)
+}
+
+pub(super) fn place(
+    db: &sled::Db,
+    project: &ProjectName,
+    run: &str,
+) -> Result<Option<(u64, u64)>, ReadModelError> {
+    let Some(key) = db.get(keys::name(project, run))? else { return Ok(None) };
+    let Some(bytes) = db.get(&key)? else { return Ok(None) };
+    let row: RunRow = decode("a run of the read model", &bytes)?;
+    Ok(row.archived.map(|archived| (archived.offset, row.created_ms)))
+}
+
+pub(super) fn runs_by_uid(
+    db: &sled::Db,
+    project: &ProjectName,
+    beginning: &str,
+) -> Result<Vec<String>, ReadModelError> {
+    let mut names = Vec::new();
+    for row in db.scan_prefix(keys::runs(project)) {
+        let (key, value) = row?;
+        if keys::created(&key).is_some_and(|(_, uid)| uid.to_string().starts_with(beginning)) {
+            let row: RunRow = decode("a run of the read model", &value)?;
+            names.push(row.name);
+        }
+        if names.len() == 2 {
+            break;
+        }
+    }
+    Ok(names)
+}

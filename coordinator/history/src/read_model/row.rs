@@ -1,0 +1,54 @@
+//! What is kept of a run.
+
+use prost::Message as _;
+use runyard_proto::v1;
+use runyard_state::State;
+use runyard_state::entity::Run;
+use serde::{Deserialize, Serialize};
+
+use crate::run_summary;
+
+/// What lists of runs are filtered by.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunRow {
+    pub name: String,
+    pub uid: String,
+    pub pipeline: String,
+    pub state: String,
+    pub created_ms: u64,
+    /// Of one that left the state.
+    pub(super) archived: Option<Archived>,
+}
+
+/// What lists show of an archived run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Archived {
+    /// Where it begins in the archive's log.
+    pub(super) offset: u64,
+    /// A `runyard.v1.Run` without its tasks.
+    summary: Vec<u8>,
+}
+
+impl RunRow {
+    pub(super) fn of(run: &Run) -> Self {
+        Self {
+            name: run.name.to_string(),
+            uid: run.uid.to_string(),
+            pipeline: run.name.pipeline.to_string(),
+            state: run.state.as_str().to_owned(),
+            created_ms: run.created_at.0,
+            archived: None,
+        }
+    }
+
+    pub(super) fn of_archived(run: &Run, offset: u64) -> Self {
+        // A finished run costs what its stages say: no task is looked at.
+        let summary = run_summary::run_summary(&State::default(), run).encode_to_vec();
+        Self { archived: Some(Archived { offset, summary }), ..Self::of(run) }
+    }
+
+    /// What lists show of a run that left the state.
+    pub fn summary(&self) -> Option<v1::Run> {
+        v1::Run::decode(self.archived.as_ref()?.summary.as_slice()).ok()
+    }
+}

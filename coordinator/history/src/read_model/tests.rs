@@ -1,0 +1,460 @@
+//! The read model against a real state.
+
+use std::path::{Path, PathBuf};
+
+use runyard_types::{ProjectName, RunName};
+
+use super::error::ReadModelError;
+use super::keys::EVENTS;
+use super::query::{Events, RunQuery};
+use super::row::RunRow;
+use super::store::{self, ReadModel};
+use super::testing::World;
+use crate::archive::read::{events_of, run_at};
+
+type Answers = (Events, Events, Vec<RunRow>, Vec<RunRow>);
+
+fn answers(model: &ReadModel, world: &World) -> Answers {
+    let all =
+        |state: &str| RunQuery { state: state.to_owned(), limit: 1_000, ..RunQuery::default() };
+    (
+        model.events(&world.project, "", (0, 0), 10_000).expect("events"),
+        model.events(&world.project, "digits-1", (0, 0), 10_000).expect("events of a run"),
+        model.runs(&world.project, &all("")).expect("runs").0,
+        model.runs(&world.project, &all("cancelled")).expect("cancelled runs").0,
+    )
+}
+
+fn dir() -> (tempfile::TempDir, PathBuf) {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("read-model");
+    (dir, path)
+}
+
+#[test]
+fn it_says_what_the_state_says_and_more_once_the_state_forgets() {
+    let (_keep, dir) = dir();
+    let mut world = World::new();
+    let model = ReadModel::open(&dir);
+    let not_ready = model.events(&world.project, "", (0, 0), 1);
+    assert!(matches!(not_ready, Err(ReadModelError::NotReady)), "{not_ready:?}");
+    world.state.limits.events = 20;
+    let mut told = Vec::new();
+    for _ in 0..30 {
+        let before = world.index;
+        world.history(1);
+        world.catch_up(&model).expect("it follows");
+        told.extend(
+            world.state.events.range((before + 1, 0)..).map(|(_, event)| (**event).clone()),
+        );
+    }
+    assert!(world.state.events_floor.0 > 10, "the state forgot");
+    let (events, of_run, runs, cancelled) = answers(&model, &world);
+    assert_eq!(events.items, told, "nothing is missing, nothing is double");
+    assert!(
+        of_run
+            .items
+            .iter()
+            .all(|event| event.kind.run().is_some_and(|run| run.to_string() == "digits-1"))
+    );
+    assert_eq!(
+        of_run.items.len(),
+        told.iter().filter(|e| e.kind.run().is_some_and(|r| r.to_string() == "digits-1")).count()
+    );
+    assert_eq!(runs.len(), 30);
+    assert!(
+        runs.windows(2).all(|pair| pair[0].created_ms > pair[1].created_ms),
+        "the newest first"
+    );
+    for row in &runs {
+        let run = world
+            .state
+            .run(&world.project, &row.name.parse().expect("a name"))
+            .expect("it is known");
+        assert_eq!(*row, RunRow::of(run));
+    }
+    assert_eq!(cancelled.len(), runs.iter().filter(|run| run.state == "cancelled").count());
+}
+
+#[test]
+fn pages_join_without_gap_or_double() {
+    let (_keep, dir) = dir();
+    let mut world = World::new();
+    world.history(25);
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it follows");
+    let whole = answers(&model, &world);
+    for subject in ["", "digits-1"] {
+        let mut joined = Vec::new();
+        let mut from = (0, 0);
+        loop {
+            let page = model.events(&world.project, subject, from, 7).expect("a page");
+            if page.items.is_empty() {
+                break;
+            }
+            joined.extend(page.items);
+            from = page.next;
+        }
+        assert_eq!(
+            joined,
+            if subject.is_empty() { whole.0.items.clone() } else { whole.1.items.clone() }
+        );
+    }
+    let mut joined = Vec::new();
+    let mut query = RunQuery { pipeline: "digits".to_owned(), limit: 4, ..RunQuery::default() };
+    loop {
+        let (items, more) = model.runs(&world.project, &query).expect("a page");
+        joined.extend(items);
+        let Some(before) = more else { break };
+        query.before = before;
+    }
+    let wanted: Vec<_> = whole.2.iter().filter(|row| row.pipeline == "digits").cloned().collect();
+    assert_eq!(joined, wanted);
+    query.before = "digits-999".to_owned();
+    assert!(matches!(model.runs(&world.project, &query), Err(ReadModelError::Cursor(_))));
+}
+
+#[test]
+fn batches_may_end_between_the_events_of_one_entry() {
+    let mut cut = 0;
+    for shift in 0..4 {
+        let (_keep, dir) = dir();
+        let mut world = World::new();
+        for _ in 0..shift {
+            world.token();
+        }
+        world.history(600);
+        let numbers: Vec<_> = world.state.events.keys().copied().collect();
+        assert!(numbers.len() > 1_000, "more than a batch");
+        cut += u32::from(numbers[999].0 == numbers[1_000].0);
+        let model = ReadModel::open(&dir);
+        world.catch_up(&model).expect("it follows");
+        let held = model.events(&world.project, "", (0, 0), 10_000).expect("events").items;
+        assert_eq!(held.iter().map(|event| event.number).collect::<Vec<_>>(), numbers);
+    }
+    assert!(cut > 0, "one of the shifts puts the border inside an entry");
+}
+
+#[test]
+fn it_goes_on_after_a_restart_and_bridges_what_the_state_forgot() {
+    let (_keep, dir) = dir();
+    let mut world = World::new();
+    world.history(10);
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it follows");
+    drop(model);
+    world.history(10);
+    let model = ReadModel::open(&dir);
+    assert!(!world.recover(&model), "what was written before is sound");
+    let fresh = ReadModel::open(&dir.with_extension("fresh"));
+    world.catch_up(&fresh).expect("it follows");
+    assert_eq!(answers(&model, &world), answers(&fresh, &world));
+    drop(model);
+    // So much happens while it is away that the state lets go of events it never saw.
+    world.state.limits.events = 5;
+    world.history(10);
+    let model = ReadModel::open(&dir);
+    assert!(!world.recover(&model));
+    let floor = world.state.events_floor;
+    let below = model.events(&world.project, "", (1, 0), 10);
+    assert!(
+        matches!(below, Err(ReadModelError::Compacted { floor: told }) if told == floor),
+        "{below:?}"
+    );
+    let runs = model
+        .runs(&world.project, &RunQuery { limit: 1_000, ..RunQuery::default() })
+        .expect("runs")
+        .0;
+    assert_eq!(runs.len(), 30, "runs come from the state, not only from events");
+}
+
+#[test]
+fn another_groups_history_is_not_mixed_in() {
+    let (_keep, dir) = dir();
+    let mut world = World::new();
+    world.history(10);
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it follows");
+    drop(model);
+    let mut other = World { source: ("group".to_owned(), 2), ..World::new() };
+    other.history(3);
+    let model = ReadModel::open(&dir);
+    other.catch_up(&model).expect("it follows");
+    assert_eq!(answers(&model, &other).2.len(), 3);
+    // The same group put back to an older state.
+    drop(model);
+    let mut older = World { source: ("group".to_owned(), 2), ..World::new() };
+    older.history(1);
+    let model = ReadModel::open(&dir);
+    older.catch_up(&model).expect("it follows");
+    assert_eq!(answers(&model, &older).2.len(), 1);
+}
+
+#[test]
+fn f10_a_state_that_has_yet_to_hear_of_its_last_entries_costs_no_rows() {
+    let (_keep, dir) = dir();
+    let mut world = World::new();
+    world.history(10);
+    let before = world.state.clone();
+    world.history(10);
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it follows");
+    let told = answers(&model, &world);
+    drop(model);
+    // As after a restart in a group that has no leader yet.
+    let model = ReadModel::open(&dir);
+    let behind = model.catch_up(&world.source, (&before, false), &world.store);
+    behind.expect("it waits");
+    assert_eq!(answers(&model, &world), told, "it answers meanwhile");
+    world.history(1);
+    world.catch_up(&model).expect("it goes on");
+    assert_eq!(answers(&model, &world).0.items[..told.0.items.len()], told.0.items);
+    // What a leader knows nothing of never happened.
+    model.catch_up(&world.source, (&before, true), &world.store).expect("it is rebuilt");
+    assert_eq!(answers(&model, &world).2.len(), 10);
+}
+
+/// The files of sled, by their path.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(dir).expect("the folder") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
+    }
+    found.sort();
+    found
+}
+
+fn copy(from: &Path, to: &Path) {
+    let _ = std::fs::remove_dir_all(to);
+    std::fs::create_dir_all(to).expect("a folder");
+    for file in files(from) {
+        let target = to.join(file.strip_prefix(from).expect("it is inside"));
+        std::fs::create_dir_all(target.parent().expect("it has one")).expect("a folder");
+        std::fs::copy(&file, target).expect("a copy");
+    }
+}
+
+#[test]
+fn f10_flipped_cut_and_deleted_files_are_rebuilt_to_equal_answers() {
+    let (keep, dir) = dir();
+    let mut world = World::new();
+    world.history(60);
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it follows");
+    model.flush().expect("it is written");
+    let before = answers(&model, &world);
+    drop(model);
+    let damaged = keep.path().join("damaged");
+    let (mut rebuilt, mut tried) = (0, 0);
+    for file in files(&dir) {
+        let name = file.strip_prefix(&dir).expect("it is inside").to_owned();
+        let bytes = std::fs::read(&file).expect("the file");
+        let mut versions: Vec<Option<Vec<u8>>> = vec![None, Some(Vec::new())];
+        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        for eighth in 0..8 {
+            let at = used * eighth / 8;
+            versions.push(Some(bytes[..at].to_vec()));
+            if at < bytes.len() {
+                let mut flipped = bytes.clone();
+                flipped[at] ^= 0x55;
+                versions.push(Some(flipped));
+            }
+        }
+        for version in versions {
+            copy(&dir, &damaged);
+            match version {
+                None => std::fs::remove_file(damaged.join(&name)).expect("it was there"),
+                Some(bytes) => std::fs::write(damaged.join(&name), bytes).expect("it is written"),
+            }
+            let model = ReadModel::open(&damaged);
+            let was_rebuilt = world.recover(&model) || aside_count(keep.path()) > 0;
+            rebuilt += u32::from(was_rebuilt);
+            tried += 1;
+            assert_eq!(answers(&model, &world), before, "{} was damaged", name.display());
+            drop(model);
+            for old in std::fs::read_dir(keep.path()).expect("the folder").flatten() {
+                if old.file_name().to_string_lossy().contains("broken-") {
+                    std::fs::remove_dir_all(old.path()).expect("it goes");
+                }
+            }
+        }
+    }
+    assert!(tried > 15 && rebuilt > 3, "{rebuilt} of {tried} were rebuilt");
+}
+
+fn aside_count(dir: &Path) -> usize {
+    let entries = std::fs::read_dir(dir).expect("the folder").flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().contains("broken-")).count()
+}
+
+#[test]
+fn f10_lost_rows_are_seen_and_broken_copies_do_not_pile_up() {
+    let (keep, dir) = dir();
+    let mut world = World::new();
+    world.history(5);
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it follows");
+    let before = answers(&model, &world);
+    drop(model);
+    for _ in 0..3 {
+        let db = store::open(&dir).expect("it opens");
+        let lost = db.scan_prefix(EVENTS).next().expect("a row").expect("it reads").0;
+        db.remove(lost).expect("it goes");
+        db.flush().expect("it is on disk");
+        drop(db);
+        let model = ReadModel::open(&dir);
+        // Once there is room again, nobody is told that there is none.
+        model.mend(&ReadModelError::Full);
+        let found = world.catch_up(&model).expect_err("a row is missing");
+        assert!(found.to_string().contains("pages of events where"), "{found}");
+        assert!(
+            matches!(model.events(&world.project, "", (0, 0), 1), Err(ReadModelError::NotReady)),
+            "no wrong answer"
+        );
+        assert!(world.recover(&model));
+        assert_eq!(answers(&model, &world), before);
+        assert_eq!(aside_count(keep.path()), 1);
+    }
+}
+
+#[test]
+fn f8_a_full_disk_is_waited_for_and_not_taken_for_a_broken_one() {
+    let (keep, dir) = dir();
+    let mut world = World::new();
+    world.history(5);
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it follows");
+    let before = answers(&model, &world);
+    let no_room = sled::Error::Io(std::io::ErrorKind::StorageFull.into());
+    model.mend(&no_room.into());
+    assert_eq!(answers(&model, &world), before, "it answers meanwhile");
+    assert_eq!((aside_count(keep.path()), model.rebuilt_ms()), (0, 0), "nothing was broken");
+    // As with a quota that is used up: the disk says that there is room, and takes nothing.
+    fs_err::create_dir(dir.join(".room")).expect("made");
+    let full = world.catch_up(&model).expect_err("nothing can be written");
+    assert!(matches!(full, ReadModelError::Full), "{full}");
+    assert_eq!(answers(&model, &world), before, "it answers still");
+    fs_err::remove_dir(dir.join(".room")).expect("removed");
+    world.history(5);
+    world.catch_up(&model).expect("there is room here");
+    assert_eq!(answers(&model, &world).2.len(), 10);
+    assert_eq!((aside_count(keep.path()), model.rebuilt_ms()), (0, 0), "its rows were whole");
+}
+
+#[test]
+fn a_lock_that_is_held_a_moment_longer_does_not_cost_the_rows() {
+    let (keep, dir) = dir();
+    let mut world = World::new();
+    world.history(5);
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it follows");
+    drop(model);
+    let held = store::open(&dir).expect("it opens");
+    let late = std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        drop(held);
+    });
+    let model = ReadModel::open(&dir);
+    late.join().expect("it lets go");
+    world.catch_up(&model).expect("the rows are whole");
+    assert_eq!((aside_count(keep.path()), model.rebuilt_ms()), (0, 0), "nothing was broken");
+}
+
+#[test]
+fn what_left_the_state_is_found_also_by_a_read_model_that_was_deleted() {
+    let (_keep, dir) = dir();
+    let mut world = World::new();
+    world.state.limits.events_kept = 5;
+    let model = ReadModel::open(&dir);
+    let mut archived = Vec::new();
+    for _ in 0..3 {
+        world.history(20);
+        world.catch_up(&model).expect("it follows");
+        archived.extend(world.archive());
+    }
+    world.history(3);
+    assert!(archived.len() > 10 && world.state.runs.size() == 63 - archived.len());
+    assert!(world.state.events_floor.0 > 100, "the state forgot");
+    world.catch_up(&model).expect("it follows");
+    let followed = answers(&model, &world);
+    assert_eq!(followed.2.len(), 63, "each run once");
+    drop(model);
+    fs_err::remove_dir_all(&dir).expect("deleted");
+
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it is built anew");
+    let rebuilt = answers(&model, &world);
+    assert!(rebuilt.0.items.len() > 60, "{}", rebuilt.0.items.len());
+    assert_eq!(rebuilt, followed);
+    for name in &archived {
+        let place = model.place(&world.project, &name.to_string()).expect("an answer");
+        let known = place.expect("it is archived");
+        let archive = &world.state.archives[&world.project];
+        let told = events_of(&world.store, &world.project, archive, name, known);
+        let told: Vec<_> = told.expect("read").iter().map(|event| event.kind.name()).collect();
+        assert!(told.starts_with(&["run.submitted"]) && told.contains(&"run.finished"), "{told:?}");
+        let (run, tasks) =
+            run_at(&world.store, &world.project, archive, known.0).expect("it is there");
+        assert_eq!((&run.name, tasks.len()), (name, 1));
+        let uid = run.uid.to_string();
+        let found = model.runs_by_uid(&world.project, &uid).expect("an answer");
+        assert_eq!(found, [name.to_string()]);
+    }
+    let newest = model.newest(&world.project, "", 7).expect("events");
+    assert_eq!(newest, rebuilt.0.items[rebuilt.0.items.len() - 7..]);
+    let archived_rows = model.archived_runs(&world.project, None, 1_000).expect("runs");
+    assert!(archived_rows.iter().all(|row| row.summary().is_some_and(|run| run.name == row.name)));
+    assert_eq!(archived_rows.len(), archived.len());
+    // It is whole, and stays as it is.
+    assert!(!world.recover(&model));
+    drop(model);
+    let model = ReadModel::open(&dir);
+    assert!(!world.recover(&model), "all rows are counted");
+}
+
+#[test]
+fn what_lies_behind_a_damaged_segment_and_in_other_archives_is_found() {
+    let (_keep, dir) = dir();
+    let mut world = World::new();
+    let model = ReadModel::open(&dir);
+    let (default, other) = (world.project.clone(), ProjectName::new("zebra").expect("a name"));
+    let mut archived = Vec::new();
+    for project in [&default, &default, &other] {
+        world.project = project.clone();
+        for _ in 0..3 {
+            let run = world.submit("digits");
+            world.cancel(&run);
+        }
+        archived.push(world.archive());
+        if archived.len() == 1 {
+            // The first segment of the first archive is lost.
+            world.lose_segment();
+        }
+    }
+    let error = world.catch_up(&model).expect_err("it is told");
+    assert!(matches!(error, ReadModelError::Archive(_)), "{error}");
+    let is_found = |model: &ReadModel, runs: &[RunName], project: &ProjectName| {
+        let found = runs.iter().map(|run| model.place(project, &run.to_string()));
+        found.map(|place| place.expect("an answer").is_some()).collect::<Vec<_>>()
+    };
+    assert_eq!(is_found(&model, &archived[0], &default), [false; 3]);
+    assert_eq!(is_found(&model, &archived[1], &default), [true; 3]);
+    assert_eq!(is_found(&model, &archived[2], &other), [true; 3]);
+    // It is not read over and over, and what comes next is found.
+    world.catch_up(&model).expect("no news");
+    world.project = default.clone();
+    let run = world.submit("digits");
+    world.cancel(&run);
+    archived.push(world.archive());
+    world.catch_up(&model).expect("no news of what is lost");
+    assert_eq!(is_found(&model, &archived[3], &default), [true]);
+    // The next start looks at it again, and finds its own rows whole.
+    drop(model);
+    for _ in 0..2 {
+        let model = ReadModel::open(&dir);
+        let error = world.catch_up(&model).expect_err("it is told");
+        assert!(matches!(error, ReadModelError::Archive(_)), "{error}");
+        assert_eq!(is_found(&model, &archived[1], &default), [true; 3]);
+    }
+}

@@ -1,0 +1,189 @@
+//! Batches: the rows that some events change, and how far that brings the read model.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use runyard_state::{Event, EventKind, EventNumber, State};
+use runyard_types::{ProjectName, RunName, decode, encode};
+
+use super::error::ReadModelError;
+use super::event_pages::Pages;
+use super::keys::{self, META};
+use super::progress::Meta;
+use super::row::RunRow;
+
+/// Events of one batch.
+pub(super) const BATCH: usize = 1_000;
+
+/// Brings `db` nearer to the state by one batch; whether it has arrived.
+pub(super) fn step(db: &sled::Db, meta: &mut Meta, state: &State) -> Result<bool, ReadModelError> {
+    if is_behind(meta.next, state.events_floor) {
+        return bridge(db, meta, state).map(|()| false);
+    }
+    let found: Vec<_> =
+        state.events.range(meta.next..).take(BATCH).map(|(_, event)| event).collect();
+    let Some(last) = found.last() else { return Ok(true) };
+    let mut batch = Batch::new(db, meta.clone());
+    let mut runs = BTreeSet::new();
+    for event in &found {
+        batch.event(state, event)?;
+        if let (Some(project), Some(run)) = (&event.project, event.kind.run()) {
+            runs.insert((project, run));
+        }
+    }
+    for (project, run) in runs {
+        match state.run(project, run) {
+            Some(known) => batch.run(
+                project,
+                &RunRow::of(known),
+                keys::run(project, known.created_at.0, known.uid),
+            )?,
+            // It was archived since; its events tell the rest.
+            None if state.is_archived(project, run) => batch.finished(project, run, &found)?,
+            // It was deleted.
+            None => {}
+        }
+    }
+    batch.meta.next = after(last.number);
+    let full = found.len() == BATCH;
+    *meta = batch.write()?;
+    Ok(!full)
+}
+
+/// Whether the state has let go of events that are wanted.
+fn is_behind(next: EventNumber, floor: EventNumber) -> bool {
+    floor != (0, 0) && next <= floor
+}
+
+fn after(number: EventNumber) -> EventNumber {
+    (number.0, number.1 + 1)
+}
+
+/// Takes over what the state tells without its lost events: all runs. The place moves with the last row.
+fn bridge(db: &sled::Db, meta: &mut Meta, state: &State) -> Result<(), ReadModelError> {
+    // Those that the state has let go of are in the archive, and so here, but for those that it had to give up.
+    let is_lost = state.events_lost != (0, 0) && meta.next <= state.events_lost;
+    if is_lost && meta.next > (0, 0) {
+        tracing::warn!(
+            from = ?meta.next, to = ?state.events_lost,
+            "events between were given up by the state before the read model saw them"
+        );
+    }
+    let runs: Vec<_> = state.runs.values().collect();
+    for some in runs.chunks(BATCH) {
+        let mut batch = Batch::new(db, meta.clone());
+        for run in some {
+            let key = keys::run(&run.project, run.created_at.0, run.uid);
+            batch.run(&run.project, &RunRow::of(run), key)?;
+        }
+        *meta = batch.write()?;
+    }
+    let mut batch = Batch::new(db, meta.clone());
+    if is_lost {
+        batch.meta.floor = state.events_lost;
+    }
+    batch.meta.next = after(state.events_floor);
+    *meta = batch.write()?;
+    Ok(())
+}
+
+pub(super) struct Batch<'a> {
+    db: &'a sled::Db,
+    rows: sled::Batch,
+    pages: Pages<'a>,
+    /// Runs whose events go.
+    gone: BTreeMap<ProjectName, BTreeSet<RunName>>,
+    pub(super) meta: Meta,
+}
+
+impl<'a> Batch<'a> {
+    pub(super) fn new(db: &'a sled::Db, meta: Meta) -> Self {
+        let (rows, pages) = (sled::Batch::default(), Pages::new(db));
+        Self { db, rows, pages, gone: BTreeMap::new(), meta }
+    }
+
+    /// One that is there is passed over: the newest are in the state and in the archive. Those of archived runs are
+    /// in the archive alone: they would be most of what is here, and memory goes with that. Those of deleted ones are
+    /// nowhere.
+    pub(super) fn event(
+        &mut self,
+        state: &State,
+        event: &Arc<Event>,
+    ) -> Result<(), ReadModelError> {
+        let run = event.project.as_ref().zip(event.kind.run());
+        if run.is_some_and(|(project, run)| state.run(project, run).is_none()) {
+            return Ok(());
+        }
+        if let (Some(project), EventKind::RunDeleted { run, .. }) = (&event.project, &event.kind) {
+            self.forget(project, run)?;
+        }
+        self.pages.insert(event)
+    }
+
+    /// Lets go of a run that was deleted.
+    fn forget(&mut self, project: &ProjectName, run: &RunName) -> Result<(), ReadModelError> {
+        self.forget_events(project, run);
+        let name = keys::name(project, &run.to_string());
+        if let Some(key) = self.db.get(&name)? {
+            self.rows.remove(name);
+            self.rows.remove(key);
+            self.meta.runs = self.meta.runs.saturating_sub(1);
+        }
+        Ok(())
+    }
+
+    /// Lets go of the events of a run that was archived.
+    pub(super) fn forget_events(&mut self, project: &ProjectName, run: &RunName) {
+        self.gone.entry(project.clone()).or_default().insert(run.clone());
+    }
+
+    pub(super) fn run(
+        &mut self,
+        project: &ProjectName,
+        row: &RunRow,
+        key: Vec<u8>,
+    ) -> Result<(), ReadModelError> {
+        let name = keys::name(project, &row.name);
+        if self.db.get(&name)?.is_none() {
+            self.meta.runs += 1;
+            self.rows.insert(name, key.as_slice());
+        }
+        // Most events of a run change nothing that lists show.
+        let row = encode(row);
+        if self.db.get(&key)?.is_none_or(|known| known != row) {
+            self.rows.insert(key, row);
+        }
+        Ok(())
+    }
+
+    fn finished(
+        &mut self,
+        project: &ProjectName,
+        run: &RunName,
+        events: &[&Arc<Event>],
+    ) -> Result<(), ReadModelError> {
+        let Some(key) = self.db.get(keys::name(project, &run.to_string()))? else { return Ok(()) };
+        let Some(bytes) = self.db.get(&key)? else { return Ok(()) };
+        let mut row: RunRow = decode("a run of the read model", &bytes)?;
+        for event in events.iter().filter(|event| event.project.as_ref() == Some(project)) {
+            if let EventKind::RunFinished { run: own, state, .. } = &event.kind
+                && own == run
+            {
+                row.state.clone_from(state);
+            }
+        }
+        self.rows.insert(key, encode(&row));
+        Ok(())
+    }
+
+    pub(super) fn write(mut self) -> Result<Meta, ReadModelError> {
+        for (project, runs) in &self.gone {
+            self.pages.forget(project, runs)?;
+        }
+        let more = self.pages.write(&mut self.rows)?;
+        self.meta.pages = self.meta.pages.saturating_add_signed(more);
+        self.rows.insert(&META, encode(&self.meta));
+        self.db.apply_batch(self.rows)?;
+        Ok(self.meta)
+    }
+}

@@ -1,0 +1,240 @@
+//! Converts a run to the summary that run lists show and the read model stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use runyard_pipeline::{Stage, StageKind};
+use runyard_proto::v1;
+use runyard_state::State;
+use runyard_state::entity::{Attempt, GateDecision, Run, Spent, Task, TaskState};
+use runyard_types::StageName;
+
+/// A run without its tasks, for lists.
+pub fn run_summary(state: &State, run: &Run) -> v1::Run {
+    let mut view = base(run);
+    if view.reason.is_empty() {
+        view.reason = idle_stages(state, run);
+    }
+    for stage in &run.pipeline.stages {
+        let shown = stage_base(run, &stage.name, stage.kind.noun(), &stage.needs);
+        let queued = run.stages.get(&stage.name).map_or(0, |progress| progress.queued);
+        let reason = match waits_for_approver(state, run, stage) {
+            true => "waits for an approver".to_owned(),
+            false => queued_tasks(queued),
+        };
+        view.stages.extend(shown.map(|shown| v1::Stage { reason, ..shown }));
+    }
+    if view.reason.is_empty() {
+        let waits = view.stages.iter().filter(|stage| !stage.reason.is_empty());
+        let waits: Vec<String> =
+            waits.map(|stage| format!("{}: {}", stage.name, stage.reason)).collect();
+        view.reason = waits.join(", ");
+    }
+    note_cost(&mut view, state, run);
+    view
+}
+
+/// Whether a stage is a gate that leaves the decision to a person, who has not decided yet.
+fn waits_for_approver(state: &State, run: &Run, stage: &Stage) -> bool {
+    let asks = |task: &Arc<Task>| {
+        let gate = task.gate.as_ref();
+        task.state == TaskState::Active
+            && gate.is_some_and(|gate| gate.decision == GateDecision::Waiting)
+    };
+    matches!(stage.kind, StageKind::Gate(_))
+        && state.stage_tasks(&run.project, &run.name, &stage.name).any(asks)
+}
+
+/// How many of a stage's tasks wait for their turn, which its state does not tell; empty if none does.
+fn queued_tasks(count: u32) -> String {
+    match count {
+        0 => String::new(),
+        1 => "1 task queued".to_owned(),
+        _ => format!("{count} tasks queued"),
+    }
+}
+
+pub fn base(run: &Run) -> v1::Run {
+    let git = &run.git;
+    v1::Run {
+        project: run.project.to_string(),
+        name: run.name.to_string(),
+        uid: run.uid.to_string(),
+        pipeline: run.name.pipeline.to_string(),
+        state: run.state.as_str().to_owned(),
+        created_ms: run.created_at.0,
+        started_ms: run.started_at.map_or(0, |at| at.0),
+        ended_ms: run.ended_at.map_or(0, |at| at.0),
+        git: Some(v1::Git {
+            commit: git.commit.clone(),
+            branch: git.branch.clone(),
+            author: git.author.clone(),
+            subject: git.subject.clone(),
+            dirty: git.dirty,
+            remote: git.remote.clone(),
+            tag: git.tag.clone(),
+        }),
+        params: run.params.clone(),
+        principal: run.principal.clone(),
+        stages: Vec::new(),
+        device_ms: 0,
+        cpu_ms: 0,
+        energy_joules: None,
+        cost_micros: BTreeMap::new(),
+        code_root: run.code_root.map(|root| root.to_string()).unwrap_or_default(),
+        reason: run.cancelled.clone().unwrap_or_else(|| failed(run)),
+        again: run.again.as_ref().map(ToString::to_string).unwrap_or_default(),
+    }
+}
+
+pub fn stage_base(
+    run: &Run,
+    name: &StageName,
+    kind: &str,
+    needs: &[StageName],
+) -> Option<v1::Stage> {
+    let progress = run.stages.get(name)?;
+    Some(v1::Stage {
+        name: name.to_string(),
+        kind: kind.to_owned(),
+        state: progress.state().as_str().to_owned(),
+        needs: needs.iter().map(ToString::to_string).collect(),
+        tasks: Vec::new(),
+        reason: String::new(),
+        cost_micros: BTreeMap::new(),
+    })
+}
+
+/// Which stages were the end of a run; empty of one that is not over, or went well.
+fn failed(run: &Run) -> String {
+    let stages = run.stages.iter();
+    let bad = stages.filter(|(_, stage)| !stage.auxiliary && stage.failed + stage.error > 0);
+    let names: Vec<&str> = bad.map(|(name, _)| name.as_str()).collect();
+    match run.state.is_final() && !names.is_empty() {
+        true => format!("{} did not succeed", names.join(", ")),
+        false => String::new(),
+    }
+}
+
+/// Adds what a run has used, and what it and each of its stages cost.
+pub fn note_cost(view: &mut v1::Run, state: &State, run: &Run) {
+    let over = run.stages.iter().map(|(name, progress)| (name.as_str(), progress.spent.clone()));
+    let mut stages: BTreeMap<&str, Spent> = over.collect();
+    for (stage, attempt) in on_devices(state, run) {
+        *stages.entry(stage.as_str()).or_default() += attempt.spent(state.clock.wall);
+    }
+    for stage in &mut view.stages {
+        if let Some(spent) = stages.get(stage.name.as_str()) {
+            stage.cost_micros.clone_from(&spent.cost);
+        }
+    }
+    let mut sum = Spent::default();
+    stages.into_values().for_each(|spent| sum += spent);
+    (view.device_ms, view.cpu_ms) = (sum.device_ms, sum.cpu_ms);
+    view.energy_joules = Some(sum.energy_joules).filter(|joules| *joules > 0);
+    view.cost_micros = sum.cost;
+}
+
+/// Which stages of a run leave devices idle now; empty as a rule.
+fn idle_stages(state: &State, run: &Run) -> String {
+    let idle = on_devices(state, run).filter(|(_, attempt)| idle(attempt).is_some());
+    let names: BTreeSet<&str> = idle.map(|(stage, _)| stage.as_str()).collect();
+    match names.len() {
+        0 => String::new(),
+        1 => format!("{} leaves devices idle", names.into_iter().collect::<String>()),
+        _ => format!("{} leave devices idle", names.into_iter().collect::<Vec<_>>().join(", ")),
+    }
+}
+
+/// The attempts of a run that live and may have devices. Of stages without any none is looked at, so that a run of many
+/// small tasks costs a list nothing.
+fn on_devices<'a>(
+    state: &'a State,
+    run: &'a Run,
+) -> impl Iterator<Item = (&'a StageName, &'a Attempt)> {
+    let has_devices = move |stage: &StageName| {
+        run.pipeline.stage(stage.as_str()).is_none_or(|stage| stage.resources.gpu.count > 0)
+    };
+    run.stages
+        .iter()
+        .filter(move |(stage, progress)| progress.active > 0 && has_devices(stage))
+        .flat_map(move |(stage, _)| {
+            let tasks = state.stage_tasks(&run.project, &run.name, stage);
+            tasks.filter_map(move |task| Some((stage, task.attempts.last()?)))
+        })
+        .filter(|(_, attempt)| attempt.outcome.is_none())
+}
+
+/// Which devices an attempt leaves idle now.
+pub fn idle(attempt: &Attempt) -> Option<String> {
+    let is_open = attempt.outcome.is_none();
+    let (node, idle) = attempt
+        .workers
+        .iter()
+        .filter(|_| is_open)
+        .find_map(|worker| Some((&worker.node, worker.idle.as_ref()?)))?;
+    Some(format!("it leaves devices idle: on {node}, {idle}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::{GateOutcome, GateVerdict};
+    use runyard_test_state::Env;
+    use runyard_types::Digest;
+
+    use super::*;
+
+    #[test]
+    fn a_list_says_what_of_a_run_waits() {
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        env.submit(
+            "version: 1\nname: t\nstages: { a: { run: 'true', matrix: { axes: { seed: [1, 2, 3] } } }, b: { run: 'true' } }\n",
+        );
+        (0..3).for_each(|index| env.queue(&format!("t-1/a[{index}]"), Vec::new()));
+        env.place("t-1/a[0]", &["n1"]);
+        let run = env.state.runs.values().next().expect("a run");
+        let shown = run_summary(&env.state, run);
+        assert_eq!(shown.stages[0].state, "running");
+        assert_eq!(shown.stages[0].reason, "2 tasks queued");
+        assert_eq!(shown.reason, "a: 2 tasks queued");
+    }
+
+    #[test]
+    fn a_run_costs_what_its_stages_cost() {
+        let mut env = Env::new();
+        env.submit("version: 1\nname: t\nstages: { a: { run: 'true' }, b: { run: 'true' } }\n");
+        let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
+        for (stage, micros) in run.stages.values_mut().zip([2_000_000, 500_000]) {
+            stage.spent.cost = [("EUR".to_owned(), micros)].into();
+        }
+        let shown = run_summary(&env.state, &run);
+        let stages: Vec<u64> = shown.stages.iter().map(|one| one.cost_micros["EUR"]).collect();
+        assert_eq!(stages, [2_000_000, 500_000]);
+        assert_eq!(shown.cost_micros["EUR"], 2_500_000);
+    }
+
+    #[test]
+    fn a_list_says_that_a_gate_waits_for_a_person() {
+        let mut env = Env::new();
+        env.submit(
+            "version: 1\nname: t\nstages:\n  e: { run: 'true', results: r.csv }\n  \
+             g: { gate: { results: e, checks: { a: { metric: correct, min: 0.5 } } } }\n",
+        );
+        let key = runyard_test_state::task("t-1/g");
+        let mut gate = Task::clone(env.state.tasks.get(&key).expect("it was submitted"));
+        gate.state = TaskState::Active;
+        gate.gate = Some(Box::new(GateOutcome {
+            verdict: GateVerdict::Inconclusive,
+            decision: GateDecision::Waiting,
+            record: Digest::of(b"record"),
+            summary: String::new(),
+            approver: None,
+            reason: String::new(),
+            champion: None,
+        }));
+        env.state.tasks.insert_mut(key, Arc::new(gate));
+        let run = env.state.runs.values().next().expect("a run");
+        assert_eq!(run_summary(&env.state, run).reason, "g: waits for an approver");
+    }
+}

@@ -1,0 +1,356 @@
+//! The content key of a task: equal keys mean equal work.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use globset::{Glob, GlobSetBuilder};
+use runyard_blobs::tree::TreeFile;
+use runyard_blobs::{LocalStore, StoreError};
+use runyard_pipeline::Stage;
+use runyard_proto::v1::CodeFile;
+use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
+use runyard_types::{Digest, ImageRef, ProjectName};
+use serde::{Deserialize, Serialize};
+
+use crate::stage_spec;
+
+/// Raised when the way in which stages are run changes what they leave.
+const KEY_VERSION: u32 = 1;
+
+/// What the components begin with that are files of the code, and those that stand for all files of a folder.
+const FILE: &str = "file ";
+const FOLDER: &str = "files in ";
+/// So many files are told apart when it is said what has changed. Compressed, they take most of what an action object may have.
+const FILES_MAX: usize = 15_000;
+
+/// Everything that counts, by a name that people understand.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Components(pub BTreeMap<String, String>);
+
+impl Components {
+    pub fn key(&self) -> Digest {
+        Digest::of(&runyard_types::encode(&(KEY_VERSION, &self.0)))
+    }
+
+    /// What a mount held, by the components that its task ran with.
+    pub fn mounted(&self, input: &ResolvedInput) -> Option<Digest> {
+        let ResolvedSource::Mount { path, digest, .. } = &input.source else { return None };
+        let known = self.0.get(&format!("input {}", input.name))?;
+        let held = known.strip_prefix(&mount(path, *digest, &input.at))?;
+        Digest::parse(held).ok()
+    }
+
+    /// The same as it is kept, to say later what has changed: of very many files, only their folders are told apart.
+    pub fn to_keep(&self) -> Cow<'_, Self> {
+        match self.0.keys().filter(|name| name.starts_with(FILE)).count() {
+            0..=FILES_MAX => Cow::Borrowed(self),
+            _ => Cow::Owned(self.by_folder()),
+        }
+    }
+
+    /// With each folder, at most two levels deep, in the place of its files.
+    fn by_folder(&self) -> Self {
+        let (mut all, mut folders) = (BTreeMap::new(), BTreeMap::<&str, String>::new());
+        for (name, value) in &self.0 {
+            let path = name.strip_prefix(FILE).unwrap_or_default();
+            match path.match_indices('/').take(2).last() {
+                Some((end, _)) => {
+                    let files = folders.entry(&path[..end]).or_default();
+                    files.extend([path, "\n", value, "\n"]);
+                }
+                None => drop(all.insert(name.clone(), value.clone())),
+            }
+        }
+        let folders = folders.into_iter().map(|(folder, files)| {
+            (format!("{FOLDER}{folder}"), Digest::of(files.as_bytes()).to_string())
+        });
+        all.extend(folders);
+        Self(all)
+    }
+
+    /// What differs from `before`, in words.
+    pub fn changed_since(&self, before: &Self) -> Vec<String> {
+        let now = match before.0.keys().any(|name| name.starts_with(FOLDER)) {
+            true => Cow::Owned(self.by_folder()),
+            false => Cow::Borrowed(self),
+        };
+        let names: std::collections::BTreeSet<&String> =
+            now.0.keys().chain(before.0.keys()).collect();
+        names
+            .into_iter()
+            .filter(|name| now.0.get(*name) != before.0.get(*name))
+            .map(|name| match (before.0.get(name), now.0.get(name)) {
+                (Some(old), Some(new)) if name.starts_with("parameter ") => {
+                    format!("{name} ({old} → {new})")
+                }
+                (Some(old), Some(_)) if old.ends_with(UNKNOWN) => {
+                    format!("{name} (what it held was not known)")
+                }
+                (Some(_), Some(_)) => name.clone(),
+                (None, _) => format!("{name} (new)"),
+                (_, None) => format!("{name} (gone)"),
+            })
+            .collect()
+    }
+}
+
+/// The files of a code snapshot that count for a stage, by path: those of its `code:`, and whatever its
+/// Python environment is built from.
+pub fn code_files(
+    store: &LocalStore,
+    project: &ProjectName,
+    root: Digest,
+    stage: &Stage,
+) -> Result<BTreeMap<String, String>, StoreError> {
+    Ok(code_files_of(&listing(store, project, root)?, stage))
+}
+
+/// The files of a code snapshot.
+pub fn listing(
+    store: &LocalStore,
+    project: &ProjectName,
+    root: Digest,
+) -> Result<Vec<CodeFile>, StoreError> {
+    let tree = store.tree(project, root)?;
+    let file = |file: &TreeFile| CodeFile {
+        path: file.path.to_string(),
+        executable: file.executable,
+        chunks: file.chunks.iter().map(|chunk| chunk.id.to_string()).collect(),
+    };
+    Ok(tree.files.iter().map(file).collect())
+}
+
+/// The same of a listing, for a snapshot that is not in the store.
+pub fn code_files_of(files: &[CodeFile], stage: &Stage) -> BTreeMap<String, String> {
+    let patterns = &stage.code;
+    let requirements = stage_spec::python_environment(stage).map(|python| python.requirements_path);
+    let mut builder = GlobSetBuilder::new();
+    for pattern in patterns {
+        // The pipeline file was checked: a pattern that does not parse matches nothing.
+        if let Ok(glob) = Glob::new(pattern) {
+            builder.add(glob);
+        }
+        if let Ok(glob) = Glob::new(&format!("{}/**", pattern.trim_end_matches('/'))) {
+            builder.add(glob);
+        }
+    }
+    let set = builder.build().unwrap_or_else(|_| globset::GlobSet::empty());
+    files
+        .iter()
+        .filter(|file| {
+            let path = file.path.as_str();
+            // What of the pipeline file concerns a stage counts by itself: its command, variables, outputs.
+            let of_pipeline = path == "runyard.yaml" || path.ends_with(".runyard.yaml");
+            patterns.is_empty() && !of_pipeline
+                || set.is_match(path)
+                || requirements.as_deref().is_some_and(|list| belongs_to_list(list, path))
+        })
+        .map(|file| {
+            let mut hash = Digest::of(&[u8::from(file.executable)]).to_string();
+            for chunk in &file.chunks {
+                hash = Digest::of(format!("{hash}{chunk}").as_bytes()).to_string();
+            }
+            (file.path.clone(), hash)
+        })
+        .collect()
+}
+
+/// Whether a file may say what the Python environment holds: the list of requirements, or one that it may
+/// include. By their names, for a plan knows no more of them; one too many costs a run, one too few
+/// would restore a result of another environment.
+fn belongs_to_list(list: &str, path: &str) -> bool {
+    let folder_ends = |path: &str| path.rfind('/').map_or(0, |at| at + 1);
+    let (folder, name) = path.split_at(folder_ends(path));
+    let list_folder = &list[..folder_ends(list)];
+    let is_project = ["pyproject.toml", "setup.py", "setup.cfg"].contains(&name);
+    let is_list = name.ends_with(".txt") || name.ends_with(".in");
+    path == list
+        || is_project
+        || is_list && (list_folder.starts_with(folder) || path.contains("requirements"))
+}
+
+/// The component that names the container image.
+const IMAGE: &str = "the image";
+
+/// The image that a task ran in, by its components.
+pub fn image(components: &Components) -> Option<ImageRef> {
+    ImageRef::parse(components.0.get(IMAGE)?).ok()
+}
+
+/// Stands for what a mount holds where nobody could tell.
+const UNKNOWN: &str = "something unknown";
+
+/// A mount without what it holds.
+fn mount(path: &str, by_content: bool, at: &Option<String>) -> String {
+    let by = if by_content { "by its content" } else { "by its listing" };
+    format!("mount:{path} at {at:?} {by}: ")
+}
+
+/// What counts for a task: command, variables, parameters, matrix values, inputs, code, environment, outputs.
+pub fn components(
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+    inputs: &[ResolvedInput],
+    env: &BTreeMap<String, String>,
+    code: &BTreeMap<String, String>,
+) -> Components {
+    let mut all = BTreeMap::new();
+    all.insert("the command".to_owned(), stage_spec::command(run, stage));
+    for (name, value) in stage_spec::visible_params(run, stage) {
+        all.insert(format!("parameter {name}"), value);
+    }
+    for (axis, value) in task.values_in.iter() {
+        all.insert(format!("matrix axis {axis}"), value.to_owned());
+    }
+    for (name, value) in env {
+        all.insert(format!("variable {name}"), value.clone());
+    }
+    // Not the value: that is as good as the one before, or the stage would have failed.
+    for name in &stage.secrets {
+        all.insert(format!("secret {name}"), "given".to_owned());
+    }
+    for input in inputs {
+        let content = match &input.source {
+            ResolvedSource::Image(image) => {
+                all.insert(IMAGE.to_owned(), image.to_string());
+                continue;
+            }
+            ResolvedSource::Tree(root) => format!("{root} at {:?}", input.at),
+            ResolvedSource::Mount { path, digest, found } => {
+                let held = found.map_or_else(|| UNKNOWN.to_owned(), |found| found.to_string());
+                mount(path, *digest, &input.at) + &held
+            }
+        };
+        // The outputs of a matrix are one input, of as many parts as it has tasks.
+        let parts = all.entry(format!("input {}", input.name)).or_default();
+        if !parts.is_empty() {
+            parts.push('\n');
+        }
+        parts.push_str(&content);
+    }
+    for (path, digest) in code {
+        all.insert(format!("{FILE}{path}"), digest.clone());
+    }
+    if let Some(python) = stage_spec::python_environment(stage) {
+        let text = format!(
+            "{} {} {} {}",
+            python.requirements_path, python.version, python.index, python.venv
+        );
+        all.insert("the Python environment".to_owned(), text);
+    }
+    for (name, output) in &stage.outputs {
+        all.insert(
+            format!("output {name}"),
+            format!("{} {} {:?}", output.path, output.kind, output.from),
+        );
+    }
+    if let Some(results) = &stage.results {
+        all.insert("the results' files".to_owned(), format!("{:?}", results.files));
+    }
+    all.insert("the number of nodes".to_owned(), format!("{} {:?}", stage.nodes, stage.launch));
+    // Not which: what is trained on one device of any kind is taken to be equal.
+    let devices = stage.resources.gpu.count;
+    all.insert("the number of devices".to_owned(), devices.to_string());
+    Components(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::{Env, task};
+
+    use super::*;
+
+    #[test]
+    fn lists_that_a_list_may_include_count_too() {
+        for (path, counts) in [
+            ("reqs/dev.txt", true),
+            ("reqs/base.txt", true),
+            ("versions.txt", true),
+            ("libs/tools/pyproject.toml", true),
+            ("docker/requirements-gpu.txt", true),
+            ("data/words.txt", false),
+            ("reqs/build.py", false),
+        ] {
+            assert_eq!(belongs_to_list("reqs/dev.txt", path), counts, "{path}");
+        }
+    }
+
+    /// The components of a task with these inputs, which are all named `data`.
+    fn with(sources: Vec<ResolvedSource>) -> Components {
+        let mut env = Env::new();
+        env.submit("version: 1\nname: read\nstages: { a: { run: 'true' } }\n");
+        let task = &env.state.tasks[&task("read-1/a")];
+        let run = env.state.run(&task.key.project, task.key.run().expect("a run's"));
+        let run = run.expect("it is there");
+        let input = |(at, source)| ResolvedInput {
+            name: "data".into(),
+            from: "many.rows".into(),
+            source,
+            at: Some(format!("data/n={at}")),
+            folder: None,
+            arch: None,
+        };
+        let inputs: Vec<_> = sources.into_iter().enumerate().map(input).collect();
+        let none = BTreeMap::new();
+        components(run, &run.pipeline.stages[0], task, &inputs, &none, &none)
+    }
+
+    #[test]
+    fn every_part_of_an_input_counts() {
+        let parts = |texts: [&str; 2]| {
+            with(texts.map(|text| ResolvedSource::Tree(Digest::of(text.as_bytes()))).to_vec())
+        };
+        let before = parts(["a", "b"]);
+        assert_eq!(before.key(), parts(["a", "b"]).key());
+        for now in [parts(["x", "b"]), parts(["a", "x"]), parts(["b", "a"])] {
+            assert_eq!(now.changed_since(&before), ["input data"]);
+        }
+    }
+
+    #[test]
+    fn a_mount_counts_by_what_it_held() {
+        let mount = |digest, found: Option<&str>| {
+            let found = found.map(|text| Digest::of(text.as_bytes()));
+            with(vec![ResolvedSource::Mount { path: "/data".into(), digest, found }])
+        };
+        let before = mount(false, Some("x"));
+        assert_eq!(before.key(), mount(false, Some("x")).key());
+        for now in [mount(false, Some("y")), mount(true, Some("x")), mount(false, None)] {
+            assert_eq!(now.changed_since(&before), ["input data"]);
+        }
+        let unknown = "input data (what it held was not known)";
+        assert_eq!(before.changed_since(&mount(false, None)), [unknown]);
+
+        let input = |digest| ResolvedInput {
+            name: "data".into(),
+            from: "mount:/data".into(),
+            source: ResolvedSource::Mount { path: "/data".into(), digest, found: None },
+            at: Some("data/n=0".into()),
+            folder: None,
+            arch: None,
+        };
+        assert_eq!(before.mounted(&input(false)), Some(Digest::of(b"x")));
+        assert_eq!(before.mounted(&input(true)), None, "it counts by something else now");
+        assert_eq!(mount(false, None).mounted(&input(false)), None);
+    }
+
+    #[test]
+    fn a_miss_names_what_changed() {
+        let form = |pairs: &[(&str, &str)]| {
+            Components(pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
+        };
+        let before = form(&[("parameter lr", "0.1"), ("file train.py", "a"), ("input data", "x")]);
+        let after = form(&[
+            ("parameter lr", "0.2"),
+            ("file train.py", "b"),
+            ("input data", "x"),
+            ("file new.py", "n"),
+        ]);
+        assert_ne!(before.key(), after.key());
+        assert_eq!(
+            after.changed_since(&before),
+            ["file new.py (new)", "file train.py", "parameter lr (0.1 → 0.2)"]
+        );
+    }
+}

@@ -1,0 +1,410 @@
+//! Room for revisions: what is kept warm gives way to what waits, and where only one copy fits, the old one to the
+//! new one. Both follow from the scheduler's own pass over the fleet without them.
+
+use std::sync::Arc;
+
+use runyard_pipeline::{Deploy, Stage};
+use runyard_scheduler::{Availability, Cluster, Demand, Limits, gain, schedule};
+use runyard_state::entity::{Deployment, Eligibility, Liveness, Revision, RevisionState};
+use runyard_state::{AdvanceRevision, Command, EventKind, RevisionStep, State};
+use runyard_types::{DeploymentName, DurationMs, Parent, ProjectName, Resources, TaskKey};
+
+use super::may_go;
+use crate::scheduling::demands::{demand, demands};
+use crate::scheduling::placement::{cluster, emptied, without};
+use crate::soft_state::Live;
+
+/// For so long after it was replaced, a warm revision keeps its room whatever else waits: most bad models show at
+/// once, and until then gateways can go back by themselves. Its own deployment's next revision need not wait for that.
+const PROTECTED: DurationMs = DurationMs(60_000);
+
+/// For so long, nodes and devices that can't be had count as room that will be there again: what serves is not stopped
+/// for a cable that somebody has pulled. After that the new revision would wait for nothing, and fail.
+const TIMEOUT: DurationMs = DurationMs(5 * 60_000);
+
+/// The step that gives room to something that waits for it, at `now` on the elapsed clock.
+pub(super) fn make(live: &Live, state: &State, now: DurationMs) -> Option<Command> {
+    let queue = demands(state, now, 1).list;
+    if queue.is_empty() {
+        return None;
+    }
+    // What is on its way out has given its room already: nothing else need go for the same wish.
+    let fleet = without(state, cluster(state), |_, attempt| attempt.stop.is_some());
+    retire(live, state, now, &fleet, &queue).or_else(|| replace(state, now, &fleet, &queue))
+}
+
+/// Retires the warm revision, the oldest first, without which something would be placed that waits.
+fn retire(
+    live: &Live,
+    state: &State,
+    now: DurationMs,
+    fleet: &Cluster,
+    queue: &[Demand],
+) -> Option<Command> {
+    let warm = state.deployments.values().flat_map(|deployment| {
+        let warm = deployment.revisions.iter().filter(|r| r.state == RevisionState::Warm);
+        warm.map(move |revision| (deployment, revision))
+    });
+    let mut warm: Vec<(&Arc<Deployment>, &Revision)> = warm.collect();
+    warm.sort_by_key(|(_, revision)| revision.since);
+    warm.retain(|(deployment, revision)| may_go(live, state, deployment, revision));
+    let limits = Limits { now_ms: state.clock.wall.0, ..Limits::default() };
+    warm.into_iter().find_map(|(deployment, revision)| {
+        let then =
+            without(state, fleet.clone(), |task, _| is_of(task, deployment, revision.number));
+        let protected = now.0.saturating_sub(revision.since.0) < PROTECTED.0;
+        let next = deployment.rolling().map(|rolling| rolling.number);
+        let task = gain(fleet, &then, queue, &limits)
+            .into_iter()
+            .find(|task| !protected || next.is_some_and(|next| is_of(task, deployment, next)))?;
+        let by = match task.project == deployment.project {
+            true => task.to_string(),
+            false => "work of another project".to_owned(),
+        };
+        let reason = format!(
+            "gave its room to {by}; `runyard rollback {}` can start it anew",
+            deployment.name
+        );
+        Some(step(deployment, revision.number, RevisionStep::Retire, reason))
+    })
+}
+
+/// Stops what serves for a revision that waits for room, where there is none for both, whoever else goes.
+fn replace(state: &State, now: DurationMs, fleet: &Cluster, queue: &[Demand]) -> Option<Command> {
+    state.deployments.values().find_map(|deployment| {
+        let rolling = deployment.rolling().filter(|r| r.state == RevisionState::Starting)?;
+        let serving = deployment.revision(deployment.serving?)?;
+        if !queue.iter().any(|demand| is_of(&demand.key, deployment, rolling.number)) {
+            return None;
+        }
+        let copies = |revision: &Revision| copies_of(deployment, revision);
+        let is_early = now.0.saturating_sub(rolling.since.0) < TIMEOUT.0;
+        let all = if is_early { whole(state, now) } else { emptied(cluster(state)) };
+        if fit(&all, &[copies(serving), copies(rolling)].concat()) {
+            return None;
+        }
+        let replicas = state.replicas(&deployment.project, &deployment.name, rolling.number);
+        let waiting = replicas.filter(|task| state.queued.contains(&task.key));
+        let waiting: Vec<Demand> = waiting.map(|task| demand(task)).collect();
+        let then = without(state, fleet.clone(), |task, _| is_of(task, deployment, serving.number));
+        // Others may hold the room as well: then stopping it would be of no use.
+        fit(&then, &waiting)
+            .then(|| step(deployment, rolling.number, RevisionStep::MakeRoom, String::new()))
+    })
+}
+
+/// What is to be said at submission of a deployment that has no room for two revisions.
+pub fn no_room_for_both(
+    state: &State,
+    project: &ProjectName,
+    stage: &Stage,
+    deploy: &Deploy,
+) -> Option<String> {
+    let deployment = state.deployment(project, &deploy.name)?;
+    let serving = deployment.revision(deployment.serving?)?;
+    let next = deployment.newest() + 1;
+    let in_container = stage.image.is_some();
+    let new = copies(deployment, next, &stage.resources, in_container, deploy.replicas);
+    let old = copies_of(deployment, serving);
+    // As things stand: whatever is missing now may be missing for good.
+    let fleet = emptied(cluster(state));
+    // What fits nowhere even alone is told as every stage is.
+    if !fit(&fleet, &new) || fit(&fleet, &[old, new].concat()) {
+        return None;
+    }
+    let measured = match last_start(state, project, &deploy.name) {
+        Some(took) => {
+            format!(": the last start took {took}, and so would a rollback, which is a cold one")
+        }
+        None => ", as during a rollback, which is a cold one".to_owned(),
+    };
+    Some(format!(
+        "stage {}: there is no room for two revisions of {}: revision {} is stopped before the new one starts (recreate), and started anew if that fails. Nothing answers meanwhile{measured}. Once the new one serves, gateways have nothing to go back to by themselves: if it proves bad, use `runyard rollback {}`",
+        stage.name, deploy.name, serving.number, deploy.name
+    ))
+}
+
+/// From the making of the newest revision that became ready to that moment, where the events still tell.
+fn last_start(state: &State, project: &ProjectName, name: &DeploymentName) -> Option<DurationMs> {
+    let mut ready = None;
+    for event in state.events.values().rev().filter(|event| event.project.as_ref() == Some(project))
+    {
+        match &event.kind {
+            EventKind::RevisionMoved { deployment, revision, state, .. }
+                if deployment == name
+                    && matches!(state.as_str(), "canary" | "serving")
+                    // The earliest of a revision: one that serves may have been a canary before.
+                    && ready.is_none_or(|(known, _)| known == *revision) =>
+            {
+                ready = Some((*revision, event));
+            }
+            EventKind::RevisionCreated { deployment, revision, .. } if deployment == name => {
+                // One that was brought back serves by the very entry that made it: that tells nothing.
+                if let Some((known, moved)) = ready.take()
+                    && known == *revision
+                    && moved.number.0 > event.number.0
+                {
+                    return Some(moved.at.since(event.at));
+                }
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+/// The replicas of a revision as demands, whether or not they are there.
+fn copies_of(deployment: &Deployment, revision: &Revision) -> Vec<Demand> {
+    let spec = &revision.spec;
+    copies(deployment, revision.number, &spec.resources, spec.image.is_some(), spec.replicas)
+}
+
+fn copies(
+    deployment: &Deployment,
+    number: u32,
+    resources: &Resources,
+    container: bool,
+    replicas: u32,
+) -> Vec<Demand> {
+    let parent = Parent::Revision { deployment: deployment.name.clone(), revision: number };
+    let copy = |index| {
+        let (project, parent) = (deployment.project.clone(), parent.clone());
+        let key = TaskKey { project, parent, index: Some(index) };
+        Demand { container, ..Demand::new(key, resources.clone()) }
+    };
+    (0..replicas).map(copy).collect()
+}
+
+fn fit(fleet: &Cluster, demands: &[Demand]) -> bool {
+    let limits = Limits { reasons: false, ..Limits::default() };
+    schedule(fleet, demands, &limits).waiting.is_empty()
+}
+
+/// The fleet with nobody on it, and with what is likely to be there again soon: not a node that is being emptied, nor
+/// one that has been away for long.
+fn whole(state: &State, now: DurationMs) -> Cluster {
+    let mut fleet = emptied(cluster(state));
+    for node in state.nodes.values() {
+        let is_away = node.liveness != Liveness::Ready
+            && now.0.saturating_sub(node.liveness_since.0) >= TIMEOUT.0;
+        let Some(entry) = fleet.nodes.get_mut(&node.name) else { continue };
+        if is_away || node.eligibility == Eligibility::Draining {
+            continue;
+        }
+        entry.availability = Availability::Open;
+        entry.devices.iter_mut().for_each(|device| device.withheld = None);
+    }
+    fleet
+}
+
+/// Whether a task is a replica of that revision.
+fn is_of(task: &TaskKey, deployment: &Deployment, number: u32) -> bool {
+    task.project == deployment.project
+        && matches!(&task.parent, Parent::Revision { deployment: name, revision }
+            if *name == deployment.name && *revision == number)
+}
+
+fn step(deployment: &Deployment, revision: u32, to: RevisionStep, reason: String) -> Command {
+    Command::AdvanceRevision(AdvanceRevision {
+        project: deployment.project.clone(),
+        deployment: deployment.name.clone(),
+        revision,
+        to,
+        reason,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{SetEligibility, SetLiveness};
+    use runyard_test_state::Env;
+
+    use super::*;
+
+    /// A node with so many devices, and a first revision that serves on the first of them.
+    fn serving(devices: u32) -> Env {
+        let mut env = Env::new();
+        env.model();
+        env.node("n1", &[]);
+        env.devices("n1", devices);
+        serve(&mut env, "n1:0");
+        env
+    }
+
+    fn serve(env: &mut Env, device: &str) -> u32 {
+        let number = env.deploy(1, None);
+        env.place_on(&format!("digits@{number}/replica[0]"), device);
+        env.advance(number, RevisionStep::Serving);
+        number
+    }
+
+    /// Who is to give room now: the revision, how, and why.
+    fn made(env: &Env) -> Option<(u32, RevisionStep, String)> {
+        match make(&Live::new(), &env.state, env.state.clock.elapsed)? {
+            Command::AdvanceRevision(step) => Some((step.revision, step.to, step.reason)),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn train(env: &mut Env, gpu: u32) {
+        env.submit(&format!(
+            "version: 1\nname: t\nstages: {{ a: {{ run: 'true', resources: {{ gpu: {gpu} }} }} }}\n"
+        ));
+        env.queue("t-1/a", Vec::new());
+    }
+
+    #[test]
+    fn a_warm_revision_gives_way_after_a_minute_to_what_would_run_without_it() {
+        let mut env = serving(2);
+        serve(&mut env, "n1:1");
+        assert_eq!(made(&env), None, "nothing waits");
+        train(&mut env, 1);
+        assert_eq!(made(&env), None, "gateways may need it yet");
+        env.pass(PROTECTED.0);
+        let (revision, step, reason) = made(&env).expect("it gives way");
+        assert_eq!((revision, step), (1, RevisionStep::Retire));
+        assert!(
+            reason.starts_with("gave its room to t-1/a; `runyard rollback digits`"),
+            "{reason}"
+        );
+        // On its way out it gives room already: nobody else has to go.
+        env.advance(1, RevisionStep::Retire);
+        assert_eq!(made(&env), None);
+    }
+
+    #[test]
+    fn a22_a_project_learns_nothing_of_the_work_of_another_that_gets_its_room() {
+        let mut env = serving(2);
+        serve(&mut env, "n1:1");
+        let other: ProjectName = "vision".parse().expect("a name");
+        env.submit_to(
+            &other,
+            "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n",
+        );
+        env.queue_task(TaskKey::parse(&other, "t-1/a").expect("a task"), Vec::new());
+        env.pass(PROTECTED.0);
+        let (_, _, reason) = made(&env).expect("it gives way");
+        assert!(reason.starts_with("gave its room to work of another project;"), "{reason}");
+    }
+
+    #[test]
+    fn a_warm_revision_stays_where_its_room_would_not_do() {
+        let mut env = serving(2);
+        serve(&mut env, "n1:1");
+        train(&mut env, 2);
+        env.pass(PROTECTED.0);
+        assert_eq!(made(&env), None, "the other device serves");
+    }
+
+    #[test]
+    fn the_next_revision_gets_the_warm_ones_room_at_once() {
+        let mut env = serving(2);
+        serve(&mut env, "n1:1");
+        env.deploy(1, None);
+        assert_eq!(
+            made(&env).map(|(revision, step, _)| (revision, step)),
+            Some((1, RevisionStep::Retire))
+        );
+    }
+
+    #[test]
+    fn where_one_copy_fits_the_old_one_is_stopped_for_the_new_one() {
+        let mut env = serving(1);
+        env.deploy(1, None);
+        assert_eq!(
+            made(&env).map(|(revision, step, _)| (revision, step)),
+            Some((2, RevisionStep::MakeRoom))
+        );
+        // Where there is room for both, and others have it for now, it is waited for.
+        env.devices("n1", 2);
+        train(&mut env, 1);
+        env.place_on("t-1/a", "n1:1");
+        assert_eq!(made(&env), None);
+    }
+
+    /// A node with the device that serves, and one that would have room for the next revision.
+    fn spare() -> Env {
+        let mut env = serving(1);
+        env.node("n2", &[]);
+        env.devices("n2", 1);
+        env
+    }
+
+    fn let_take(env: &mut Env, eligibility: Eligibility) {
+        env.ok(Command::SetEligibility(SetEligibility {
+            node: "n2".parse().expect("a name"),
+            eligibility,
+            reason: "a new cable".into(),
+            principal: "ann".into(),
+        }));
+    }
+
+    fn lose(env: &mut Env) {
+        for liveness in [Liveness::Unreachable, Liveness::Lost] {
+            let node = "n2".parse().expect("a name");
+            env.ok(Command::SetLiveness(SetLiveness { node, liveness }));
+        }
+    }
+
+    fn break_device(env: &mut Env) {
+        let name: runyard_types::NodeName = "n2".parse().expect("a name");
+        let node = env.state.nodes.get_mut(&name).map(Arc::make_mut).expect("it has joined");
+        node.devices[0].unhealthy = Some("Xid 79".into());
+    }
+
+    fn makes_room(env: &Env) -> bool {
+        made(env).is_some_and(|(revision, step, _)| (revision, step) == (2, RevisionStep::MakeRoom))
+    }
+
+    #[test]
+    fn what_serves_is_stopped_for_room_that_is_missing_only_when_that_does_not_come_back() {
+        for what in ["cordoned", "lost", "broken"] {
+            let mut env = spare();
+            match what {
+                "cordoned" => let_take(&mut env, Eligibility::Cordoned),
+                "lost" => lose(&mut env),
+                _ => break_device(&mut env),
+            }
+            env.deploy(1, None);
+            assert_eq!(made(&env), None, "{what} a moment ago");
+            env.pass(TIMEOUT.0);
+            assert!(makes_room(&env), "{what} for long: {:?}", made(&env));
+        }
+    }
+
+    #[test]
+    fn a_node_that_is_gone_is_not_waited_for_at_each_rollout() {
+        let mut env = spare();
+        lose(&mut env);
+        env.pass(TIMEOUT.0);
+        env.deploy(1, None);
+        assert!(makes_room(&env), "lost long before: {:?}", made(&env));
+        let mut env = spare();
+        let_take(&mut env, Eligibility::Draining);
+        env.deploy(1, None);
+        assert!(makes_room(&env), "being emptied: {:?}", made(&env));
+    }
+
+    #[test]
+    fn a_submission_is_told_that_there_is_no_room_for_both() {
+        let text = "version: 1\nname: s\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x }, resources: { gpu: 1 } } }\n";
+        let pipeline = runyard_pipeline::parse("runyard.yaml", text).expect("it is right").pipeline;
+        let stage = &pipeline.stages[0];
+        let runyard_pipeline::StageKind::Deploy(deploy) = &stage.kind else { panic!("{stage:?}") };
+        let told = |env: &Env| {
+            no_room_for_both(&env.state, &ProjectName::default_project(), stage, deploy)
+        };
+        let warning = told(&serving(1)).expect("a warning");
+        assert!(
+            warning.contains("no room for two revisions of digits: revision 1 is stopped"),
+            "{warning}"
+        );
+        assert!(warning.contains("the last start took "), "{warning}");
+        assert_eq!(told(&serving(2)), None);
+        assert_eq!(told(&spare()), None);
+        let mut env = spare();
+        lose(&mut env);
+        assert!(told(&env).is_some(), "nobody waits for a node that may never come back");
+        assert_eq!(told(&Env::new()), None, "nothing serves yet");
+    }
+}

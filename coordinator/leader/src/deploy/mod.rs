@@ -1,0 +1,330 @@
+//! Decides the next steps of deployments: creating revisions, shifting traffic, and retiring replaced revisions.
+
+pub mod capacity;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use runyard_pipeline::{ModelAt, SecretName, StageKind};
+use runyard_state::entity::{
+    Deployment, Liveness, Revision, RevisionSpec, RevisionState, Run, Task, TaskState,
+};
+use runyard_state::{
+    AdvanceRevision, Command, Deploy, FailTask, ReportRevision, RevisionFate, RevisionStep, State,
+};
+use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
+
+use crate::expressions::TaskEnv;
+use crate::soft_state::Live;
+use crate::{permissions, stage_spec};
+
+/// How long beyond `ready: within` a revision may take to be placed and prepared.
+const PREPARE_MS_MAX: u64 = 30 * 60_000;
+/// How often room is looked for where something waits for it.
+const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads a text file of a run's code snapshot, by the snapshot's root and the file's path; or says why it can't.
+pub type ReadText<'a> = &'a dyn Fn(&Run, Digest, &str) -> Result<String, String>;
+
+/// What is due for deployments at `now` on the elapsed clock, each to be proposed by itself; and in how many milliseconds to
+/// look again.
+pub fn deploy(
+    live: &Live,
+    state: &State,
+    now: DurationMs,
+    read: ReadText<'_>,
+) -> (Vec<Command>, Option<u64>) {
+    let mut commands = Vec::new();
+    for key in state.active.iter() {
+        commands.extend(begin(read, state, key));
+    }
+    let mut due = None;
+    for deployment in state.deployments.values() {
+        commands.extend(follow(state, deployment));
+        for revision in &deployment.revisions {
+            let (command, wait) = judge(live, now.0, state, deployment, revision);
+            commands.extend(command);
+            due = match (due, wait) {
+                (Some(a), Some(b)) => Some(std::cmp::min::<u64>(a, b)),
+                (a, b) => a.or(b),
+            };
+        }
+    }
+    if !state.deployments.is_empty()
+        && !state.queued.is_empty()
+        && live.is_due("room for what waits", CAPACITY_CHECK_INTERVAL)
+    {
+        commands.extend(capacity::make(live, state, now));
+    }
+    (commands, due)
+}
+
+/// The new revision of a deployment whose alias a person has moved: what serves, with the model that the
+/// alias names now. A gate's move is deployed by the stage behind the gate, if it has one; a rollback's
+/// move follows what serves.
+///
+/// Each move is tried once. One that fails may leave the alias where it is, if what serves is no better, and would
+/// be tried for ever; whoever moves the alias again, to the same version too, has it tried again.
+fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
+    if deployment.rolling().is_some() {
+        return None;
+    }
+    let serving = deployment.revision(deployment.serving?)?;
+    let model = state.model(&deployment.project, &serving.spec.model)?;
+    let alias = model.aliases.get(serving.spec.alias.as_ref()?)?;
+    let moved = alias.moves.last().filter(|last| last.by_hand)?;
+    let wanted = (&serving.spec.model, alias.version);
+    let was_tried = deployment.current().iter().any(|revision| {
+        (&revision.spec.model, revision.spec.model_version) == wanted
+            && matches!(revision.state, RevisionState::Failed | RevisionState::RolledBack)
+            && revision.created_at >= moved.at
+    });
+    if was_tried || alias.version == serving.spec.model_version {
+        return None;
+    }
+    let version = model.version(alias.version)?;
+    let spec = RevisionSpec {
+        model_version: alias.version,
+        model_root: version.root,
+        // One that is gone fails the replicas by its name.
+        secrets: secrets_now(state, &deployment.project, serving.spec.secrets.keys())
+            .unwrap_or_else(|_| serving.spec.secrets.clone()),
+        ..serving.spec.clone()
+    };
+    Some(Command::Deploy(Box::new(Deploy {
+        project: deployment.project.clone(),
+        deployment: deployment.name.clone(),
+        spec,
+        task: None,
+    })))
+}
+
+/// The new revision that a deploy stage asks for.
+fn begin(read: ReadText<'_>, state: &State, key: &TaskKey) -> Option<Command> {
+    let task = state
+        .tasks
+        .get(key)
+        .filter(|task| task.revision.is_none() && task.state == TaskState::Active)?;
+    let run = state.run(&key.project, key.run()?)?;
+    let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+    let StageKind::Deploy(deploy) = &stage.kind else { return None };
+    // One rollout at a time; the pass comes again when the other is over.
+    if state
+        .deployment(&key.project, &deploy.name)
+        .is_some_and(|deployment| deployment.rolling().is_some())
+    {
+        return None;
+    }
+    let made = permissions::still_deploys(state, run)
+        .and_then(|()| spec(read, state, run, stage, deploy, task));
+    match made {
+        Ok(spec) => Some(Command::Deploy(Box::new(Deploy {
+            project: key.project.clone(),
+            deployment: deploy.name.clone(),
+            spec,
+            task: Some(key.clone()),
+        }))),
+        Err(reason) => {
+            Some(Command::FailTask(FailTask { task: key.clone(), cause: Cause::Failure, reason }))
+        }
+    }
+}
+
+/// Secrets by the number of the value that they have now.
+fn secrets_now<'a>(
+    state: &State,
+    project: &ProjectName,
+    names: impl Iterator<Item = &'a SecretName>,
+) -> Result<BTreeMap<SecretName, u64>, String> {
+    let value = |name: &SecretName| {
+        let known = state.secrets.get(&(project.clone(), name.clone()));
+        known.map(|secret| (name.clone(), secret.revision)).ok_or_else(|| {
+            format!("project {project} has no secret {name} any more; an admin sets it: `runyard secrets set {name}`")
+        })
+    };
+    names.map(value).collect()
+}
+
+fn spec(
+    read: ReadText<'_>,
+    state: &State,
+    run: &Run,
+    stage: &runyard_pipeline::Stage,
+    deploy: &runyard_pipeline::Deploy,
+    task: &Task,
+) -> Result<RevisionSpec, String> {
+    let model = state.model(&run.project, &deploy.model.name).ok_or_else(|| {
+        format!("there is no model `{}`; a gate's `promote` registers one", deploy.model.name)
+    })?;
+    let (number, alias) = match &deploy.model.at {
+        ModelAt::Version(number) => (*number, None),
+        ModelAt::Alias(alias) => {
+            let found = model
+                .aliases
+                .get(alias)
+                .ok_or_else(|| format!("there is no alias `{}`", deploy.model))?;
+            (found.version, Some(alias.clone()))
+        }
+    };
+    let version = model
+        .version(number)
+        .ok_or_else(|| format!("there is no version {number} of `{}`", deploy.model.name))?;
+    let mut variables = TaskEnv { state, run, stage, task }.variables()?;
+    for (name, value) in stage_spec::visible_params(run, stage) {
+        variables.insert(runyard_pipeline::param_variable(&name), value);
+    }
+    let warm_up = match (&deploy.ready.warm_up, run.code_root) {
+        (Some(path), Some(root)) => read(run, root, path)?,
+        (Some(path), None) => {
+            return Err(format!("warm-up: there is no code snapshot that could hold {path}"));
+        }
+        (None, _) => String::new(),
+    };
+    Ok(RevisionSpec {
+        model: deploy.model.name.clone(),
+        model_version: number,
+        model_root: version.root,
+        alias,
+        code_root: run.code_root,
+        python: stage_spec::python_environment(stage),
+        image: task.image().cloned(),
+        port: deploy.port,
+        command: deploy.run.clone(),
+        env: variables,
+        secrets: secrets_now(state, &run.project, stage.secrets.iter())?,
+        resources: stage.resources.clone(),
+        replicas: deploy.replicas,
+        ready_path: deploy.ready.path.clone(),
+        ready_within: deploy.ready.within,
+        warm_up,
+        canary_permille: deploy.canary.map_or(1000, |canary| u32::from(canary.weight_permille)),
+        hold: deploy.canary.map(|canary| canary.hold).unwrap_or_default(),
+        drain: deploy.drain,
+        keep_warm: deploy.keep_warm,
+    })
+}
+
+/// What is due for a revision at `now` on the elapsed clock, and in how many milliseconds to look again.
+fn judge(
+    live: &Live,
+    now: u64,
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> (Option<Command>, Option<u64>) {
+    let elapsed = now.saturating_sub(revision.since.0);
+    let advance = |to| {
+        Some(Command::AdvanceRevision(AdvanceRevision {
+            project: deployment.project.clone(),
+            deployment: deployment.name.clone(),
+            revision: revision.number,
+            to,
+            reason: String::new(),
+        }))
+    };
+    let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
+    let reports = live.revision(&key);
+    let requests = reports.iter().map(|report| report.requests).sum();
+    let errors = reports.iter().map(|report| report.errors).sum();
+    let report = |what| {
+        Some(Command::ReportRevision(ReportRevision {
+            project: deployment.project.clone(),
+            deployment: deployment.name.clone(),
+            revision: revision.number,
+            what,
+            requests,
+            errors,
+        }))
+    };
+    let is_live = matches!(revision.state, RevisionState::Canary | RevisionState::Serving);
+    // One that nothing warm could replace serves on until another one can: that it is bad was taken in already.
+    let is_known =
+        revision.number <= deployment.latch && deployment.successor(revision.number).is_none();
+    let heard = is_live && !is_known;
+    if let Some(back) = reports.iter().find(|report| report.rolled_back && heard) {
+        let affected = reports.iter().map(|report| report.affected).sum();
+        return (report(RevisionFate::RolledBack { reason: back.reason.clone(), affected }), None);
+    }
+    match revision.state {
+        RevisionState::Starting => {
+            if let Some(reason) = broken_replica(state, deployment, revision) {
+                return (report(RevisionFate::Failed { reason }), None);
+            }
+            if let Some(failed) = reports.iter().find(|report| report.failed) {
+                let reason = if failed.reason.is_empty() { &failed.detail } else { &failed.reason };
+                return (report(RevisionFate::Failed { reason: reason.clone() }), None);
+            }
+            let limit = revision.spec.ready_within.0.saturating_add(PREPARE_MS_MAX);
+            if elapsed > limit {
+                let reason = format!(
+                    "its replicas were not placed and prepared within {} s",
+                    elapsed / 1_000
+                );
+                return (report(RevisionFate::Failed { reason }), None);
+            }
+            let ready = reports.iter().any(|report| report.ready);
+            let judged = deployment.serving.is_some() && revision.spec.canary_permille < 1000;
+            let to = if judged { RevisionStep::Canary } else { RevisionStep::Serving };
+            (ready.then(|| advance(to)).flatten(), Some(1_000))
+        }
+        RevisionState::Canary => {
+            if let Some(reason) = broken_replica(state, deployment, revision) {
+                let affected = errors;
+                return (report(RevisionFate::RolledBack { reason, affected }), None);
+            }
+            // Its gateway gives it nothing any more.
+            if let Some(failed) = reports.iter().find(|report| report.failed) {
+                let (reason, affected) = (failed.detail.clone(), errors);
+                return (report(RevisionFate::RolledBack { reason, affected }), None);
+            }
+            match revision.spec.hold.0.checked_sub(elapsed).filter(|left| *left > 0) {
+                Some(left) => (None, Some(left)),
+                None => (advance(RevisionStep::Serving), None),
+            }
+        }
+        RevisionState::Serving => {
+            let grown = requests > revision.requests + revision.requests / 10 + 100;
+            (grown.then(|| report(RevisionFate::Counted)).flatten(), Some(1_000))
+        }
+        RevisionState::Warm => {
+            // One is kept for a rollback; an older one would only hold its room.
+            let newer = deployment
+                .revisions
+                .iter()
+                .any(|other| other.number > revision.number && other.state == RevisionState::Warm);
+            let over =
+                elapsed >= revision.spec.keep_warm.0 && may_go(live, state, deployment, revision);
+            let over = over || newer;
+            (over.then(|| advance(RevisionStep::Retire)).flatten(), Some(1_000))
+        }
+        RevisionState::Retired | RevisionState::RolledBack | RevisionState::Failed => (None, None),
+    }
+}
+
+/// Whether no gateway needs a warm revision that its time is over for: each says that the one after it is
+/// well. One that has gone back by itself, and could not say so yet, serves all from this one.
+fn may_go(live: &Live, state: &State, deployment: &Deployment, revision: &Revision) -> bool {
+    let Some(serving) =
+        deployment.serving.filter(|_| deployment.fallback() == Some(revision.number))
+    else {
+        return true;
+    };
+    let key = (deployment.project.clone(), deployment.name.clone(), serving);
+    let mut gateways = state
+        .nodes
+        .values()
+        .filter(|node| !node.gateway.is_empty() && node.liveness != Liveness::Lost);
+    gateways.all(|node| {
+        live.revision_at(&node.name, &key).is_some_and(|said| said.ready && !said.rolled_back)
+    })
+}
+
+/// Why a replica is down for good.
+fn broken_replica(state: &State, deployment: &Deployment, revision: &Revision) -> Option<String> {
+    state
+        .replicas(&deployment.project, &deployment.name, revision.number)
+        .find(|task| task.state.is_final())
+        .map(|task| format!("replica {} ended: {}", task.key, task.reason))
+}

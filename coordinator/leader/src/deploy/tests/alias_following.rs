@@ -1,0 +1,265 @@
+//! Deployments whose alias people move, played by passes of the leader, its gateways and `apply` in turn.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_state::entity::{AliasMove, Model, ModelVersion, VersionStatus};
+use runyard_state::{AdvanceRevision, Deploy, Rollback, STATE_VERSION, SetAlias, check_invariants};
+use runyard_types::ModelName;
+
+use super::*;
+use crate::deploy::follow;
+
+const VERSIONS: u32 = 3;
+/// From one command to the next.
+const STEP_MS: u64 = 10_000;
+/// In so many passes whatever was begun is over, and nothing is warm any more.
+const LONG: u32 = 40;
+
+/// A deployment of a model with some versions, and what the world makes of them.
+struct Play {
+    state: State,
+    live: Live,
+    index: u64,
+    seed: u64,
+    /// The versions that can't start now.
+    broken: BTreeSet<u64>,
+    /// Those that start, and then answer with errors.
+    bad: BTreeSet<u64>,
+    /// Whether two revisions fit beside each other.
+    has_room: bool,
+}
+
+impl Play {
+    fn new(seed: u64) -> Self {
+        let mut state = state(&deployment(0, Vec::new()));
+        let version = |number: u32| ModelVersion {
+            number: number.into(),
+            root: Digest::of(&number.to_be_bytes()),
+            task: runyard_test_state::task("digits-1/train"),
+            gate: None,
+            gate_record: None,
+            approver: None,
+            commit: String::new(),
+            created_at: TimestampMs(0),
+            status: VersionStatus::Registered,
+        };
+        let (project, name) = model();
+        let model = Model {
+            project: project.clone(),
+            name: name.clone(),
+            versions: (1..=VERSIONS).map(version).collect(),
+            aliases: BTreeMap::new(),
+        };
+        state.models.insert_mut((project, name), Arc::new(model));
+        let (broken, bad) = (BTreeSet::new(), BTreeSet::new());
+        let mut play = Self { state, live: session(), index: 9, seed, broken, bad, has_room: true };
+        play.set_alias(1);
+        play
+    }
+
+    /// A number below another one, by chance.
+    fn draw(&mut self, below: u32) -> u32 {
+        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_041);
+        u32::try_from(self.seed >> 33).expect("31 bits") % below
+    }
+
+    fn draw_versions(&mut self) -> BTreeSet<u64> {
+        (1..=VERSIONS).filter(|_| self.draw(2) == 0).map(u64::from).collect()
+    }
+
+    /// Whatever is refused came too late.
+    fn apply(&mut self, command: Command) {
+        self.index += 1;
+        let wall = TimestampMs(1_767_225_600_000 + self.index * STEP_MS);
+        drop(self.state.apply(self.index, Stamp { wall, delta: DurationMs(STEP_MS) }, command));
+        let violations = check_invariants(&self.state);
+        assert!(violations.is_empty(), "{violations:#?}");
+    }
+
+    fn now(&self) -> Arc<Deployment> {
+        Arc::clone(self.state.deployments.first().expect("it is there").1)
+    }
+
+    fn made(&self) -> usize {
+        self.now().revisions.len()
+    }
+
+    fn set_alias(&mut self, version: u32) {
+        let (project, model) = model();
+        self.apply(Command::SetAlias(SetAlias {
+            project,
+            model,
+            alias: "champion".parse().expect("a name"),
+            version: Some(version.into()),
+            principal: "ann".into(),
+            override_reason: None,
+            expected_revision: None,
+        }));
+    }
+
+    fn roll_back(&mut self, to: Option<u32>) {
+        let deployment = self.now();
+        self.apply(Command::Rollback(Rollback {
+            project: deployment.project.clone(),
+            deployment: deployment.name.clone(),
+            to,
+            principal: "ann".into(),
+            reason: String::new(),
+        }));
+    }
+
+    /// A run's gate moves the alias, and the stage behind it deploys that.
+    fn promote(&mut self, version: u32) {
+        let at = self.state.clock.wall;
+        let model = self.state.models.get_mut(&model()).map(Arc::make_mut).expect("it is there");
+        let alias = model.aliases.values_mut().next().expect("it was set");
+        alias.version = version.into();
+        let by = "a gate".to_owned();
+        alias.moves.push(AliasMove { version: version.into(), at, by, by_hand: false });
+        let mut spec = revision(version, RevisionState::Starting, 0, 0).spec;
+        spec.alias = Some("champion".parse().expect("a name"));
+        let deployment = self.now();
+        self.apply(Command::Deploy(Box::new(Deploy {
+            project: deployment.project.clone(),
+            deployment: deployment.name.clone(),
+            spec,
+            task: None,
+        })));
+    }
+
+    /// A person wants something; the world may have changed meanwhile.
+    fn wish(&mut self) {
+        if self.draw(2) == 0 {
+            (self.broken, self.bad) = (self.draw_versions(), self.draw_versions());
+            self.has_room = self.draw(2) == 0;
+        }
+        let version = self.draw(VERSIONS) + 1;
+        match self.draw(5) {
+            0 => self.roll_back(None),
+            1 => {
+                let revision = self.draw(9) + 1;
+                self.roll_back(Some(revision));
+            }
+            2 => self.promote(version),
+            _ => self.set_alias(version),
+        }
+    }
+
+    /// Gateways say what they see, and the leader does what is due.
+    fn pass(&mut self) {
+        let deployment = self.now();
+        let mut commands = Vec::from_iter(follow(&self.state, &deployment));
+        for revision in deployment.revisions.iter().filter(|r| r.state.wants_replicas()) {
+            let version = revision.spec.model_version;
+            let is_starting = revision.state == RevisionState::Starting;
+            let ready = !self.broken.contains(&version);
+            let report = RevisionReport {
+                ready,
+                failed: is_starting && !ready,
+                rolled_back: !is_starting && self.bad.contains(&version),
+                ..said(revision.number)
+            };
+            say(&self.live, &deployment, report);
+            commands.extend(self.make_room(&deployment, revision).or_else(|| {
+                let now = self.state.clock.elapsed.0;
+                judge(&self.live, now, &self.state, &deployment, revision).0
+            }));
+        }
+        // Time passes also where nothing is due.
+        commands.push(Command::Place(Vec::new()));
+        commands.into_iter().for_each(|command| self.apply(command));
+    }
+
+    fn make_room(&self, deployment: &Deployment, revision: &Revision) -> Option<Command> {
+        let to = match revision.state {
+            RevisionState::Starting if deployment.serving.is_some() => RevisionStep::MakeRoom,
+            RevisionState::Warm => RevisionStep::Retire,
+            _ => return None,
+        };
+        let step = AdvanceRevision {
+            project: deployment.project.clone(),
+            deployment: deployment.name.clone(),
+            revision: revision.number,
+            to,
+            reason: String::new(),
+        };
+        (!self.has_room).then_some(Command::AdvanceRevision(step))
+    }
+
+    /// How many revisions are made while nobody wants anything new.
+    fn rest(&mut self) -> usize {
+        let before = self.made();
+        (0..LONG).for_each(|_| self.pass());
+        self.made() - before
+    }
+
+    fn serving(&self) -> Option<u64> {
+        let deployment = self.now();
+        Some(deployment.revision(deployment.serving?)?.spec.model_version)
+    }
+}
+
+fn model() -> (runyard_types::ProjectName, ModelName) {
+    (runyard_types::ProjectName::default_project(), "digits".parse().expect("a name"))
+}
+
+/// What serves is being left, and the alias has no better one to go back to: it stays where the person has put it.
+#[test]
+fn a_move_by_hand_is_tried_once_and_again_when_it_is_made_again() {
+    let mut play = Play::new(0);
+    for version in [1, 2] {
+        play.promote(version);
+        play.rest();
+    }
+    play.broken.insert(1);
+    play.roll_back(None);
+    assert_eq!((play.rest(), play.serving()), (0, Some(2)), "the first can't start any more");
+    for _ in 0..2 {
+        play.set_alias(1);
+        assert_eq!((play.rest(), play.serving()), (1, Some(2)));
+    }
+    play.broken.clear();
+    play.set_alias(1);
+    assert_eq!((play.rest(), play.serving()), (1, Some(1)));
+}
+
+#[test]
+fn a_deployment_comes_to_rest_when_nobody_wants_anything_new() {
+    for seed in 0..100 {
+        let mut play = Play::new(seed);
+        for wish in 0..12 {
+            play.wish();
+            // The next one may come while this one is carried out.
+            if play.draw(2) == 0 {
+                (0..play.draw(6)).for_each(|_| play.pass());
+            } else {
+                let made = (play.rest(), play.rest());
+                assert_eq!(made.1, 0, "seed {seed}, wish {wish}: {} before", made.0);
+            }
+        }
+    }
+}
+
+/// A gateway has said that a revision is well, or was rolled back, and the group has forgotten that one since.
+#[test]
+fn a44_what_was_said_of_a_forgotten_revision_is_not_taken_for_word_of_a_new_one() {
+    let mut play = Play::new(0);
+    play.state.version = STATE_VERSION;
+    play.promote(1);
+    play.rest();
+    let backup = play.state.clone();
+    play.promote(2);
+    play.bad.insert(2);
+    play.rest();
+    assert_eq!(play.serving(), Some(1), "the second was rolled back");
+
+    play.state = backup;
+    play.state.begin_anew(None);
+    play.promote(3);
+    let deployment = play.now();
+    let new = deployment.rolling().expect("it starts");
+    let now = play.state.clock.elapsed.0;
+    let due = judge(&play.live, now, &play.state, &deployment, new).0;
+    assert!(due.is_none(), "nobody has said anything of it: {due:?}");
+}

@@ -1,0 +1,538 @@
+//! The full desired set of a node, derived from the state.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::{Checkpoint, Collect, Stage, StageKind, WhenIdle};
+use runyard_proto::agent as wire;
+use runyard_state::State;
+use runyard_state::entity::{
+    Attempt, PythonEnvironment, ResolvedSource, RevisionSpec, RevisionState, Run, Task, Worker,
+    WorkerPhase,
+};
+use runyard_support::shortened;
+use runyard_types::{Cause, DurationMs, Launch, NodeName, Parent, STAGE_GRACE, WorkerKey};
+
+use crate::reports::convert;
+use crate::stage_spec;
+
+/// What of a stop's reason an agent is told.
+const REASON_BYTES_MAX: usize = 512;
+/// How long the rest of a gang has to end when one of its workers has failed: nothing that it still does is of use, and
+/// it is to be gone within five seconds.
+const FAILED_GANG_GRACE: DurationMs = DurationMs(3_000);
+/// What a worker's log may hold before its middle is cut.
+const LOG_QUOTA_BYTES: u64 = 1 << 30;
+
+/// All that a node should be doing at `index`.
+pub(crate) fn desired_set(
+    state: &State,
+    index: u64,
+    generation: u64,
+    name: &NodeName,
+) -> wire::DesiredSet {
+    let mut set = wire::DesiredSet { generation, index, ..Default::default() };
+    let Some(node) = state.nodes.get(name) else { return set };
+    for key in &node.workers {
+        let Some((task, attempt)) = state.attempt(&key.attempt) else { continue };
+        if let Some(stop) = &attempt.stop {
+            // Who leaves for another's sake may save a checkpoint first.
+            let rule = state.checkpoint_of(&key.attempt.task).filter(|_| stop.given_back);
+            let save_ms = rule.map_or(0, |rule| rule.grace.0);
+            let has_failed = stop.cause == Cause::Error && !stop.given_back;
+            let grace = match has_failed && attempt.workers.len() > 1 {
+                true => FAILED_GANG_GRACE,
+                false => STAGE_GRACE,
+            };
+            set.tombstones.push(wire::Tombstone {
+                project: key.attempt.task.project.to_string(),
+                key: key.to_string(),
+                reason: shortened(&stop.reason, REASON_BYTES_MAX),
+                index: stop.index,
+                grace_ms: save_ms.saturating_add(grace.0),
+                save_ms,
+            });
+        }
+        set.workers.extend(desired_worker(state, task, attempt, key));
+    }
+    for (key, stop) in &node.orphans {
+        let Some(stop) = stop else { continue };
+        set.tombstones.push(wire::Tombstone {
+            project: key.attempt.task.project.to_string(),
+            key: key.to_string(),
+            reason: shortened(&stop.reason, REASON_BYTES_MAX),
+            index: stop.index,
+            grace_ms: STAGE_GRACE.0,
+            save_ms: 0,
+        });
+    }
+    if !node.gateway.is_empty() {
+        let known = state.deployments.values().filter(|deployment| !deployment.is_removed());
+        set.routes = known.map(|deployment| route(state, deployment)).collect();
+    }
+    set
+}
+
+/// Keeps a set within what a message may have, `bytes_max`, by leaving out workers that the node was never told
+/// of: they come when others are gone. Those that it was told of, or that began, are always named. Answers with
+/// how many were left out; `told` is what the set names.
+pub(crate) fn bound(
+    set: &mut wire::DesiredSet,
+    told: &mut BTreeSet<(String, String)>,
+    bytes_max: usize,
+) -> usize {
+    use prost::Message as _;
+    let key = |worker: &wire::DesiredWorker| (worker.project.clone(), worker.key.clone());
+    let all = set.workers.len();
+    let mut bytes = set.encoded_len();
+    if bytes > bytes_max {
+        // The newest first; a worker's own bytes, its tag and length.
+        let mut kept = Vec::with_capacity(all);
+        for worker in std::mem::take(&mut set.workers).into_iter().rev() {
+            let new = !worker.started && !told.contains(&key(&worker));
+            if bytes > bytes_max && new {
+                bytes -= worker.encoded_len();
+            } else {
+                kept.push(worker);
+            }
+        }
+        kept.reverse();
+        set.workers = kept;
+    }
+    *told = set.workers.iter().map(key).collect();
+    all - set.workers.len()
+}
+
+/// A short form of the set: two sets with equal forms need not both be sent.
+pub(crate) fn fingerprint(set: &mut wire::DesiredSet) -> Vec<u8> {
+    use prost::Message as _;
+    let index = std::mem::take(&mut set.index);
+    let form = set.encode_to_vec();
+    set.index = index;
+    form
+}
+
+fn desired_worker(
+    state: &State,
+    task: &Task,
+    attempt: &Attempt,
+    key: &WorkerKey,
+) -> Option<wire::DesiredWorker> {
+    let worker = attempt.workers.get(key.rank as usize)?;
+    let first = attempt.workers.first()?;
+    let is_gang = attempt.workers.len() > 1;
+    let address = |worker: &Worker| {
+        let node = state.nodes.get(&worker.node).filter(|_| is_gang);
+        node.map_or("127.0.0.1", |node| node.reached_in(task.network.as_deref())).to_owned()
+    };
+    let spec = match &key.attempt.task.parent {
+        Parent::Stage { run, .. } => {
+            let run = state.run(&key.attempt.task.project, run)?;
+            stage_spec(run, task, attempt, key)?
+        }
+        Parent::Revision { deployment, revision } => {
+            let deployment = state.deployment(&key.attempt.task.project, deployment)?;
+            replica_spec(deployment, deployment.revision(*revision)?, task, attempt, key)
+        }
+    };
+    Some(wire::DesiredWorker {
+        project: key.attempt.task.project.to_string(),
+        key: key.to_string(),
+        spec: Some(spec),
+        go: attempt.go,
+        master_addr: address(first),
+        own_addr: if is_gang { address(worker) } else { String::new() },
+        master_port: u32::from(first.port),
+        started: worker.phase >= WorkerPhase::Running,
+        after: attempt
+            .after
+            .as_ref()
+            .map(|before| WorkerKey { attempt: before.clone(), rank: 0 }.to_string())
+            .unwrap_or_default(),
+    })
+}
+
+fn common(task: &Task, attempt: &Attempt, key: &WorkerKey) -> wire::WorkerSpec {
+    let devices = attempt
+        .workers
+        .get(key.rank as usize)
+        .map(|worker| worker.devices.clone())
+        .unwrap_or_default();
+    wire::WorkerSpec {
+        task: key.attempt.task.to_string(),
+        attempt: key.attempt.to_string(),
+        rank: key.rank,
+        nnodes: attempt.workers.len() as u32,
+        env: task.env.clone(),
+        resources: Some(convert::resources(&task.resources)),
+        devices,
+        grace_ms: STAGE_GRACE.0,
+        log_quota_bytes: LOG_QUOTA_BYTES,
+        fencing_token: attempt.fencing_token,
+        ..Default::default()
+    }
+}
+
+fn stage_spec(
+    run: &Run,
+    task: &Task,
+    attempt: &Attempt,
+    key: &WorkerKey,
+) -> Option<wire::WorkerSpec> {
+    let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+    if matches!(stage.kind, StageKind::Gate(_) | StageKind::Deploy(_)) {
+        return None;
+    }
+    let mut spec = common(task, attempt, key);
+    for (name, value) in stage_spec::visible_params(run, stage) {
+        spec.env.insert(runyard_pipeline::param_variable(&name), value);
+    }
+    for (axis, value) in task.values_in.iter() {
+        spec.env.insert(
+            format!("RUNYARD_MATRIX_{}", runyard_pipeline::variable_suffix(axis)),
+            value.to_owned(),
+        );
+    }
+    spec.run = run.name.to_string();
+    spec.stage = stage.name.to_string();
+    spec.per_gpu = stage.launch == Launch::PerGpu;
+    spec.command = stage_spec::command(run, stage);
+    if stage.launch == Launch::Torchrun {
+        spec.argv = stage_spec::by_torchrun(&spec.command);
+    }
+    spec.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
+    spec.python = stage_spec::python(stage);
+    spec.inputs = task
+        .inputs
+        .iter()
+        .filter_map(|input| {
+            let mut wired = wire::Input {
+                name: input.name.clone(),
+                at: input.at.clone().unwrap_or_default(),
+                folder: input.folder.clone().unwrap_or_default(),
+                ..Default::default()
+            };
+            match &input.source {
+                ResolvedSource::Tree(root) => wired.root = root.to_string(),
+                ResolvedSource::Mount { path, digest, found } => {
+                    wired.mount.clone_from(path);
+                    wired.mount_content = *digest;
+                    wired.mount_digest = found.map_or_else(String::new, |found| found.to_string());
+                }
+                ResolvedSource::Image(image) => {
+                    spec.image = image.to_string();
+                    return None;
+                }
+            }
+            Some(wired)
+        })
+        .collect();
+    let is_first = key.rank == 0;
+    spec.outputs = stage
+        .outputs
+        .iter()
+        .filter(|(_, output)| is_first || output.from == Collect::All)
+        .map(|(name, output)| wire::OutputSpec {
+            name: name.to_string(),
+            path: output.path.clone(),
+            kind: output.kind.clone(),
+        })
+        .collect();
+    if let Some(results) = &stage.results {
+        spec.results.clone_from(&results.files);
+    }
+    // An evaluation's are those of all workers, as each may have judged a part of the examples.
+    spec.collect_results = is_first || stage.kind == StageKind::Evaluation;
+    spec.secrets = stage.secrets.iter().map(ToString::to_string).collect();
+    spec.timeout_ms = stage.timeout.map_or(0, |timeout| timeout.0);
+    spec.lease_ms = stage.lease.map_or(0, |lease| lease.0);
+    spec.checkpoints = stage.checkpoint.as_ref().map(|rule| checkpoints(rule, task, attempt, key));
+    spec.idle = idle(stage).filter(|_| !spec.devices.is_empty());
+    spec.collect_outputs = is_first || !spec.outputs.is_empty();
+    Some(spec)
+}
+
+/// How long devices of the stage may be idle; `None`: for ever.
+fn idle(stage: &Stage) -> Option<wire::IdleRule> {
+    let rule = stage.idle.unwrap_or_default();
+    let below_permille = u32::from(rule.below_permille);
+    (rule.then != WhenIdle::Allow)
+        .then_some(wire::IdleRule { after_ms: rule.after.0, below_permille })
+}
+
+fn checkpoints(
+    rule: &Checkpoint,
+    task: &Task,
+    attempt: &Attempt,
+    key: &WorkerKey,
+) -> wire::Checkpoints {
+    let saves = rule.from == Collect::All || key.rank == 0;
+    let mut wired = wire::Checkpoints {
+        path: rule.path.clone(),
+        keep: if saves { rule.keep } else { 0 },
+        signal: rule.signal.as_str().to_owned(),
+        grace_ms: rule.grace.0,
+        ..Default::default()
+    };
+    let begun =
+        attempt.workers.get(key.rank as usize).is_some_and(|w| w.phase >= WorkerPhase::Running);
+    let from = attempt.progress.as_ref().and_then(|progress| progress.from.as_ref());
+    if let Some(from) = from.and_then(|from| task.checkpoint(from)).filter(|_| !begun) {
+        wired.step.clone_from(&from.step);
+        let others = from.parts.iter().filter(|(rank, _)| **rank != key.rank);
+        let parts = others.map(|(_, part)| part).chain(from.parts.get(&key.rank));
+        wired.roots = parts.map(|part| part.root.to_string()).collect();
+    }
+    wired
+}
+
+fn replica_spec(
+    deployment: &runyard_state::entity::Deployment,
+    revision: &runyard_state::entity::Revision,
+    task: &Task,
+    attempt: &Attempt,
+    key: &WorkerKey,
+) -> wire::WorkerSpec {
+    let RevisionSpec {
+        model,
+        model_version,
+        model_root,
+        code_root,
+        python,
+        image,
+        port,
+        command,
+        secrets,
+        drain,
+        ..
+    } = &revision.spec;
+    let mut spec = common(task, attempt, key);
+    spec.stage = deployment.name.to_string();
+    spec.command.clone_from(command);
+    spec.code_root = code_root.map(|root| root.to_string()).unwrap_or_default();
+    spec.python = python.as_ref().map(wire_python);
+    spec.image = image.as_ref().map(ToString::to_string).unwrap_or_default();
+    spec.secrets = secrets.keys().map(ToString::to_string).collect();
+    spec.grace_ms = drain.0.max(1_000);
+    spec.serve = Some(wire::Serve {
+        deployment: deployment.name.to_string(),
+        revision: revision.number,
+        replica: key.attempt.task.index.unwrap_or(0),
+        model: model.to_string(),
+        model_version: *model_version,
+        model_root: model_root.to_string(),
+        port: port.map_or(0, u32::from),
+    });
+    spec
+}
+
+pub(crate) fn wire_python(python: &PythonEnvironment) -> wire::Python {
+    wire::Python {
+        requirements: python.requirements.clone(),
+        version: python.version.clone(),
+        index: python.index.clone(),
+        requirements_path: python.requirements_path.clone(),
+        venv: python.venv.clone(),
+    }
+}
+
+/// What a gateway does for a deployment.
+fn route(state: &State, deployment: &runyard_state::entity::Deployment) -> wire::Route {
+    let serving = deployment.serving;
+    let revisions = deployment
+        .revisions
+        .iter()
+        .filter(|revision| revision.state.wants_replicas())
+        .map(|revision| {
+            let canary =
+                deployment.rolling().filter(|rolling| rolling.state == RevisionState::Canary);
+            let canary_share = canary.map_or(0, |canary| canary.spec.canary_permille);
+            let weight_permille = match revision.state {
+                RevisionState::Canary => revision.spec.canary_permille,
+                RevisionState::Serving => 1000 - canary_share.min(1000),
+                _ => 0,
+            };
+            // The watch of a revision that serves alone holds it against the one that served before: not
+            // against one that was rolled back for its errors.
+            let before = deployment.current().iter().rev().find(|other| {
+                other.number < revision.number && other.requests > 0 && other.state.has_served()
+            });
+            wire::RouteRevision {
+                number: revision.number,
+                weight_permille,
+                replicas: replicas(state, deployment, revision.number),
+                ready_path: revision.spec.ready_path.clone(),
+                ready_within_ms: revision.spec.ready_within.0,
+                warm_up: revision.spec.warm_up.clone().into_bytes().into(),
+                baseline_requests: before.map_or(0, |before| before.requests),
+                baseline_errors: before.map_or(0, |before| before.errors),
+            }
+        })
+        .collect();
+    wire::Route {
+        project: deployment.project.to_string(),
+        deployment: deployment.name.to_string(),
+        revisions,
+        latch: deployment.latch,
+        serving: deployment.fallback().unwrap_or(0),
+        drain_ms: serving
+            .and_then(|n| deployment.revision(n))
+            .map_or(0, |revision| revision.spec.drain.0),
+    }
+}
+
+fn replicas(
+    state: &State,
+    deployment: &runyard_state::entity::Deployment,
+    revision: u32,
+) -> Vec<wire::RouteReplica> {
+    state
+        .replicas(&deployment.project, &deployment.name, revision)
+        .filter_map(|task| {
+            let attempt = task
+                .attempts
+                .last()
+                .filter(|attempt| attempt.outcome.is_none() && attempt.stop.is_none())?;
+            let worker =
+                attempt.workers.first().filter(|worker| worker.phase == WorkerPhase::Running)?;
+            let node = state.nodes.get(&worker.node)?;
+            (worker.port != 0).then(|| wire::RouteReplica {
+                task: task.key.to_string(),
+                address: format!("{}:{}", node.address, worker.port),
+            })
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use prost::Message as _;
+    use runyard_state::entity::{Liveness, Node};
+    use runyard_state::{
+        Command, LoseAttempt, ReportWorkers, SetLiveness, StopAttempt, WorkerStep,
+    };
+    use runyard_test_state::Env;
+    use runyard_types::ProjectName;
+
+    use super::*;
+
+    const GANG: &str = "version: 1\nname: g\nstages:\n  a:\n    run: x\n    nodes: 2\n    network: ib0\n    outputs: { model: out, shards: { path: shards, from: all } }\n";
+
+    #[test]
+    fn workers_of_a_gang_are_told_what_they_publish_and_their_addresses_in_its_network() {
+        let mut env = Env::new();
+        let [first, second]: [NodeName; 2] = ["n1", "n2"].map(|name| name.parse().expect("a name"));
+        for (name, address) in [(&first, "10.1.0.1"), (&second, "10.1.0.2")] {
+            env.node(name.as_str(), &[]);
+            let mut node = Node::clone(&env.state.nodes[name]);
+            node.reach.networks.insert("ib0".into(), address.into());
+            env.state.nodes.insert_mut(name.clone(), Arc::new(node));
+        }
+        env.submit(GANG);
+        env.queue("g-1/a", Vec::new());
+        let attempt = env.place("g-1/a", &["n1", "n2"]);
+        let told = |env: &Env, node| desired_set(&env.state, 1, 1, node);
+        for (node, address, outputs) in
+            [(&first, "10.1.0.1", &["model", "shards"][..]), (&second, "10.1.0.2", &["shards"][..])]
+        {
+            let worker = told(&env, node).workers.remove(0);
+            assert_eq!(
+                (worker.master_addr.as_str(), worker.own_addr.as_str()),
+                ("10.1.0.1", address)
+            );
+            let spec = worker.spec.expect("it has one");
+            let names: Vec<&str> = spec.outputs.iter().map(|output| output.name.as_str()).collect();
+            assert_eq!((names.as_slice(), spec.collect_outputs), (outputs, true));
+        }
+
+        let stop = |cause| {
+            let (attempt, reason) = (attempt.clone(), "worker 0 ended".into());
+            Command::StopAttempt(StopAttempt { attempt, cause, reason, give_back: false })
+        };
+        for (cause, grace) in [(Cause::Error, FAILED_GANG_GRACE), (Cause::Cancelled, STAGE_GRACE)] {
+            env.ok(stop(cause));
+            assert_eq!(told(&env, &second).tombstones[0].grace_ms, grace.0, "{cause:?}");
+        }
+    }
+
+    #[test]
+    fn a16_no_request_goes_to_an_attempt_of_a_replica_that_another_has_replaced() {
+        let mut env = Env::new();
+        env.model();
+        let [first, second]: [NodeName; 2] = ["n1", "n2"].map(|name| name.parse().expect("a name"));
+        env.node("n1", &[]);
+        env.node("n2", &[]);
+        let number = env.deploy(0, None);
+        let start = |env: &mut Env, node: &NodeName, port| {
+            let attempt = env.place(&format!("digits@{number}/replica[0]"), &[node.as_str()]);
+            let key = WorkerKey { attempt: attempt.clone(), rank: 0 };
+            let items = vec![(key, WorkerStep::Running { port })];
+            env.ok(Command::ReportWorkers(ReportWorkers { node: node.clone(), items }));
+            attempt
+        };
+        let addresses = |env: &Env| {
+            let name = "digits".parse().expect("a name");
+            let deployment = env.state.deployment(&ProjectName::default_project(), &name);
+            let told = replicas(&env.state, deployment.expect("it is known"), number);
+            told.into_iter().map(|replica| replica.address).collect::<Vec<_>>()
+        };
+        let turn = |env: &mut Env, liveness| {
+            env.ok(Command::SetLiveness(SetLiveness { node: first.clone(), liveness }));
+        };
+        let attempt = start(&mut env, &first, 4_001);
+        assert_eq!(addresses(&env), ["127.0.0.1:4001"]);
+        turn(&mut env, Liveness::Unreachable);
+        turn(&mut env, Liveness::Lost);
+        env.ok(Command::LoseAttempt(LoseAttempt { attempt, reason: "n1 was lost".into() }));
+        start(&mut env, &second, 4_002);
+        // The first still runs there and answers.
+        turn(&mut env, Liveness::Ready);
+        assert_eq!(addresses(&env), ["127.0.0.1:4002"]);
+    }
+
+    fn worker(number: usize, started: bool) -> wire::DesiredWorker {
+        let spec = wire::WorkerSpec { command: "x".repeat(1_000), ..Default::default() };
+        wire::DesiredWorker {
+            project: "default".into(),
+            key: format!("many-1/a[{number:04}].1:0"),
+            spec: Some(spec),
+            started,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_set_of_thousands_of_workers_stays_within_a_message_and_leaves_out_only_what_is_new() {
+        const MAX: usize = 100_000;
+        let set = |numbers: std::ops::Range<usize>, started: usize| wire::DesiredSet {
+            workers: numbers.map(|number| worker(number, number < started)).collect(),
+            ..Default::default()
+        };
+        let mut told = BTreeSet::new();
+        let mut first = set(0..50, 0);
+        assert_eq!(bound(&mut first, &mut told, MAX), 0);
+        assert_eq!((first.workers.len(), told.len()), (50, 50));
+
+        let mut full = set(0..3_000, 0);
+        let out = bound(&mut full, &mut told, MAX);
+        assert!(out > 2_800 && full.workers.len() + out == 3_000, "{out}");
+        assert!(full.encoded_len() <= MAX, "{}", full.encoded_len());
+        let named = told.clone();
+        assert!((0..50).all(|n| named.contains(&("default".into(), worker(n, false).key))));
+
+        // Whatever came before in the order, those that were told of stay; what runs is always named.
+        let mut next = set(0..3_000, 0);
+        next.workers.rotate_left(1_000);
+        next.workers[2_500].started = true;
+        let running = next.workers[2_500].key.clone();
+        bound(&mut next, &mut told, MAX);
+        let keys: BTreeSet<_> = next.workers.iter().map(|w| w.key.clone()).collect();
+        assert!(named.iter().all(|(_, key)| keys.contains(key)), "one was left out");
+        assert!(keys.contains(&running));
+        // When they are gone, others come.
+        let mut later = set(2_000..2_050, 0);
+        assert_eq!(bound(&mut later, &mut told, MAX), 0);
+        assert_eq!(later.workers.len(), 50);
+    }
+}

@@ -1,0 +1,47 @@
+//! The leader's decisions: the commands that follow from the replicated state, from agents' reports and from the time.
+//!
+//! The decision functions do no I/O, never wait and read no clock of their own. The server's controllers and agent sessions
+//! call them and propose the result; `tests/simulation` runs the same functions, through the re-exports at the crate root.
+
+pub mod content_key;
+pub mod context;
+pub mod deploy;
+mod desired_set;
+pub mod expressions;
+mod gpu_samples;
+pub mod liveness;
+pub mod logs;
+pub mod membership;
+pub mod node_timeouts;
+pub mod permissions;
+pub mod promotion;
+pub mod push;
+pub mod reports;
+pub mod requeue;
+pub mod resolve;
+pub mod retention;
+pub mod scheduling;
+pub mod secrets;
+pub mod session;
+pub mod soft_state;
+pub mod stage_spec;
+pub mod upgrade;
+
+pub use context::Leader;
+pub use deploy::{ReadText, deploy};
+pub use liveness::{forget, monitor, unapplied_reports};
+pub use logs::{closable, missing, sealed};
+pub use membership::{allows_two, replaced_peers};
+pub use promotion::promotion;
+pub use push::Pushed;
+pub use reports::convert::hello;
+pub use reports::ingest::{TakenIn, ingest_reports, note_revisions, releases};
+pub use reports::orphans::{news as orphans_news, note as note_orphans};
+pub use requeue::Pass;
+pub use resolve::{Outlook, outlook, variables};
+pub use retention::{Kept, Leaving, leaving};
+pub use scheduling::placement::place;
+pub use secrets::delivery::secrets_for;
+pub use secrets::store::set_secret;
+pub use session::admit;
+pub use soft_state::{Abilities, Live};

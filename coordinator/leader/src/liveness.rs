@@ -1,0 +1,425 @@
+//! Decides which nodes are unreachable or lost, and what happens to their attempts.
+
+use runyard_proto::agent::Phase;
+use runyard_state::entity::{Liveness, Node, WorkerPhase};
+use runyard_state::{Command, LoseAttempt, SetLiveness, State, StopAttempt};
+use runyard_types::{Cause, DurationMs, NodeName, Parent, WorkerKey};
+
+use crate::node_timeouts::NodeTimeouts;
+use crate::reports::{checkpoints, idle, ingest};
+use crate::scheduling::{drain, gangs, maintenance};
+use crate::soft_state::{Live, RevisionKey};
+use crate::upgrade;
+
+/// Time after which a node is unreachable if its connection was reset and no new session followed.
+pub const RESET_MS: u64 = 1_600;
+/// A node that was heard so lately is back.
+const BACK_MS: u64 = 2_000;
+/// Attempts at least this old are waited for longer.
+const OLD_ATTEMPT_MS: u64 = 3_600_000;
+const OLD_LOST_AFTER_MS: u64 = 1_800_000;
+/// How long the workers of a gang may take to be prepared.
+const GANG_MS_MAX: u64 = 1_800_000;
+/// The newest revisions of a deployment whose gateways' figures are kept though they are over.
+const REVISIONS_SHOWN: u32 = 8;
+
+/// What follows from who is heard and who is not, and from what has taken too long at `now` of the state's summed clock.
+pub fn monitor(live: &Live, state: &State, now: DurationMs) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for node in state.nodes.values() {
+        commands.extend(judge(live, now, node));
+        if node.liveness == Liveness::Lost {
+            // What this leader has not heard of, it may have missed before it led.
+            let heard = live.silence(&node.name);
+            let silent_ms = heard.map_or_else(|| live.age_ms(), |heard| heard.silent_ms);
+            commands.extend(lose(state, live.timeouts(), now, node, silent_ms));
+        }
+    }
+    commands.extend(maintenance::turn(state, now));
+    commands.extend(drain::evict(live, state, now));
+    commands.extend(late_gangs(state, now));
+    commands.extend(upgrade::advance(live, state, now));
+    commands.extend(gangs::regather(state, now));
+    commands
+}
+
+/// Lets go of what nobody asks for any more.
+pub fn forget(live: &Live, state: &State) {
+    // An attempt that this view does not know yet may be newer than it: its reports stay.
+    live.retain_workers(|key| {
+        state.unsettled.contains(&key.attempt) || state.attempt(&key.attempt).is_none()
+    });
+    live.retain_revisions(|key| is_looked_at(state, key));
+}
+
+/// Whether what gateways say of a revision is still asked for: it takes part, or is among the newest that are
+/// shown with their figures.
+fn is_looked_at(state: &State, (project, name, number): &RevisionKey) -> bool {
+    let Some(deployment) = state.deployment(project, name) else { return false };
+    // It may be newer than this view.
+    let Some(revision) = deployment.revision(*number) else {
+        return deployment.revisions.last().is_none_or(|last| last.number < *number);
+    };
+    let newest = deployment.revisions.last().map_or(0, |last| last.number);
+    revision.state.wants_replicas() || number.saturating_add(REVISIONS_SHOWN) > newest
+}
+
+/// Gangs whose workers were not all prepared in time: those that are hold their devices for nothing.
+fn late_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> + '_ {
+    state.unsettled.iter().filter_map(move |key| {
+        let (_, attempt) = state.attempt(key)?;
+        let waits = attempt.outcome.is_none()
+            && !attempt.go
+            && attempt.after.is_none()
+            && attempt.stop.is_none();
+        let late = attempt.had_room(state.clock, now).0 > GANG_MS_MAX;
+        (waits && late).then(|| {
+            let reason = format!("its gang was not prepared within {} min", GANG_MS_MAX / 60_000);
+            Command::StopAttempt(StopAttempt {
+                attempt: key.clone(),
+                cause: Cause::Error,
+                reason,
+                give_back: false,
+            })
+        })
+    })
+}
+
+/// Workers whose reports did not come into the state, as when a proposal was refused for want of room, with their nodes. Agents
+/// report a change once, so it is to be taken in again.
+pub fn unapplied_reports<'a>(live: &Live, state: &'a State) -> Vec<(&'a NodeName, WorkerKey)> {
+    let mut untold = Vec::new();
+    for key in state.unsettled.iter() {
+        let Some((_, attempt)) = state.attempt(key) else { continue };
+        for (rank, worker) in attempt.workers.iter().enumerate() {
+            let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
+            let Some(report) = live.worker(&worker_key) else { continue };
+            let ended = report.phase >= Phase::Finished as i32 && attempt.outcome.is_none();
+            let gone =
+                report.phase == Phase::Released as i32 && worker.phase != WorkerPhase::Released;
+            let step = worker.wedged.is_none() && ingest::step(&report, worker.phase).is_some();
+            let struck =
+                !report.struck.is_empty() && attempt.outcome.is_none() && attempt.stop.is_none();
+            let saved = checkpoints::has_news(state, &worker_key, attempt, &report);
+            let idle = idle::follows(state, &worker_key, attempt, &report).is_some();
+            if ended || gone || step || struck || saved || idle {
+                untold.push((&worker.node, worker_key));
+            }
+        }
+    }
+    untold
+}
+
+fn judge(live: &Live, now: DurationMs, node: &Node) -> Option<Command> {
+    let timeouts = live.timeouts();
+    let since = now.0.saturating_sub(node.liveness_since.0);
+    let set =
+        |liveness| Some(Command::SetLiveness(SetLiveness { node: node.name.clone(), liveness }));
+    match node.liveness {
+        Liveness::Joined => None,
+        Liveness::Ready => {
+            // A node that a new leader has not heard yet gets a full period from the leader's start.
+            let silent = match live.silence(&node.name) {
+                Some(heard) => {
+                    heard.silent_ms >= timeouts.unreachable_ms()
+                        || heard.reset_ms.is_some_and(|ms| ms >= RESET_MS)
+                }
+                None => live.age_ms() >= timeouts.unreachable_ms(),
+            };
+            silent.then(|| set(Liveness::Unreachable)).flatten()
+        }
+        Liveness::Unreachable => {
+            let back = live.session(&node.name).is_some()
+                && live.silence(&node.name).is_some_and(|heard| heard.silent_ms < BACK_MS);
+            match (back, since >= timeouts.lost_ms()) {
+                (true, _) => set(Liveness::Ready),
+                (false, true) => set(Liveness::Lost),
+                (false, false) => None,
+            }
+        }
+        // Only a new session brings it back.
+        Liveness::Lost => None,
+    }
+}
+
+/// Lets others take the place of attempts whose time on a lost node is over. `silent_ms`: for how long this leader is
+/// certain to have confirmed no heartbeat of the node.
+fn lose(
+    state: &State,
+    timeouts: NodeTimeouts,
+    now: DurationMs,
+    node: &Node,
+    silent_ms: u64,
+) -> Vec<Command> {
+    let unheard = unreachable_for(node, timeouts, now);
+    let is_over = |key: &&WorkerKey| match state.lease_of(&key.attempt.task) {
+        // Also one that has ended: something of it may live. The state alone does not tell when the node was last
+        // heard: a heartbeat may be confirmed while the word that there are none is being written.
+        Some(lease) => {
+            let is_noted = state.attempt(&key.attempt).is_none_or(|(_, one)| one.lease_over);
+            !is_noted && unheard.min(silent_ms) >= lease.0
+        }
+        None => {
+            !state.replaceable.contains_key(&key.attempt.task)
+                && lost_after(state, timeouts, key).is_some_and(|limit| unheard >= limit)
+        }
+    };
+    node.workers
+        .iter()
+        .filter(is_over)
+        .map(|key| {
+            let reason =
+                format!("node {} was lost: not heard for {} s", node.name, unheard / 1_000);
+            Command::LoseAttempt(LoseAttempt { attempt: key.attempt.clone(), reason })
+        })
+        .collect()
+}
+
+/// Since when a node is not heard, and when another may take the place of a worker's attempt there, both as wall
+/// time: if it lives, and if the node does not return before.
+pub fn replaceable_at(
+    state: &State,
+    timeouts: NodeTimeouts,
+    node: &Node,
+    key: &WorkerKey,
+) -> Option<(u64, u64)> {
+    let unheard = match node.liveness {
+        Liveness::Unreachable | Liveness::Lost => {
+            unreachable_for(node, timeouts, state.clock.elapsed)
+        }
+        Liveness::Joined | Liveness::Ready => return None,
+    };
+    let since = state.clock.wall.0.saturating_sub(unheard);
+    // A node is lost before its attempts are.
+    let limit = lost_after(state, timeouts, key)?.max(timeouts.lost_ms());
+    Some((since, since.saturating_add(limit)))
+}
+
+/// Milliseconds since an unreachable or lost node became unreachable.
+fn unreachable_for(node: &Node, timeouts: NodeTimeouts, now: DurationMs) -> u64 {
+    let in_liveness = now.0.saturating_sub(node.liveness_since.0);
+    if node.liveness != Liveness::Lost {
+        return in_liveness;
+    }
+    // A leader with a shorter timeout may have marked the node lost, so never count more than the state has recorded.
+    let recorded = node.silent_since.map_or(u64::MAX, |since| now.0.saturating_sub(since.0));
+    in_liveness.saturating_add(timeouts.lost_ms()).min(recorded)
+}
+
+/// How long the worker's attempt is waited for, if it lives.
+fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<u64> {
+    let (task, attempt) = state.attempt(&key.attempt)?;
+    if attempt.outcome.is_some() || attempt.number != task.newest() {
+        return None;
+    }
+    let set = match &key.attempt.task.parent {
+        Parent::Stage { run, .. } => state
+            .run(&key.attempt.task.project, run)
+            .and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
+            .and_then(|stage| stage.lease.or(stage.lost_after)),
+        Parent::Revision { .. } => None,
+    };
+    let age = attempt.had_room(state.clock, state.clock.elapsed).0;
+    let default = if age < OLD_ATTEMPT_MS { timeouts.lost_ms() } else { OLD_LOST_AFTER_MS };
+    Some(set.map_or(default, |limit| limit.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{ReportWorkers, STATE_VERSION, SetVersion, WorkerStep};
+    use runyard_test_state::Env;
+
+    use super::*;
+
+    const UNREACHABLE_MS: u64 = NodeTimeouts::DEFAULT.unreachable_ms();
+    const LOST_MS: u64 = NodeTimeouts::DEFAULT.lost_ms();
+
+    fn timeouts(unreachable_ms: u64, lost_ms: u64) -> NodeTimeouts {
+        NodeTimeouts::new(Some(DurationMs(unreachable_ms)), Some(DurationMs(lost_ms)))
+            .expect("valid timeouts")
+    }
+
+    /// Returns a cluster whose only node, `n1`, runs one attempt of a stage with the given YAML.
+    fn running(stage: &str) -> Env {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit(&format!("version: 1\nname: t\nstages: {{ a: {stage} }}\n"));
+        env.queue("t-1/a", Vec::new());
+        env.place("t-1/a", &["n1"]);
+        env
+    }
+
+    /// Applies the decisions of a leader that has had no heartbeat for `silent_ms`. Returns the liveness of `n1`, and
+    /// whether its attempt was given up.
+    fn decide(env: &mut Env, timeouts: NodeTimeouts, silent_ms: u64) -> (Liveness, bool) {
+        let live = Live::by(move || silent_ms).with_timeouts(timeouts);
+        let commands = monitor(&live, &env.state, env.state.clock.elapsed);
+        let gave_up = commands.iter().any(|command| matches!(command, Command::LoseAttempt(_)));
+        for command in commands {
+            env.ok(command);
+        }
+        (env.state.nodes[&"n1".parse::<NodeName>().expect("a name")].liveness, gave_up)
+    }
+
+    /// Advances a silent node to the moment at which it is marked lost.
+    fn run_until_lost(env: &mut Env, timeouts: NodeTimeouts) {
+        let silent_ms = timeouts.unreachable_ms();
+        assert_eq!(decide(env, timeouts, silent_ms - 1), (Liveness::Ready, false));
+        assert_eq!(decide(env, timeouts, silent_ms), (Liveness::Unreachable, false));
+        env.pass(timeouts.lost_ms() - 1);
+        assert_eq!(decide(env, timeouts, u64::MAX), (Liveness::Unreachable, false));
+        env.pass(1);
+        assert_eq!(decide(env, timeouts, u64::MAX), (Liveness::Lost, false));
+    }
+
+    #[test]
+    fn configured_timeouts_decide_when_a_node_and_its_attempts_are_lost() {
+        for timeouts in [timeouts(5_000, 7_000), NodeTimeouts::DEFAULT, timeouts(60_000, 7_200_000)]
+        {
+            let mut env = running("{ run: 'true' }");
+            run_until_lost(&mut env, timeouts);
+            assert_eq!(decide(&mut env, timeouts, u64::MAX), (Liveness::Lost, true));
+        }
+    }
+
+    #[test]
+    fn f22_short_timeouts_do_not_shorten_a_lease() {
+        let short = timeouts(5_000, 5_000);
+        let mut env = running("{ run: 'true', exclusive: true, lease: 1m }");
+        run_until_lost(&mut env, short);
+        env.pass(54_999);
+        assert_eq!(decide(&mut env, short, u64::MAX), (Liveness::Lost, false));
+        env.pass(1);
+        assert_eq!(decide(&mut env, short, u64::MAX), (Liveness::Lost, true));
+    }
+
+    #[test]
+    fn a_new_leader_with_a_longer_timeout_does_not_give_up_attempts_early() {
+        for stage in
+            ["{ run: 'true', lost-after: 1m }", "{ run: 'true', exclusive: true, lease: 1m }"]
+        {
+            let mut env = running(stage);
+            run_until_lost(&mut env, timeouts(5_000, 5_000));
+            env.pass(54_000);
+            assert!(!decide(&mut env, NodeTimeouts::DEFAULT, u64::MAX).1, "{stage}");
+            env.pass(1_000);
+            assert!(decide(&mut env, NodeTimeouts::DEFAULT, u64::MAX).1, "{stage}");
+        }
+    }
+
+    #[test]
+    fn f22_a_lease_is_waited_for_by_the_states_clock_and_by_the_leaders_own() {
+        let mut env = Env::new();
+        let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };
+        env.ok(Command::SetVersion(raise));
+        env.node("n1", &[]);
+        env.submit(
+            "version: 1\nname: db\nstages:\n  a: { run: 'true', exclusive: true, lease: 5m }\n",
+        );
+        env.queue("db-1/a", Vec::new());
+        let attempt = env.place("db-1/a", &["n1"]);
+        let node: NodeName = "n1".parse().expect("a name");
+        for (liveness, ms) in [(Liveness::Unreachable, LOST_MS), (Liveness::Lost, 0)] {
+            env.ok(Command::SetLiveness(SetLiveness { node: node.clone(), liveness }));
+            env.pass(ms);
+        }
+        let lost = |env: &Env, silent_ms| {
+            lose(
+                &env.state,
+                NodeTimeouts::DEFAULT,
+                env.state.clock.elapsed,
+                &env.state.nodes[&node],
+                silent_ms,
+            )
+        };
+        assert_eq!(lost(&env, u64::MAX), [], "two minutes are not the lease");
+        env.pass(300_000 - LOST_MS);
+        assert_eq!(lost(&env, 299_999), [], "a heartbeat was confirmed since");
+        let over = lost(&env, 300_000);
+        let [Command::LoseAttempt(lose)] = over.as_slice() else { panic!("{over:?}") };
+        assert_eq!(lose.attempt, attempt);
+        env.ok(over[0].clone());
+        assert_eq!(lost(&env, 300_000), [], "said once");
+    }
+
+    #[test]
+    fn f27_an_attempt_is_waited_for_two_minutes_and_one_over_an_hour_old_for_thirty() {
+        for (old_ms, limit_ms) in
+            [(OLD_ATTEMPT_MS - 2 * LOST_MS, LOST_MS), (OLD_ATTEMPT_MS, OLD_LOST_AFTER_MS)]
+        {
+            let mut env = Env::new();
+            env.state.version = STATE_VERSION;
+            env.node("n1", &[]);
+            env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
+            env.queue("t-1/a", Vec::new());
+            let attempt = env.place("t-1/a", &["n1"]);
+            env.pass(old_ms);
+            let node: NodeName = "n1".parse().expect("a name");
+            for (liveness, ms) in [(Liveness::Unreachable, LOST_MS), (Liveness::Lost, 0)] {
+                env.ok(Command::SetLiveness(SetLiveness { node: node.clone(), liveness }));
+                env.pass(ms);
+            }
+            let lost = |env: &Env| {
+                lose(
+                    &env.state,
+                    NodeTimeouts::DEFAULT,
+                    env.state.clock.elapsed,
+                    &env.state.nodes[&node],
+                    u64::MAX,
+                )
+            };
+            // A node is lost after two minutes itself.
+            if let Some(more_ms) = (limit_ms - LOST_MS).checked_sub(1) {
+                env.pass(more_ms);
+                assert_eq!(lost(&env), [], "{old_ms} ms old");
+                env.pass(1);
+            }
+            let over = lost(&env);
+            let [Command::LoseAttempt(lose)] = over.as_slice() else { panic!("{over:?}") };
+            assert_eq!(lose.attempt, attempt);
+        }
+    }
+
+    #[test]
+    fn f12_whoever_says_hello_is_not_missed_before_its_session_is_open() {
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        let node = &env.state.nodes[&"n1".parse::<NodeName>().expect("a name")];
+        let live = Live::by(|| 10 * UNREACHABLE_MS);
+        let judged = || judge(&live, env.state.clock.elapsed, node);
+        assert!(judged().is_some(), "it was never heard");
+        live.record_hello(&node.name);
+        assert_eq!(judged(), None);
+    }
+
+    #[test]
+    fn f43_a_gang_that_is_not_prepared_in_time_is_stopped() {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.node("n2", &[]);
+        env.submit(
+            "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2 }\n  b: { run: 'true' }\n",
+        );
+        env.queue("gang-1/a", Vec::new());
+        env.queue("gang-1/b", Vec::new());
+        let gang = env.place("gang-1/a", &["n1", "n2"]);
+        env.place("gang-1/b", &["n1"]);
+        // This machine's clock is months ahead of the state's: that is no reason.
+        assert_eq!(late_gangs(&env.state, env.state.clock.elapsed).count(), 0);
+        env.pass(GANG_MS_MAX);
+        // Only the gang waits for anybody.
+        let late: Vec<_> = late_gangs(&env.state, env.state.clock.elapsed).collect();
+        let [Command::StopAttempt(stop)] = late.as_slice() else { panic!("{late:?}") };
+        assert_eq!((&stop.attempt, stop.cause), (&gang, Cause::Error));
+        assert!(stop.reason.contains("not prepared within 30 min"), "{}", stop.reason);
+        for (rank, node) in [(0, "n1"), (1, "n2")] {
+            let key = WorkerKey { attempt: gang.clone(), rank };
+            let node = node.parse().expect("a name");
+            let items = vec![(key, WorkerStep::Prepared { port: 0 })];
+            env.ok(Command::ReportWorkers(ReportWorkers { node, items }));
+        }
+        assert_eq!(late_gangs(&env.state, env.state.clock.elapsed).count(), 0, "it goes");
+    }
+}

@@ -1,0 +1,24 @@
+//! Decides which alias a passed gate moves.
+
+use runyard_pipeline::Gate;
+use runyard_state::entity::Run;
+use runyard_state::{Promotion, State};
+
+/// What a pass of the gate moves.
+pub fn promotion(state: &State, run: &Run, gate: &Gate) -> Result<Option<Promotion>, String> {
+    let Some(promote) = &gate.promote else { return Ok(None) };
+    let from = state
+        .stage_tasks(&run.project, &run.name, &promote.stage)
+        .next()
+        .ok_or_else(|| format!("promote: stage {} has no task", promote.stage))?;
+    let output =
+        from.result.outputs.get(promote.output.as_str()).ok_or_else(|| {
+            format!("promote: {} has left no output `{}`", from.key, promote.output)
+        })?;
+    Ok(Some(Promotion {
+        model: promote.model.clone(),
+        alias: promote.alias.clone(),
+        from: from.key.clone(),
+        root: output.root,
+    }))
+}

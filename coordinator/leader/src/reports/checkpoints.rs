@@ -1,0 +1,295 @@
+//! What agents say of checkpoints.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_blobs::StoreError;
+use runyard_blobs::tree::check_name;
+use runyard_proto::agent::{SavedCheckpoint, WorkerReport};
+use runyard_state::entity::{Attempt, Checkpoint};
+use runyard_state::{Command, LoseCheckpoint, SaveCheckpoint, State, StopAttempt};
+use runyard_types::{AttemptKey, Cause, Digest, TimestampMs, WorkerKey};
+
+use super::size_limits;
+use crate::context::Leader;
+
+/// Adds what follows for the state from a report on a worker of an attempt that lives. False: there may be more, but the
+/// store can't say now, and the liveness monitor asks again.
+pub(super) fn told(
+    ctx: &impl Leader,
+    state: &State,
+    key: &WorkerKey,
+    attempt: &Attempt,
+    report: &WorkerReport,
+    commands: &mut Vec<Command>,
+) -> bool {
+    if attempt.outcome.is_some() {
+        return true;
+    }
+    if is_lost(attempt, report) {
+        let (attempt, why) = (key.attempt.clone(), &report.lost_checkpoint);
+        commands.push(match has_begin(ctx, state, &attempt) {
+            Ok(false) => {
+                let reason = size_limits::reason(why);
+                Command::LoseCheckpoint(LoseCheckpoint { attempt, reason })
+            }
+            // Its host read it wrongly. That is an error there, like others; the next attempt begins from the same.
+            Ok(true) => Command::StopAttempt(StopAttempt {
+                attempt,
+                cause: Cause::Error,
+                reason: size_limits::reason(&format!("{why}; it is whole in the store")),
+                give_back: false,
+            }),
+            Err(error) => {
+                let error = &error as &dyn std::error::Error;
+                tracing::warn!(worker = %key, error, "what it begins from cannot be looked up");
+                return false;
+            }
+        });
+    }
+    for saved in report.checkpoints.iter().filter(|saved| is_news(state, key, attempt, saved)) {
+        let Ok(root) = Digest::parse(&saved.root) else { continue };
+        match ctx.has_tree(&key.attempt.task.project, root) {
+            Ok(true) => commands.push(Command::SaveCheckpoint(SaveCheckpoint {
+                worker: key.clone(),
+                step: saved.step.clone(),
+                saved_at: TimestampMs(saved.saved_ms),
+                root,
+                bytes: saved.bytes,
+            })),
+            // The agent says more than it did.
+            Ok(false) => {
+                tracing::debug!(worker = %key, step = saved.step, "not whole in the store")
+            }
+            Err(error) => {
+                let passes = error.is_passing();
+                let error = &error as &dyn std::error::Error;
+                tracing::warn!(worker = %key, step = saved.step, error, "it cannot be looked up");
+                if passes {
+                    return false;
+                }
+            }
+        }
+    }
+    true
+}
+
+/// The same of all other workers of a gang that ends by this one: what they said last may still be on its way.
+pub(super) fn told_by_others(
+    ctx: &impl Leader,
+    state: &State,
+    key: &WorkerKey,
+    attempt: &Attempt,
+    commands: &mut Vec<Command>,
+) -> bool {
+    (0..attempt.workers.len() as u32).filter(|rank| *rank != key.rank).all(|rank| {
+        let other = WorkerKey { attempt: key.attempt.clone(), rank };
+        let report = ctx.live().worker(&other);
+        report.is_none_or(|report| told(ctx, state, &other, attempt, &report, commands))
+    })
+}
+
+/// Whether a report says something of checkpoints that is not in the state yet.
+pub(crate) fn has_news(
+    state: &State,
+    key: &WorkerKey,
+    attempt: &Attempt,
+    report: &WorkerReport,
+) -> bool {
+    let has_new = || report.checkpoints.iter().any(|saved| is_news(state, key, attempt, saved));
+    attempt.outcome.is_none() && (is_lost(attempt, report) || has_new())
+}
+
+/// Whether the store has all that an attempt begins from. Bytes that it finds damaged when an agent asks for them are
+/// missing since. An error: it can't say now.
+fn has_begin(ctx: &impl Leader, state: &State, key: &AttemptKey) -> Result<bool, StoreError> {
+    let begin = state
+        .attempt(key)
+        .and_then(|(task, attempt)| task.checkpoint(attempt.progress.as_ref()?.from.as_ref()?));
+    let Some(begin) = begin else { return Ok(false) };
+    for part in begin.parts.values() {
+        match ctx.has_tree(&key.task.project, part.root) {
+            Ok(true) => {}
+            Err(error) if error.is_passing() => return Err(error),
+            Ok(false) | Err(_) => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+fn is_lost(attempt: &Attempt, report: &WorkerReport) -> bool {
+    let begins = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
+    !report.lost_checkpoint.is_empty() && begins && attempt.stop.is_none()
+}
+
+/// Older than what is kept is none: it was let go for newer ones. Of a gang's, the parts come in any order, each once. One
+/// whose name leads elsewhere is none either: an agent has made it up, and that of the next attempt would clear that place.
+fn is_news(state: &State, key: &WorkerKey, attempt: &Attempt, saved: &SavedCheckpoint) -> bool {
+    if check_name(&saved.step).is_err() {
+        return false;
+    }
+    let Some(progress) = &attempt.progress else { return true };
+    let mut same = progress.saved.iter().filter(|one| one.step == saved.step);
+    if state.checkpoint_parts(&key.attempt.task, attempt) > 1 {
+        if let Some(begun) = same.next() {
+            return !begun.parts.contains_key(&key.rank);
+        }
+        if progress.is_crowded(TimestampMs(saved.saved_ms)) {
+            return false;
+        }
+    } else if same.any(|one| has_part(one, key.rank, saved)) {
+        return false;
+    }
+    let oldest = progress.saved.iter().find(|one| one.whole).map_or(0, |one| one.saved_at.0);
+    saved.saved_ms >= oldest
+}
+
+fn has_part(checkpoint: &Checkpoint, rank: u32, saved: &SavedCheckpoint) -> bool {
+    checkpoint.parts.get(&rank).is_some_and(|part| part.root.to_string() == saved.root)
+}
+
+/// Why a gang's checkpoints are not what its user takes them for; `reports` are those of all its workers. What is wrong
+/// with those of one worker, its agent says.
+pub fn complaint(
+    state: &State,
+    key: &AttemptKey,
+    attempt: &Attempt,
+    reports: &[WorkerReport],
+) -> Option<String> {
+    if state.checkpoint_parts(&key.task, attempt) < 2 {
+        return None;
+    }
+    let progress = attempt.progress.as_ref()?;
+    let is_other = |rank: u32, saved: &SavedCheckpoint| {
+        let known = progress.saved.iter().find(|one| one.step == saved.step);
+        known.is_some_and(|one| one.parts.contains_key(&rank) && !has_part(one, rank, saved))
+    };
+    let again = reports
+        .iter()
+        .zip(0..)
+        .find_map(|(report, rank)| report.checkpoints.iter().find(|saved| is_other(rank, saved)));
+    if let Some(again) = again {
+        return Some(format!(
+            "checkpoint `{}` was saved again, and only the first one of that name is kept: each of a gang's needs a name of its own, unless its first worker saves alone (`from: first`)",
+            again.step
+        ));
+    }
+    never_whole(attempt, reports).filter(|_| progress.last.is_none())
+}
+
+/// Several checkpoints, and none that all workers have. With one, the others may be about to save their parts.
+fn never_whole(attempt: &Attempt, reports: &[WorkerReport]) -> Option<String> {
+    let mut told = BTreeSet::new();
+    for (rank, report) in reports.iter().enumerate() {
+        told.extend(report.checkpoints.iter().map(|saved| (saved.step.as_str(), rank)));
+    }
+    let mut parts: BTreeMap<&str, usize> = BTreeMap::new();
+    for (step, _) in told {
+        *parts.entry(step).or_default() += 1;
+    }
+    let (step, most) = parts.iter().max_by_key(|(_, count)| **count)?;
+    let ranks = attempt.workers.len();
+    (parts.len() > 1 && *most < ranks).then(|| {
+        size_limits::reason(&format!(
+            "no checkpoint can be gone on from: `{step}` was saved by {most} of {ranks} workers. All save their parts under one name, unless the first one saves alone (`from: first`)"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::STATE_VERSION;
+    use runyard_test_state::Env;
+
+    use super::*;
+
+    const GANG: &str =
+        "version: 1\nname: g\nstages: { a: { run: x, nodes: 2, checkpoint: { keep: 1 } } }\n";
+
+    fn saved(rank: u32, step: &str, saved_ms: u64) -> SavedCheckpoint {
+        let root = Digest::of(format!("{rank} {step}").as_bytes()).to_string();
+        SavedCheckpoint { step: step.into(), root, bytes: 1, saved_ms }
+    }
+
+    fn save(env: &mut Env, worker: WorkerKey, one: &SavedCheckpoint) {
+        env.ok(Command::SaveCheckpoint(SaveCheckpoint {
+            worker,
+            step: one.step.clone(),
+            saved_at: TimestampMs(one.saved_ms),
+            root: Digest::parse(&one.root).expect("a digest"),
+            bytes: 1,
+        }));
+    }
+
+    /// A gang of two that has its places.
+    fn gang() -> (Env, AttemptKey) {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.node("n2", &[]);
+        env.submit(GANG);
+        env.queue("g-1/a", Vec::new());
+        let attempt = env.place("g-1/a", &["n1", "n2"]);
+        (env, attempt)
+    }
+
+    #[test]
+    fn f43_a_part_of_a_checkpoint_is_news_whoever_was_earlier_and_what_was_let_go_is_none() {
+        let (mut env, attempt) = gang();
+        let worker = |rank| WorkerKey { attempt: attempt.clone(), rank };
+        let is_news = |env: &Env, rank, saved: &SavedCheckpoint| {
+            let (_, attempt) = env.state.attempt(&attempt).expect("it was placed");
+            is_news(&env.state, &worker(rank), attempt, saved)
+        };
+        for (rank, one) in [
+            (0, saved(0, "a", 100)),
+            (1, saved(1, "a", 90)),
+            (0, saved(0, "b", 200)),
+            (1, saved(1, "b", 190)),
+        ] {
+            assert!(is_news(&env, rank, &one), "{one:?} of worker {rank}");
+            save(&mut env, worker(rank), &one);
+            assert!(!is_news(&env, rank, &one), "{one:?} of worker {rank} is known");
+        }
+        assert!(!is_news(&env, 0, &saved(0, "a", 100)), "one is kept");
+    }
+
+    #[test]
+    fn f43_a_gang_that_saves_under_one_name_again_is_told_so() {
+        let (mut env, attempt) = gang();
+        let mut reports = [WorkerReport::default(), WorkerReport::default()];
+        for (report, rank) in reports.iter_mut().zip(0..) {
+            let one = saved(rank, "last.pt", 100);
+            save(&mut env, WorkerKey { attempt: attempt.clone(), rank }, &one);
+            report.checkpoints.push(one);
+        }
+        let (_, known) = env.state.attempt(&attempt).expect("it was placed");
+        assert_eq!(complaint(&env.state, &attempt, known, &reports), None);
+        let root = Digest::of(b"another").to_string();
+        let again = SavedCheckpoint { root, ..saved(1, "last.pt", 200) };
+        let worker = WorkerKey { attempt: attempt.clone(), rank: 1 };
+        assert!(!is_news(&env.state, &worker, known, &again), "it would be refused for ever");
+        reports[1].checkpoints.push(again);
+        let said = complaint(&env.state, &attempt, known, &reports).expect("a word to its user");
+        assert!(said.contains("`last.pt`") && said.contains("from: first"), "{said}");
+    }
+
+    #[test]
+    fn a_gang_of_which_one_worker_saves_is_told_that_nothing_can_be_gone_on_from() {
+        let (mut env, attempt) = gang();
+        let mut reports = [WorkerReport::default(), WorkerReport::default()];
+        let said = |env: &Env, reports: &[WorkerReport]| {
+            let (_, known) = env.state.attempt(&attempt).expect("it was placed");
+            complaint(&env.state, &attempt, known, reports)
+        };
+        for (step, saved_ms) in [("a", 100), ("b", 200)] {
+            assert_eq!(said(&env, &reports), None, "the other one may be slower");
+            let one = saved(0, step, saved_ms);
+            save(&mut env, WorkerKey { attempt: attempt.clone(), rank: 0 }, &one);
+            reports[0].checkpoints.push(one);
+        }
+        let why = said(&env, &reports).expect("a word to its user");
+        assert!(why.contains("1 of 2 workers") && why.contains("from: first"), "{why}");
+        reports[1].checkpoints.push(saved(1, "a", 300));
+        assert_eq!(said(&env, &reports), None);
+    }
+}

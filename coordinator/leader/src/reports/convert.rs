@@ -1,0 +1,166 @@
+//! Between the wire's messages and the state's types.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use runyard_proto::{agent as wire, v1};
+use runyard_state::entity::{OutputRoot, Reach, TaskResult};
+use runyard_state::{NodeHello, State};
+use runyard_types::{
+    ByteSize, Cause, CpuMilli, Digest, DurationMs, ExitReport, NodeName, Outcome, ProjectName,
+    Resources, TimestampMs, WorkerKey,
+};
+use tonic::Status;
+
+use super::{devices, size_limits};
+
+pub fn worker_key(project: &str, key: &str) -> Result<WorkerKey, Status> {
+    let project = ProjectName::new(project).map_err(|e| Status::invalid_argument(e.to_string()))?;
+    WorkerKey::parse(&project, key).map_err(|e| Status::invalid_argument(e.to_string()))
+}
+
+pub(crate) fn resources(resources: &Resources) -> v1::Resources {
+    v1::Resources {
+        gpu_count: resources.gpu.count,
+        gpu_models: resources.gpu.models.clone(),
+        gpu_memory_bytes_min: resources.gpu.memory.min.map_or(0, ByteSize::get),
+        gpu_memory_bytes_max: resources.gpu.memory.max.map_or(0, ByteSize::get),
+        cpu_milli: resources.cpu.get(),
+        memory_bytes: resources.memory.get(),
+    }
+}
+
+/// The hello's inventory as a command. `seen_at`: where it came from, if that is known.
+///
+/// # Errors
+/// It names what can't be.
+pub fn hello(
+    state: &State,
+    node: NodeName,
+    hello: &wire::Hello,
+    seen_at: Option<IpAddr>,
+) -> Result<NodeHello, Status> {
+    let inventory = hello.inventory.clone().unwrap_or_default();
+    let reach = match state.knows_ways_between_nodes() {
+        true => reach(state, &node, &inventory, seen_at),
+        false => Reach::default(),
+    };
+    let workers = hello
+        .workers
+        .iter()
+        .filter_map(|report| worker_key(&report.project, &report.key).ok())
+        .collect();
+    Ok(NodeHello {
+        name: node,
+        boot_id: hello.boot_id.clone(),
+        session_counter: hello.session_counter,
+        version: hello.version.clone(),
+        cpu: CpuMilli(inventory.cpu_milli),
+        memory: ByteSize(inventory.memory_bytes),
+        devices: devices::named(state, &inventory.devices),
+        labels: inventory.labels,
+        networks: inventory.networks,
+        isolation: inventory.isolation,
+        address: inventory.address,
+        gateway: inventory.gateway,
+        reach,
+        platform: inventory.platform,
+        mounts: inventory.mounts,
+        containers: match state.runs_containers() {
+            true => size_limits::reason(&inventory.containers),
+            false => String::new(),
+        },
+        until: (inventory.until_ms > 0 && state.knows_ends_of_nodes())
+            .then_some(TimestampMs(inventory.until_ms)),
+        // One that is malformed could not be tolerated: the agent has checked them.
+        taints: match state.has_taints() {
+            true => inventory.taints.iter().filter_map(|taint| taint.parse().ok()).collect(),
+            false => Default::default(),
+        },
+        chains: hello.chains,
+        trouble: hello.health.as_ref().and_then(trouble),
+        workers,
+    })
+}
+
+/// How other nodes reach one, beside the address that it told.
+fn reach(
+    state: &State,
+    node: &NodeName,
+    inventory: &wire::Inventory,
+    seen_at: Option<IpAddr>,
+) -> Reach {
+    let own: Vec<(&str, IpAddr)> = inventory
+        .interfaces
+        .iter()
+        .filter_map(|one| Some((one.name.as_str(), one.address.parse().ok()?)))
+        .collect();
+    let has = |address: IpAddr| own.iter().any(|(_, known)| *known == address);
+    let bound = state.nodes.get(node).map_or(&[][..], |known| known.binding.networks.as_slice());
+    let mut networks = BTreeMap::new();
+    for (name, address) in &own {
+        if inventory.networks.iter().chain(bound).any(|network| network == name) {
+            networks.entry((*name).to_owned()).or_insert_with(|| address.to_string());
+        }
+    }
+    // Who was told another address by its user is reached there.
+    let told_own = inventory.address.parse().is_ok_and(has);
+    let behind = seen_at.filter(|address| told_own && !has(*address));
+    Reach { networks, behind: behind.map(|address| address.to_string()) }
+}
+
+/// Why nothing new should run on the node; `None` if all is well.
+pub fn trouble(health: &wire::NodeHealth) -> Option<String> {
+    (!health.trouble.is_empty()).then(|| size_limits::reason(&health.trouble))
+}
+
+pub(crate) fn exit(exit: &wire::Exit, log_end: u64) -> ExitReport {
+    ExitReport {
+        code: exit.code,
+        signal: exit.signal,
+        oom: exit.oom,
+        memory_peak: ByteSize(exit.memory_peak_bytes),
+        cpu: DurationMs(exit.cpu_ms),
+        started_at: TimestampMs(exit.started_ms),
+        ended_at: TimestampMs(exit.ended_ms),
+        log_end,
+    }
+}
+
+pub(crate) fn outcome(result: &wire::Result) -> Outcome {
+    if result.succeeded {
+        return Outcome::Succeeded;
+    }
+    let cause = match result.cause.as_str() {
+        "failure" => Cause::Failure,
+        "cancelled" => Cause::Cancelled,
+        _ => Cause::Error,
+    };
+    Outcome::Ended { cause, reason: result.reason.clone() }
+}
+
+pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Status> {
+    let outputs = report
+        .outputs
+        .iter()
+        .map(|output| {
+            let root =
+                Digest::parse(&output.root).map_err(|e| Status::invalid_argument(e.to_string()))?;
+            let root = OutputRoot {
+                root,
+                kind: output.kind.clone(),
+                bytes: output.bytes,
+                files: output.files,
+            };
+            Ok((output.name.clone(), root))
+        })
+        .collect::<Result<_, Status>>()?;
+    Ok(TaskResult {
+        outputs,
+        metrics: report.metrics.clone(),
+        values: report.values.clone(),
+        summary: report.summary.clone(),
+        warning: size_limits::reason(&report.warning),
+        mounts_unsure: report.mounts_unsure.iter().cloned().collect(),
+    })
+}

@@ -1,0 +1,98 @@
+//! Converts and limits the device lists that agents report.
+
+use runyard_proto::agent::WorkerReport;
+use runyard_proto::v1::Device;
+use runyard_state::State;
+use runyard_state::entity::{DeviceUse, NodeDevice};
+use runyard_types::{ByteSize, DeviceVersions, DurationMs};
+
+use super::size_limits;
+
+/// Devices of a worker, and parts of its time, of which an attempt keeps what it made of them.
+const DEVICES_MAX: usize = 64;
+const PARTS_MAX: usize = 64;
+
+/// The devices of a hello or a report, as the state takes them.
+pub fn named(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
+    let one = |device: &Device| {
+        let is_well = device.health.is_empty() || device.health == "ok";
+        let mut unhealthy = (!is_well).then(|| size_limits::reason(&device.health));
+        let mut busy = (!device.busy.is_empty()).then(|| size_limits::reason(&device.busy));
+        if !state.hears_devices() {
+            unhealthy = unhealthy.or(busy.take().map(|user| format!("busy ({user})")));
+        }
+        NodeDevice {
+            index: device.index,
+            uuid: device.uuid.clone(),
+            model: device.model.clone(),
+            memory: ByteSize(device.memory_bytes),
+            simulated: device.simulated,
+            unhealthy,
+            busy,
+            sign: Some(&device.sign)
+                .filter(|sign| !sign.is_empty() && state.hears_devices())
+                .map(|sign| size_limits::reason(sign)),
+            versions: if state.hears_devices() { versions(device) } else { Default::default() },
+        }
+    };
+    // A device whose instances are offered in its place does not count beside them.
+    let counts = |device: &&Device| {
+        device.uuid.is_empty() || devices.iter().all(|other| other.slice_of != device.uuid)
+    };
+    devices.iter().filter(counts).map(one).collect()
+}
+
+/// What a device and its driver can do. What is no version is not known.
+fn versions(device: &Device) -> DeviceVersions {
+    DeviceVersions {
+        driver: device.driver.parse().ok(),
+        cuda: device.cuda.parse().ok(),
+        compute_capability: device.compute_capability.parse().ok(),
+    }
+}
+
+/// What the workers of an attempt made of their devices, as they told with their ends.
+pub(super) fn used(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
+    if !state.hears_devices() {
+        return Vec::new();
+    }
+    let uses = (0..).zip(reports).flat_map(|(rank, report)| {
+        report.used.iter().take(DEVICES_MAX).map(move |one| (rank, one))
+    });
+    let part = |ratio: f64, of: f64| (ratio.clamp(0.0, 1.0) * of).round();
+    let noted = uses.map(|(rank, one)| DeviceUse {
+        rank,
+        uuid: size_limits::reason(&one.device),
+        time: DurationMs(one.time_ms),
+        unread: DurationMs(one.unread_ms),
+        busy_permille: one.utilization_ratio.map(|ratio| part(ratio, 1_000.0) as u16),
+        parts_percent: one
+            .utilization_parts
+            .iter()
+            .take(PARTS_MAX)
+            .map(|ratio| ratio.is_finite().then(|| part(*ratio, 100.0) as u8))
+            .collect(),
+        memory_peak: one.memory_peak_bytes.map(ByteSize),
+        energy_joules: one.energy_joules.map(|joules| joules.max(0.0) as u64),
+        slowed: one.slowed_ms.map(DurationMs),
+    });
+    noted.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_whose_instances_are_offered_does_not_count_beside_them() {
+        let device = |uuid: &str, slice_of: &str| Device {
+            uuid: uuid.into(),
+            slice_of: slice_of.into(),
+            ..Device::default()
+        };
+        let all = [device("GPU-1", ""), device("MIG-1", "GPU-1"), device("GPU-2", "")];
+        let named = named(&State::default(), &all);
+        let uuids: Vec<&str> = named.iter().map(|device| device.uuid.as_str()).collect();
+        assert_eq!(uuids, ["MIG-1", "GPU-2"]);
+    }
+}

@@ -1,0 +1,175 @@
+//! How an attempt ends, by what its workers tell of their ends.
+
+use runyard_proto::agent::{Phase, WorkerReport};
+use runyard_state::entity::{
+    Attempt, ResolvedInput, ResolvedSource, TaskResult, Worker, WorkerPhase,
+};
+use runyard_state::{FinishAttempt, State, StopAttempt};
+use runyard_types::{AttemptKey, Cause, Outcome, WorkerKey};
+
+use super::outputs::{Left, NotTaken, gather};
+use super::{checkpoints, convert, devices, size_limits};
+use crate::context::Leader;
+
+/// What follows from the end of a worker.
+pub(super) enum Finish {
+    Now(Box<FinishAttempt>),
+    StopOthers(StopAttempt),
+    /// The store cannot say now whether its outputs are whole.
+    Later,
+}
+
+/// The end of an attempt, once every worker has one; a gang's is the first failing worker's in time.
+pub(super) fn finish(
+    ctx: &impl Leader,
+    state: &State,
+    key: &WorkerKey,
+    attempt: &Attempt,
+) -> Option<Finish> {
+    let reports: Vec<Option<WorkerReport>> = (0..attempt.workers.len() as u32)
+        .map(|rank| ctx.live().worker(&WorkerKey { attempt: key.attempt.clone(), rank }))
+        .map(|report| {
+            report
+                .filter(|report| report.phase >= Phase::Finished as i32 && report.result.is_some())
+        })
+        .collect();
+    let failed = reports
+        .iter()
+        .flatten()
+        .filter(|report| report.result.as_ref().is_some_and(|result| !result.succeeded))
+        // The others fail by what befell the device of one, often before that one ends. A worker that was stopped
+        // because another failed is not the cause, whatever the hosts' clocks say; one without an exit is ours to blame.
+        .min_by_key(|report| {
+            let stopped = report.result.as_ref().is_some_and(|result| result.cause == "cancelled");
+            let ended_ms = report.exit.as_ref().map_or(0, |exit| exit.ended_ms);
+            (report.struck.is_empty(), stopped, ended_ms)
+        });
+    if reports.iter().any(Option::is_none) {
+        let failed = failed?;
+        let reason = failed.result.as_ref().map(|result| result.reason.clone()).unwrap_or_default();
+        return attempt.stop.is_none().then(|| {
+            Finish::StopOthers(StopAttempt {
+                attempt: key.attempt.clone(),
+                cause: Cause::Error,
+                reason: size_limits::reason(&format!("worker {} ended: {reason}", failed.key)),
+                give_back: false,
+            })
+        });
+    }
+    let failed_key = failed.map(|report| report.key.clone());
+    let all: Vec<WorkerReport> = reports.into_iter().flatten().collect();
+    let decisive = all
+        .iter()
+        .find(|report| Some(&report.key) == failed_key.as_ref())
+        .or_else(|| all.first())?;
+    let mut outcome = match convert::outcome(decisive.result.as_ref()?) {
+        // It was asked to stop because others had ended: by what befell its device.
+        Outcome::Ended { cause: Cause::Cancelled, .. } if !decisive.struck.is_empty() => {
+            Outcome::Ended { cause: Cause::Error, reason: decisive.struck.clone() }
+        }
+        told => told,
+    };
+    let (mut result, left) = merge(&all).unwrap_or_else(|reason| {
+        outcome = Outcome::Ended { cause: Cause::Failure, reason };
+        Default::default()
+    });
+    if outcome == Outcome::Succeeded {
+        match gather(ctx, state, &key.attempt.task, left) {
+            Ok(outputs) => result.outputs = outputs,
+            Err(NotTaken::Ends(end)) => outcome = end,
+            // Nobody waits for them, and its devices are wanted back.
+            Err(NotTaken::Later(_)) if is_cancelled(attempt) => {
+                outcome = Outcome::Ended { cause: Cause::Cancelled, reason: String::new() };
+            }
+            Err(NotTaken::Later(error)) => {
+                tracing::error!(
+                    attempt = %key.attempt, error = &error as &dyn std::error::Error,
+                    "its outputs cannot be looked up; trying again"
+                );
+                return Some(Finish::Later);
+            }
+        }
+    }
+    if let Some(complaint) = checkpoints::complaint(state, &key.attempt, attempt, &all) {
+        result.warning = match result.warning.as_str() {
+            "" => complaint,
+            other => format!("{other}; {complaint}"),
+        };
+    }
+    // Somebody asked it to end: that is why it did, whatever its exit status says.
+    if let (Some(stop), Outcome::Ended { cause, reason }) = (&attempt.stop, &mut outcome)
+        && (all.len() == 1 || *cause == Cause::Cancelled)
+    {
+        *cause = stop.cause;
+        reason.clone_from(&stop.reason);
+    }
+    size_limits::bound(&mut outcome, &mut result);
+    Some(Finish::Now(Box::new(FinishAttempt {
+        attempt: key.attempt.clone(),
+        outcome,
+        exit: decisive.exit.as_ref().map(|exit| convert::exit(exit, decisive.log_end)),
+        decisive: all.iter().position(|report| report.key == decisive.key).map(|rank| rank as u32),
+        result,
+        log_ends: all
+            .iter()
+            .zip(&attempt.workers)
+            .map(|(one, worker)| log_end(one, worker))
+            .collect(),
+        used: devices::used(state, &all),
+    })))
+}
+
+/// Without an exit the shim is lost and the log's end unknown: its agent closes it explicitly. Who never began has no log, and its
+/// agent may have said so long before the rest of the gang ended.
+fn log_end(report: &WorkerReport, worker: &Worker) -> u64 {
+    let has_begun = worker.phase >= WorkerPhase::Running || report.started_ms > 0;
+    if has_begun && report.exit.is_none() { u64::MAX } else { report.log_end }
+}
+
+/// The results of all workers in one, and beside it what they left for its outputs.
+fn merge(reports: &[WorkerReport]) -> Result<(TaskResult, Left), String> {
+    let (mut all, mut left) = (TaskResult::default(), Left::new());
+    for (rank, report) in reports.iter().enumerate() {
+        let part = convert::task_result(report).map_err(|status| status.message().to_owned())?;
+        for (name, output) in part.outputs {
+            left.entry(name).or_default().push((rank, output));
+        }
+        for (name, value) in part.metrics {
+            all.metrics.entry(name).or_insert(value);
+        }
+        for (name, value) in part.values {
+            all.values.entry(name).or_insert(value);
+        }
+        if all.summary.is_empty() {
+            all.summary = part.summary;
+        }
+        if all.warning.is_empty() {
+            all.warning = part.warning;
+        }
+        all.mounts_unsure.extend(part.mounts_unsure);
+    }
+    Ok((all, left))
+}
+
+/// Whether whoever asked it to end wants nothing of it any more.
+pub(super) fn is_cancelled(attempt: &Attempt) -> bool {
+    attempt.stop.as_ref().is_some_and(|stop| stop.cause == Cause::Cancelled)
+}
+
+/// Whether an attempt read of its mounts what its content key says, on each of its nodes. An agent of an earlier
+/// version doesn't tell.
+pub(super) fn mounts_held(ctx: &impl Leader, state: &State, key: &AttemptKey) -> bool {
+    let Some((task, attempt)) = state.attempt(key) else { return false };
+    let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
+    if !task.inputs.iter().any(is_mount) {
+        return true;
+    }
+    let held = (0..attempt.workers.len() as u32).all(|rank| {
+        let worker = WorkerKey { attempt: key.clone(), rank };
+        ctx.live().worker(&worker).is_some_and(|report| report.mounts_held)
+    });
+    if !held && task.content_key.is_some() {
+        tracing::info!(attempt = %key, "its result is not cached: its mounts did not hold what was found there before");
+    }
+    held
+}

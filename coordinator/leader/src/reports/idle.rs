@@ -1,0 +1,105 @@
+//! Workers that leave devices idle for longer than their stage allows. Their agents say which; what follows is the
+//! stage's rule.
+
+use runyard_pipeline::{Idle, WhenIdle};
+use runyard_proto::agent::{Phase, WorkerReport};
+use runyard_state::entity::{Attempt, WorkerPhase};
+use runyard_state::{Command, ReportWorkers, State, StopAttempt, WorkerStep};
+use runyard_types::{Cause, TaskKey, WorkerKey};
+
+use super::size_limits;
+
+/// What follows from a report, if it says something new of that.
+pub(crate) fn follows(
+    state: &State,
+    key: &WorkerKey,
+    attempt: &Attempt,
+    report: &WorkerReport,
+) -> Option<Command> {
+    let worker = attempt.workers.get(key.rank as usize)?;
+    let runs = worker.phase == WorkerPhase::Running && report.phase == Phase::Running as i32;
+    let is_news = worker.idle.is_some() == report.idle.is_empty();
+    let is_wanted = attempt.outcome.is_none() && attempt.stop.is_none();
+    if !(state.hears_devices() && runs && is_news && is_wanted) {
+        return None;
+    }
+    let reason = size_limits::reason(&report.idle);
+    let rule = rule(state, &key.attempt.task).unwrap_or_default();
+    if rule.then == WhenIdle::Stop && !reason.is_empty() {
+        return Some(Command::StopAttempt(StopAttempt {
+            attempt: key.attempt.clone(),
+            cause: Cause::Failure,
+            reason: format!("it left devices idle, and `idle` of its stage is `stop`: {reason}"),
+            give_back: false,
+        }));
+    }
+    let items = vec![(key.clone(), WorkerStep::Idle { reason })];
+    Some(Command::ReportWorkers(ReportWorkers { node: worker.node.clone(), items }))
+}
+
+fn rule(state: &State, key: &TaskKey) -> Option<Idle> {
+    let run = state.run(&key.project, key.run()?)?;
+    run.pipeline.stage(state.tasks.get(key)?.stage.as_ref()?.as_str())?.idle
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::STATE_VERSION;
+    use runyard_test_state::Env;
+    use runyard_types::AttemptKey;
+
+    use super::*;
+
+    /// An attempt that runs, of a stage with this rule.
+    fn running(idle: &str) -> (Env, AttemptKey) {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.devices("n1", 1);
+        env.submit(&format!(
+            "version: 1\nname: t\nstages: {{ a: {{ run: x, resources: {{ gpu: 1 }}, idle: {idle} }} }}\n"
+        ));
+        env.queue("t-1/a", Vec::new());
+        let attempt = env.place_on("t-1/a", "n1:0");
+        for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
+            let items = vec![(WorkerKey { attempt: attempt.clone(), rank: 0 }, step)];
+            let node = "n1".parse().expect("a name");
+            env.ok(Command::ReportWorkers(ReportWorkers { node, items }));
+        }
+        (env, attempt)
+    }
+
+    fn after(env: &Env, attempt: &AttemptKey, idle: &str) -> Option<Command> {
+        let report = WorkerReport {
+            phase: Phase::Running as i32,
+            idle: idle.into(),
+            ..WorkerReport::default()
+        };
+        let (_, known) = env.state.attempt(attempt).expect("it was placed");
+        follows(&env.state, &WorkerKey { attempt: attempt.clone(), rank: 0 }, known, &report)
+    }
+
+    #[test]
+    fn a_worker_with_idle_devices_is_warned_of_once_and_again_when_that_is_over() {
+        let (mut env, attempt) = running("warn");
+        assert_eq!(after(&env, &attempt, ""), None);
+        env.ok(after(&env, &attempt, "GPU 0 was hardly busy").expect("news"));
+        let idle =
+            |env: &Env| env.state.attempt(&attempt).expect("it runs").1.workers[0].idle.clone();
+        assert_eq!(idle(&env).as_deref(), Some("GPU 0 was hardly busy"));
+        assert_eq!(after(&env, &attempt, "GPU 0 was hardly busy for longer"), None);
+        env.ok(after(&env, &attempt, "").expect("it is over"));
+        assert_eq!(idle(&env), None);
+    }
+
+    #[test]
+    fn a_stage_that_says_so_is_stopped_as_a_failure() {
+        let (mut env, attempt) = running("stop");
+        let stop = after(&env, &attempt, "GPU 0 was hardly busy").expect("news");
+        env.ok(stop);
+        let stop = env.state.attempt(&attempt).expect("it runs").1.stop.clone().expect("asked to");
+        assert_eq!((stop.cause, stop.given_back), (Cause::Failure, false));
+        assert!(stop.reason.ends_with("GPU 0 was hardly busy"), "{}", stop.reason);
+        assert_eq!(after(&env, &attempt, "GPU 0 was hardly busy"), None, "it was asked already");
+    }
+}

@@ -1,0 +1,381 @@
+//! Turns a batch of worker and revision reports into commands.
+
+use std::collections::BTreeSet;
+
+use runyard_proto::agent::{Phase, RevisionReport, WorkerReport};
+use runyard_replication::View;
+use runyard_state::entity::{Attempt, WorkerPhase};
+use runyard_state::{
+    CHAIN_MAX, Command, ReportWorkers, Seal, SealChannel, State, StopAttempt, WorkerStep,
+};
+use runyard_types::{AttemptKey, Cause, NodeName, Outcome, WorkerKey};
+
+use super::finish::{Finish, finish, is_cancelled, mounts_held};
+use super::{checkpoints, convert, idle, size_limits};
+use crate::context::Leader;
+use crate::session;
+use crate::soft_state::Live;
+
+/// Notes what the gateway of a node says of revisions.
+pub fn note_revisions(live: &Live, node: &NodeName, reports: Vec<RevisionReport>) {
+    for report in reports {
+        if let Some(key) = session::revision_key(&report) {
+            live.set_revision(node, key, report);
+        }
+    }
+}
+
+/// What follows from what a node tells of its workers.
+#[derive(Debug, Default)]
+pub struct TakenIn {
+    /// To be proposed together.
+    pub commands: Vec<Command>,
+    /// Attempts that end by them; then their [`releases`] are due.
+    pub finished: Vec<AttemptKey>,
+    /// Of these, what later runs may use again.
+    pub reusable: Vec<AttemptKey>,
+}
+
+/// Takes in what `node` tells of its workers.
+pub fn ingest_reports(
+    ctx: &impl Leader,
+    view: &View,
+    node: &NodeName,
+    reports: Vec<WorkerReport>,
+) -> TakenIn {
+    let TakenIn { mut commands, mut finished, mut reusable } = TakenIn::default();
+    // Released by these reports.
+    let mut gone = BTreeSet::new();
+    for (key, report) in in_turn(&view.state, node, reports) {
+        if report.phase == Phase::Released as i32 {
+            ctx.live().drop_orphan(node, &key);
+        }
+        let Some((attempt, worker)) = view.state.worker(&key) else {
+            let (project, run) = (&key.attempt.task.project, key.attempt.task.run());
+            // Its node had said that all of an archived run is gone: it is about to say so again.
+            let was_released = run.is_some_and(|run| view.state.is_archived(project, run));
+            if report.phase != Phase::Released as i32 && !was_released {
+                ctx.live().add_orphan(node, key);
+            }
+            continue;
+        };
+        if worker.node != *node {
+            tracing::warn!(%node, worker = %key, owner = %worker.node, "a report on another node's worker was refused");
+            // As a group that began anew meets it: the attempt was placed again elsewhere, and this one runs on.
+            if report.phase != Phase::Released as i32 {
+                ctx.live().add_orphan(node, key);
+            }
+            continue;
+        }
+        ctx.live().grant(node, &key.attempt.task.project);
+        ctx.live().set_worker(key.clone(), report.clone());
+        // It ran, so those before it are gone; their own last words come in the same breath, or soon. The
+        // liveness monitor takes it in then.
+        if attempt.after.is_some() && has_run(&report) && !has_room(&view.state, attempt, &gone) {
+            continue;
+        }
+        let mut steps = Vec::new();
+        if let Some(step) = step(&report, worker.phase) {
+            steps.push((key.clone(), step));
+        }
+        // It can't go on, whatever it says of itself.
+        let struck = !report.struck.is_empty() && report.phase < Phase::Finished as i32;
+        if struck && attempt.outcome.is_none() && attempt.stop.is_none() {
+            commands.push(Command::StopAttempt(StopAttempt {
+                attempt: key.attempt.clone(),
+                cause: Cause::Error,
+                reason: size_limits::reason(&report.struck),
+                give_back: false,
+            }));
+        }
+        commands.extend(idle::follows(&view.state, &key, attempt, &report));
+        let all_told = checkpoints::told(ctx, &view.state, &key, attempt, &report, &mut commands);
+        if report.phase >= Phase::Finished as i32 && attempt.outcome.is_none() {
+            // Short work began and ended between two reports.
+            let began = report.exit.is_some() && worker.phase < WorkerPhase::Running;
+            if began && (attempt.go || attempt.after.is_some()) {
+                let items = vec![(key.clone(), WorkerStep::Running { port: 0 })];
+                commands.push(Command::ReportWorkers(ReportWorkers { node: node.clone(), items }));
+            }
+            match finish(ctx, &view.state, &key, attempt) {
+                Some(Finish::Now(finish)) => {
+                    let state = &view.state;
+                    let others =
+                        checkpoints::told_by_others(ctx, state, &key, attempt, &mut commands);
+                    // Once it has ended it takes no more checkpoints. Where another may go on from them, the liveness
+                    // monitor takes this report in again.
+                    let is_last = finish.outcome == Outcome::Succeeded || is_cancelled(attempt);
+                    if !(all_told && others || is_last) {
+                        continue;
+                    }
+                    let succeeded = finish.outcome == Outcome::Succeeded;
+                    if succeeded && mounts_held(ctx, &view.state, &key.attempt) {
+                        reusable.push(finish.attempt.clone());
+                    }
+                    finished.push(finish.attempt.clone());
+                    // The result goes before the release, in the same entry.
+                    commands.push(Command::FinishAttempt(finish));
+                }
+                Some(Finish::StopOthers(stop)) => commands.push(Command::StopAttempt(stop)),
+                // Nor is it released: the liveness monitor takes this report in again.
+                Some(Finish::Later) => continue,
+                None => {}
+            }
+        }
+        if report.phase == Phase::Released as i32 && worker.phase != WorkerPhase::Released {
+            // A worker of a gang that is gone keeps its result in memory until the others have theirs.
+            let waits = attempt.outcome.is_none()
+                && attempt.workers.len() > 1
+                && !finished.contains(&key.attempt);
+            if !waits {
+                gone.insert(key.attempt.clone());
+                steps.extend(release_all(ctx.live(), node, &key, attempt));
+            }
+        }
+        // An attempt that was given up ended without its log's end: a log that is all sealed is complete now.
+        let silent =
+            report.exit.is_some() && !worker.log.complete && report.log_end == worker.log.to;
+        // One that was closed before its worker began, which was then given up unheard, is open still.
+        let belied = report.exit.is_some()
+            && worker.phase != WorkerPhase::Released
+            && (worker.log.complete && report.log_end > worker.log.to);
+        let given_up = report.phase == Phase::Released as i32 && attempt.outcome.is_some();
+        if given_up && (silent || belied) {
+            commands.push(Command::Seal(Seal {
+                node: node.clone(),
+                worker: key.clone(),
+                channel: SealChannel::Log,
+                from: worker.log.to,
+                to: worker.log.to,
+                manifest: None,
+                complete: silent,
+            }));
+        }
+        if !steps.is_empty() {
+            commands
+                .push(Command::ReportWorkers(ReportWorkers { node: node.clone(), items: steps }));
+        }
+    }
+    TakenIn { commands, finished, reusable }
+}
+
+/// The reports by their workers, those before that others wait for: these may run by then.
+fn in_turn(
+    state: &State,
+    node: &NodeName,
+    reports: Vec<WorkerReport>,
+) -> Vec<(WorkerKey, WorkerReport)> {
+    let keyed = reports.into_iter().filter_map(|report| {
+        // One strange worker, as a restored group meets them, must not cost the others their reports.
+        match convert::worker_key(&report.project, &report.key) {
+            Ok(key) => Some((key, report)),
+            Err(_) => {
+                tracing::warn!(%node, worker = report.key, "a report names no worker");
+                None
+            }
+        }
+    });
+    let mut keyed: Vec<_> = keyed.collect();
+    keyed.sort_by_cached_key(|(key, _)| {
+        let before = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
+        std::iter::successors(before(&key.attempt), before).take(CHAIN_MAX + 1).count()
+    });
+    keyed
+}
+
+fn has_run(report: &WorkerReport) -> bool {
+    let runs = [Phase::Running as i32, Phase::Publishing as i32].contains(&report.phase);
+    runs || report.exit.is_some()
+}
+
+/// Whether all that had, or waited for, the room that an attempt waits for will be `gone`.
+fn has_room(state: &State, attempt: &Attempt, gone: &BTreeSet<AttemptKey>) -> bool {
+    let before = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
+    std::iter::successors(attempt.after.clone(), before)
+        .take(CHAIN_MAX + 1)
+        .all(|before| gone.contains(&before))
+}
+
+/// The step that a report means, if the state is not there yet.
+pub(crate) fn step(report: &WorkerReport, phase: WorkerPhase) -> Option<WorkerStep> {
+    let port = u16::try_from(report.port).unwrap_or(0);
+    if !report.wedged.is_empty() && phase != WorkerPhase::Released {
+        return Some(WorkerStep::Wedged { reason: size_limits::reason(&report.wedged) });
+    }
+    match Phase::try_from(report.phase) {
+        Ok(Phase::Prepared) if phase < WorkerPhase::Prepared => Some(WorkerStep::Prepared { port }),
+        Ok(Phase::Running | Phase::Publishing) if phase < WorkerPhase::Running => {
+            Some(WorkerStep::Running { port })
+        }
+        _ => None,
+    }
+}
+
+fn release_all(
+    live: &Live,
+    node: &NodeName,
+    key: &WorkerKey,
+    attempt: &Attempt,
+) -> Vec<(WorkerKey, WorkerStep)> {
+    attempt
+        .workers
+        .iter()
+        .enumerate()
+        .filter(|(rank, worker)| {
+            let own = WorkerKey { attempt: key.attempt.clone(), rank: *rank as u32 };
+            let gone =
+                live.worker(&own).is_some_and(|report| report.phase == Phase::Released as i32);
+            worker.node == *node && worker.phase != WorkerPhase::Released && gone
+        })
+        .map(|(rank, _)| {
+            (WorkerKey { attempt: key.attempt.clone(), rank: rank as u32 }, WorkerStep::Released)
+        })
+        .collect()
+}
+
+/// Releases the workers of a gang whose nodes had said so before the attempt could end.
+pub fn releases(live: &Live, state: &State, key: &AttemptKey) -> Vec<Command> {
+    let attempt = state.attempt(key).map(|(_, attempt)| attempt);
+    let Some(attempt) = attempt.filter(|attempt| attempt.workers.len() > 1) else {
+        return Vec::new();
+    };
+    attempt
+        .workers
+        .iter()
+        .enumerate()
+        .filter_map(|(rank, worker)| {
+            let own = WorkerKey { attempt: key.clone(), rank: rank as u32 };
+            let gone = live.worker(&own)?.phase == Phase::Released as i32;
+            (gone && worker.phase != WorkerPhase::Released).then(|| {
+                Command::ReportWorkers(ReportWorkers {
+                    node: worker.node.clone(),
+                    items: vec![(own, WorkerStep::Released)],
+                })
+            })
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use runyard_blobs::StoreError;
+    use runyard_blobs::tree::TreeError;
+    use runyard_proto::agent::{Exit, Result as Ended};
+    use runyard_proto::v1::Output;
+    use runyard_state::FinishAttempt;
+    use runyard_test_state::Env;
+    use runyard_types::{Digest, ProjectName};
+
+    use super::*;
+
+    struct Known(Live);
+
+    impl Leader for Known {
+        fn live(&self) -> &Live {
+            &self.0
+        }
+
+        fn has_tree(&self, _: &ProjectName, _: Digest) -> Result<bool, StoreError> {
+            Ok(true)
+        }
+
+        /// No two can become one.
+        fn merge_trees(&self, _: &ProjectName, _: &[Digest]) -> Result<Digest, Arc<StoreError>> {
+            let clash = TreeError::Clash { path: "rows".into(), first: 0, second: 1 };
+            Err(Arc::new(clash.into()))
+        }
+    }
+
+    /// What becomes of a gang of two whose workers are gone and have told this.
+    fn end_of_gang(told: [WorkerReport; 2]) -> Box<FinishAttempt> {
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        env.node("n2", &[]);
+        env.submit(
+            "version: 1\nname: g\nstages: { a: { run: x, nodes: 2, outputs: { model: out, rows: { path: rows, from: all } } } }\n",
+        );
+        env.queue("g-1/a", Vec::new());
+        let attempt = env.place("g-1/a", &["n1", "n2"]);
+        let (known, state) = (Known(Live::new()), Arc::new(env.state.clone()));
+        let view = View { index: 1, state };
+        let mut commands = Vec::new();
+        for ((rank, node), told) in [(0, "n1"), (1, "n2")].into_iter().zip(told) {
+            let report = WorkerReport {
+                project: attempt.task.project.to_string(),
+                key: WorkerKey { attempt: attempt.clone(), rank }.to_string(),
+                phase: Phase::Released as i32,
+                ..told
+            };
+            let node = node.parse().expect("a name");
+            commands.extend(ingest_reports(&known, &view, &node, vec![report]).commands);
+        }
+        let end = commands.into_iter().find_map(|command| match command {
+            Command::FinishAttempt(end) => Some(end),
+            _ => None,
+        });
+        end.expect("both have told their ends")
+    }
+
+    fn ended(cause: &str, reason: &str, ended_ms: u64) -> WorkerReport {
+        let (cause, reason) = (cause.to_owned(), reason.to_owned());
+        WorkerReport {
+            exit: Some(Exit { ended_ms, ..Exit::default() }),
+            result: Some(Ended { succeeded: cause.is_empty(), cause, reason }),
+            ..WorkerReport::default()
+        }
+    }
+
+    #[test]
+    fn f43_whoever_of_a_gang_never_began_has_a_whole_log_when_the_gang_ends() {
+        let never_began = || WorkerReport { exit: None, ..ended("error", "", 0) };
+        let end = end_of_gang([never_began(), never_began()]);
+        assert_eq!(end.log_ends, [0, 0], "there is nothing that its agent could close");
+    }
+
+    #[test]
+    fn f37_a_gang_ends_by_the_worker_whose_device_failed_though_another_ended_before() {
+        let stopped = |struck: &str| WorkerReport {
+            struck: struck.into(),
+            ..ended("cancelled", "worker 1 ended: exit status 1", 2)
+        };
+        let failed = || ended("failure", "exit status 1", 1);
+        let end = end_of_gang([stopped("GPU 0: XID 79"), failed()]);
+        let outcome = Outcome::Ended { cause: Cause::Error, reason: "GPU 0: XID 79".into() };
+        assert_eq!((end.outcome, end.decisive), (outcome, Some(0)));
+        let end = end_of_gang([stopped(""), failed()]);
+        let outcome = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
+        assert_eq!((end.outcome, end.decisive), (outcome, Some(1)));
+    }
+
+    /// What becomes of a gang whose workers both leave an output, each its own.
+    fn end_with_two(output: &str) -> Box<FinishAttempt> {
+        end_of_gang(["one", "other"].map(|bytes| {
+            let root = Digest::of(bytes.as_bytes()).to_string();
+            let output = Output { name: output.into(), root, ..Output::default() };
+            WorkerReport { outputs: vec![output], ..ended("", "", 1) }
+        }))
+    }
+
+    #[test]
+    fn what_is_the_first_workers_stays_so_whatever_others_of_its_gang_leave() {
+        for output in ["model", "results"] {
+            let end = end_with_two(output);
+            assert_eq!(end.outcome, Outcome::Succeeded, "{output}");
+            assert_eq!(end.result.outputs[output].root, Digest::of(b"one"));
+        }
+    }
+
+    #[test]
+    fn two_workers_of_a_gang_that_leave_one_file_are_named_with_it() {
+        let end = end_with_two("rows");
+        assert!(end.result.outputs.is_empty());
+        match end.outcome {
+            Outcome::Ended { cause: Cause::Failure, reason } => {
+                assert!(reason.contains("workers 0 and 1 both left `rows`"), "{reason}");
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}

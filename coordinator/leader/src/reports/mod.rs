@@ -1,0 +1,11 @@
+//! Turns agents' reports into commands.
+
+pub mod checkpoints;
+pub mod convert;
+pub mod devices;
+mod finish;
+pub(crate) mod idle;
+pub mod ingest;
+pub mod orphans;
+mod outputs;
+mod size_limits;

@@ -1,0 +1,58 @@
+//! Tracks workers that an agent runs but the state does not know, for example after a restore.
+
+use std::collections::BTreeSet;
+
+use runyard_state::entity::WorkerPhase;
+use runyard_state::{Command, SetOrphans, State};
+use runyard_types::{NodeName, ProjectName, WorkerKey};
+
+use crate::soft_state::Live;
+
+/// Takes in the agent's own list: what it has and its desired set does not name. It names no projects; those
+/// whose work the node had are tried.
+pub fn note(live: &Live, state: &State, node: &NodeName, keys: &[String]) {
+    if keys.is_empty() {
+        return;
+    }
+    let projects = live.projects(node);
+    let known = live.orphans(node);
+    for text in keys {
+        if known.iter().any(|key| key.to_string() == *text) {
+            continue;
+        }
+        let parsed = |project: &ProjectName| WorkerKey::parse(project, text).ok();
+        let released = projects.iter().filter_map(parsed).find(|key| {
+            let task = &key.attempt.task;
+            if task.run().is_some_and(|run| state.is_archived(&task.project, run)) {
+                return true;
+            }
+            let worker = state.worker(key).map(|(_, worker)| worker);
+            worker.is_some_and(|w| w.node == *node && w.phase == WorkerPhase::Released)
+        });
+        if let Some(key) = released {
+            live.add_orphan(node, key);
+        }
+    }
+}
+
+/// The list, where it is another than what is in the state.
+pub fn news(live: &Live, state: &State, node: &NodeName) -> Option<Command> {
+    let listed = state.nodes.get(node)?;
+    let orphans = unknown(state, node, live.orphans(node));
+    let is_listed = orphans.iter().eq(listed.orphans.keys());
+    if is_listed && state.forgotten_orphans(node).is_empty() {
+        return None;
+    }
+    tracing::warn!(%node, orphans = orphans.len(), "the workers that nobody knows are others now");
+    let orphans = orphans.into_iter().collect();
+    Some(Command::SetOrphans(SetOrphans { node: node.clone(), orphans }))
+}
+
+/// Without those that the state knows by now.
+fn unknown(state: &State, node: &NodeName, all: BTreeSet<WorkerKey>) -> BTreeSet<WorkerKey> {
+    let is_known = |key: &WorkerKey| {
+        let worker = state.worker(key).map(|(_, worker)| worker);
+        worker.is_some_and(|w| w.node == *node && w.phase != WorkerPhase::Released)
+    };
+    all.into_iter().filter(|key| !is_known(key)).collect()
+}

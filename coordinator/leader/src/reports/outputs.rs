@@ -1,0 +1,120 @@
+//! What the workers of an attempt leave, as the outputs of its task.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_blobs::StoreError;
+use runyard_blobs::tree::TreeError;
+use runyard_pipeline::{Collect, StageKind};
+use runyard_state::State;
+use runyard_state::entity::OutputRoot;
+use runyard_types::{Cause, Digest, Outcome, ProjectName, TaskKey};
+
+use crate::context::Leader;
+
+/// By the name of an output what workers left of it, each with its rank.
+pub(super) type Left = BTreeMap<String, Vec<(usize, OutputRoot)>>;
+
+/// Why outputs are not taken.
+pub(super) enum NotTaken {
+    /// The attempt ends so.
+    Ends(Outcome),
+    /// The store cannot say now whether they are whole.
+    Later(Arc<StoreError>),
+}
+
+/// Each output in one, whoever left parts of it.
+pub(super) fn gather(
+    ctx: &impl Leader,
+    state: &State,
+    task: &TaskKey,
+    left: Left,
+) -> Result<BTreeMap<String, OutputRoot>, NotTaken> {
+    let project = &task.project;
+    let mut outputs = BTreeMap::new();
+    for (name, mut parts) in left {
+        parts.retain(|(rank, _)| *rank == 0 || is_of_all(state, task, &name));
+        for (_, part) in &parts {
+            check(ctx, project, &name, part.root)?;
+        }
+        let sum = |of: fn(&OutputRoot) -> u64| {
+            parts.iter().fold(0_u64, |sum, (_, part)| sum.saturating_add(of(part)))
+        };
+        let whole = match parts.as_slice() {
+            [] => continue,
+            [(_, only)] => only.clone(),
+            [(_, first), ..] => OutputRoot {
+                root: merge(ctx, project, &name, &parts)?,
+                kind: first.kind.clone(),
+                bytes: sum(|part| part.bytes),
+                files: sum(|part| part.files),
+            },
+        };
+        outputs.insert(name, whole);
+    }
+    Ok(outputs)
+}
+
+/// Whether an output has what all workers leave. Of any other only the first one's counts, though others may have some, too: what
+/// they wrote to `$RUNYARD_RESULTS` in a stage that judges nothing, or what an older coordinator had asked them for.
+fn is_of_all(state: &State, task: &TaskKey, output: &str) -> bool {
+    let stage = || {
+        let run = state.run(&task.project, task.run()?)?;
+        run.pipeline.stage(state.tasks.get(task)?.stage.as_ref()?.as_str())
+    };
+    stage().is_some_and(|stage| match stage.outputs.get(output) {
+        Some(declared) => declared.from == Collect::All,
+        None => stage.kind == StageKind::Evaluation,
+    })
+}
+
+/// Refuses an output whose bytes are not all in the store: the agent said more than it did.
+fn check(
+    ctx: &impl Leader,
+    project: &ProjectName,
+    name: &str,
+    root: Digest,
+) -> Result<(), NotTaken> {
+    match ctx.has_tree(project, root) {
+        Ok(true) => Ok(()),
+        Ok(false) => {
+            let root = root.short();
+            let reason =
+                format!("output {name} ({root}) is not whole in the store; publish it again");
+            Err(ends(Cause::Error, reason))
+        }
+        Err(error) => Err(refused(name, &root.short(), Arc::new(error))),
+    }
+}
+
+fn merge(
+    ctx: &impl Leader,
+    project: &ProjectName,
+    name: &str,
+    parts: &[(usize, OutputRoot)],
+) -> Result<Digest, NotTaken> {
+    let roots: Vec<Digest> = parts.iter().map(|(_, part)| part.root).collect();
+    ctx.merge_trees(project, &roots).map_err(|error| match &*error {
+        StoreError::Tree(TreeError::Clash { path, first, second }) => {
+            let rank = |at: usize| parts.get(at).map_or(at, |(rank, _)| *rank);
+            let reason = format!(
+                "output {name}: workers {} and {} both left `{path}`; let one of them write it, or each under a name of its own, as with $NODE_RANK",
+                rank(*first),
+                rank(*second)
+            );
+            ends(Cause::Failure, reason)
+        }
+        _ => refused(name, "of all workers", error),
+    })
+}
+
+fn refused(name: &str, which: &str, error: Arc<StoreError>) -> NotTaken {
+    match error.is_passing() {
+        true => NotTaken::Later(error),
+        false => ends(Cause::Error, format!("output {name} ({which}) is refused: {error}")),
+    }
+}
+
+fn ends(cause: Cause, reason: String) -> NotTaken {
+    NotTaken::Ends(Outcome::Ended { cause, reason })
+}

@@ -1,0 +1,260 @@
+//! Decides whether a waiting task can start, and resolves its conditions and inputs.
+
+use std::collections::BTreeMap;
+
+use runyard_pipeline::expr::Expr;
+use runyard_pipeline::{ModelAt, ModelRef, Source, Stage};
+use runyard_state::entity::{
+    ModelVersion, ResolvedInput, ResolvedSource, Run, StageProgress, Task,
+};
+use runyard_state::{Resolution, State};
+use runyard_types::{Cause, Digest, ProjectName};
+
+use crate::expressions::TaskEnv;
+use crate::stage_spec;
+
+pub type Failed = (Cause, String);
+
+/// What the state alone says of a waiting task.
+#[derive(Debug)]
+pub enum Outlook {
+    /// This becomes of it.
+    Is(Resolution),
+    /// It runs, or begins, with these inputs, unless equal work was done before.
+    Runs(Vec<ResolvedInput>),
+}
+
+/// What becomes of a waiting task, as far as the state tells.
+///
+/// # Errors
+/// It can't begin: by whose fault, and why.
+pub fn outlook(
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+) -> Result<Outlook, (Cause, String)> {
+    if let Some(reason) = &run.cancelled {
+        let (cause, reason) = (Cause::Cancelled, reason.clone());
+        return Ok(Outlook::Is(Resolution::Fail { cause, reason }));
+    }
+    let env = TaskEnv { state, run, stage, task };
+    // A reference task belongs to its gate, which has looked already.
+    if task.variant.is_none()
+        && let Some(reason) = skipped(run, stage, &env)?
+    {
+        return Ok(Outlook::Is(Resolution::Skip { reason }));
+    }
+    let inputs = inputs(state, run, stage, task)?;
+    // Which image a tag names, the state does not tell.
+    Ok(match stage_spec::runs_on_coordinator(stage) && stage.image.is_none() {
+        true => Outlook::Is(Resolution::Begin { inputs }),
+        false => Outlook::Runs(inputs),
+    })
+}
+
+/// The variables of a task that runs.
+///
+/// # Errors
+/// One has no value: by whose fault, and why.
+pub fn variables(
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+) -> Result<BTreeMap<String, String>, (Cause, String)> {
+    TaskEnv { state, run, stage, task }.variables().map_err(|reason| (Cause::Error, reason))
+}
+
+/// Why the task is skipped, if it is.
+fn skipped(run: &Run, stage: &Stage, env: &TaskEnv<'_>) -> Result<Option<String>, Failed> {
+    let blocked = || {
+        stage
+            .needs
+            .iter()
+            .filter_map(|need| Some((need, run.stages.get(need)?)))
+            .find(|(_, progress)| !progress.is_success())
+            .map(|(need, progress): (_, &StageProgress)| format!("{need} {}", past(progress)))
+    };
+    let Some(source) = &stage.condition else { return Ok(blocked()) };
+    let expr = Expr::parse(source).map_err(|error| {
+        (Cause::Error, format!("the condition `{source}` cannot be read: {}", error.message))
+    })?;
+    let holds = expr.holds(env).map_err(|error| {
+        (Cause::Error, format!("the condition `{source}` has no value: {}", error.message))
+    })?;
+    if holds {
+        return Ok(None);
+    }
+    let by_need = (!expr.asks_status()).then(blocked).flatten();
+    Ok(Some(by_need.unwrap_or_else(|| format!("its condition `{source}` does not hold"))))
+}
+
+fn past(progress: &StageProgress) -> &'static str {
+    if progress.failed > 0 {
+        "failed"
+    } else if progress.error > 0 {
+        "ended in an error"
+    } else if progress.cancelled > 0 {
+        "was cancelled"
+    } else {
+        "was skipped"
+    }
+}
+
+fn inputs(
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+) -> Result<Vec<ResolvedInput>, Failed> {
+    let mut resolved = Vec::new();
+    for (name, input) in &stage.inputs {
+        let swapped = task.variant.as_deref().filter(|(swapped, _)| swapped == name.as_str());
+        if let Some((_, root)) = swapped {
+            resolved.push(ResolvedInput {
+                name: name.to_string(),
+                from: format!("the model {}", root.short()),
+                source: ResolvedSource::Tree(*root),
+                at: input.at.clone(),
+                folder: None,
+                arch: None,
+            });
+            continue;
+        }
+        let source = match &input.source {
+            Source::Output { stage: from, output } => {
+                resolved.extend(from_stage(state, run, (name.as_str(), &input.at), from, output)?);
+                continue;
+            }
+            Source::File(path) => {
+                let root = run.files.get(path).ok_or_else(|| {
+                    (
+                        Cause::Failure,
+                        format!("file:{path} was not uploaded with the run; submit it again"),
+                    )
+                })?;
+                ResolvedSource::Tree(*root)
+            }
+            Source::Mount { path, digest } => {
+                ResolvedSource::Mount { path: path.clone(), digest: *digest, found: None }
+            }
+            Source::Model(model) => ResolvedSource::Tree(model_root(state, &run.project, model)?),
+        };
+        resolved.push(ResolvedInput {
+            name: name.to_string(),
+            from: input.source.to_string(),
+            source,
+            at: input.at.clone(),
+            folder: None,
+            arch: None,
+        });
+    }
+    Ok(resolved)
+}
+
+/// An output of another stage: of its only task, or of each task of its matrix in a folder of its label.
+fn from_stage(
+    state: &State,
+    run: &Run,
+    (name, at): (&str, &Option<String>),
+    from: &runyard_types::StageName,
+    output: &runyard_types::Name,
+) -> Result<Vec<ResolvedInput>, Failed> {
+    let mut resolved = Vec::new();
+    for task in state.stage_tasks(&run.project, &run.name, from) {
+        let found = task.result.outputs.get(output.as_str()).ok_or_else(|| {
+            (Cause::Failure, format!("{} has left no output `{output}`", task.key))
+        })?;
+        let folder = task.key.index.map(|_| {
+            at.as_ref()
+                .map_or_else(|| format!("inputs/{name}"), |at| at.trim_end_matches('/').to_owned())
+        });
+        let at = match &folder {
+            None => at.clone(),
+            Some(folder) => Some(format!("{folder}/{}", task.label)),
+        };
+        resolved.push(ResolvedInput {
+            name: name.to_owned(),
+            from: format!("{from}.{output}"),
+            source: ResolvedSource::Tree(found.root),
+            at,
+            folder,
+            arch: None,
+        });
+    }
+    Ok(resolved)
+}
+
+/// The root of a model at a version or alias.
+pub fn model_root(
+    state: &State,
+    project: &ProjectName,
+    model: &ModelRef,
+) -> Result<Digest, Failed> {
+    model_version(state, project, model).map(|version| version.root)
+}
+
+/// The version that a model is at, by number or alias.
+pub fn model_version<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    model: &ModelRef,
+) -> Result<&'a ModelVersion, Failed> {
+    let missing = |what: String| (Cause::Failure, what);
+    let entity = state
+        .model(project, &model.name)
+        .ok_or_else(|| missing(format!("there is no model `{}`", model.name)))?;
+    let number = match &model.at {
+        ModelAt::Version(number) => *number,
+        ModelAt::Alias(alias) => {
+            entity
+                .aliases
+                .get(alias)
+                .ok_or_else(|| missing(format!("there is no alias `{model}`")))?
+                .version
+        }
+    };
+    entity
+        .version(number)
+        .ok_or_else(|| missing(format!("there is no version {number} of model `{}`", model.name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::Env;
+
+    use super::*;
+
+    #[test]
+    fn the_outputs_of_a_matrix_share_one_folder() {
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        env.submit(
+            "version: 1\nname: grid\nstages:\n  many: { run: 'true', matrix: { axes: { seed: [0, 1] } }, outputs: { rows: out } }\n  one: { run: 'true', outputs: { rows: out } }\n  pick: { run: 'true', inputs: { rows: many.rows } }\n",
+        );
+        for key in ["grid-1/many[0]", "grid-1/many[1]", "grid-1/one"] {
+            env.work(key, "n1", "rows");
+        }
+        let project = ProjectName::default_project();
+        let run = env.state.run(&project, &"grid-1".parse().expect("a run")).expect("it is there");
+        let places = |at: Option<&str>, from: &str| {
+            let (at, from) = (at.map(str::to_owned), from.parse().expect("a stage"));
+            let output = "rows".parse().expect("a name");
+            let all = from_stage(&env.state, run, ("rows", &at), &from, &output).expect("resolved");
+            all.into_iter()
+                .map(|input| (input.folder.unwrap_or_default(), input.at.unwrap_or_default()))
+                .collect::<Vec<_>>()
+        };
+        let pair = |folder: &str, at: &str| (folder.to_owned(), at.to_owned());
+        assert_eq!(
+            places(None, "many"),
+            [pair("inputs/rows", "inputs/rows/seed=0"), pair("inputs/rows", "inputs/rows/seed=1")]
+        );
+        assert_eq!(
+            places(Some("data/"), "many"),
+            [pair("data", "data/seed=0"), pair("data", "data/seed=1")]
+        );
+        assert_eq!(places(None, "one"), [pair("", "")], "a single one is where it always is");
+    }
+}

@@ -1,0 +1,82 @@
+//! Replicas that ended, and old attempts of those that were often started anew.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use runyard_replication::Part;
+use runyard_state::entity::Task;
+use runyard_state::{LeavingReplica, State};
+use runyard_types::{Digest, ProjectName};
+
+/// Attempts of a project's replicas that come together before they go.
+const ATTEMPTS_BATCH: usize = 1_000;
+/// Replicas of one part: the log's entry names each.
+const REPLICAS_MAX: usize = 1_000;
+
+/// A replica with the attempts that go.
+#[derive(Debug)]
+pub struct Replica {
+    task: Arc<Task>,
+    /// The last attempt that goes.
+    to: u32,
+    copy: Digest,
+}
+
+impl Replica {
+    pub fn project(&self) -> &ProjectName {
+        &self.task.key.project
+    }
+
+    pub(super) fn part(&self) -> Part {
+        let mut task = Task::clone(&self.task);
+        task.attempts.retain(|attempt| attempt.number <= self.to);
+        Part::Replica(Arc::new(task))
+    }
+
+    /// As the log has it, once the archive has it there.
+    pub(super) fn leaves(&self, offset: u64) -> LeavingReplica {
+        let (task, to, copy) = (self.task.key.clone(), self.to, self.copy);
+        LeavingReplica { task, to, offset, copy }
+    }
+}
+
+/// What may go of a project.
+#[derive(Default)]
+struct Old<'a> {
+    attempts: usize,
+    /// Each with the last attempt that may go.
+    replicas: Vec<(&'a Arc<Task>, u32)>,
+}
+
+/// All that may go, of the projects that have enough of it.
+pub(super) fn old(state: &State, stuck: &BTreeSet<ProjectName>) -> Vec<Replica> {
+    if !state.archives_all() {
+        return Vec::new();
+    }
+    let mut found: BTreeMap<&ProjectName, Old<'_>> = BTreeMap::new();
+    for ((project, name), deployment) in state.deployments.iter() {
+        if stuck.contains(project) {
+            continue;
+        }
+        let tasks = deployment.revisions.iter().flat_map(|revision| {
+            let gone = revision.archived.len() >= revision.spec.replicas as usize;
+            let own = (!gone).then(|| state.replicas(project, name, revision.number));
+            own.into_iter().flatten()
+        });
+        for task in tasks {
+            if let Some(to) = state.replica_may_leave(task) {
+                let own = found.entry(project).or_default();
+                let going = task.attempts.iter().filter(|attempt| attempt.number <= to);
+                own.attempts += going.count();
+                own.replicas.push((task, to));
+            }
+        }
+    }
+    let enough = found.into_values().filter(|own| own.attempts >= ATTEMPTS_BATCH);
+    let each = enough.flat_map(|own| own.replicas.into_iter().take(REPLICAS_MAX));
+    let replica = |(task, to): (&Arc<Task>, u32)| {
+        let copy = state.copy_of_attempts(task, to);
+        Replica { task: Arc::clone(task), to, copy }
+    };
+    each.map(replica).collect()
+}

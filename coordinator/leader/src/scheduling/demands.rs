@@ -1,0 +1,259 @@
+//! The queue as the scheduler sees it.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_pipeline::Stage;
+use runyard_scheduler::Demand;
+use runyard_state::State;
+use runyard_state::entity::{ResolvedSource, Task};
+use runyard_types::{DurationMs, Parent, STAGE_GRACE, TaskKey};
+
+use super::failed_placements::failed_placements;
+use crate::permissions::still_submits;
+
+/// Tasks considered in one pass. More would only wait longer for the answer.
+const DEMANDS_MAX: usize = 4_096;
+/// Its time limit counts from when a task runs; so much is thought of for its environment and inputs before that.
+const BEGINS_MS: u64 = 60_000;
+
+/// How long a stage is taken to last that has no time limit and has not run before. That is a guess: of one that takes longer, work
+/// is lost when its node closes; if all were kept away, a fleet would stand still for long before its maintenance.
+const UNKNOWN_MS: u64 = 3_600_000;
+/// Earlier runs of a pipeline that tell how long a stage takes.
+const RUNS_MAX: usize = 8;
+
+/// The tasks that may be placed now.
+#[derive(Debug, Default)]
+pub(crate) struct Demands {
+    /// The most urgent first.
+    pub(crate) list: Vec<Demand>,
+    /// How long until the next one may be.
+    pub(crate) next: Option<Duration>,
+    /// Some of a stage's tasks were left out.
+    pub(crate) cut: bool,
+}
+
+/// A task that may be placed, and how many of its stage are considered before it.
+type Ready<'a> = (usize, &'a Arc<Task>);
+
+/// The tasks that may be placed at `now`; of each stage, no more than `of_stage_max`: the tasks of one are alike
+/// as a rule, and what holds for the first of them holds for the rest.
+pub(crate) fn demands(state: &State, now: DurationMs, of_stage_max: usize) -> Demands {
+    gather(state, now, of_stage_max, None)
+}
+
+/// The whole queue as one pass considers it, and this task in it if it may be placed now.
+pub fn queue_with(state: &State, now: DurationMs, task: &TaskKey) -> Vec<Demand> {
+    gather(state, now, usize::MAX, Some(task)).list
+}
+
+fn gather(
+    state: &State,
+    now: DurationMs,
+    of_stage_max: usize,
+    wanted: Option<&TaskKey>,
+) -> Demands {
+    let mut found = Demands::default();
+    let mut next: Option<u64> = None;
+    let mut ready: Vec<Ready<'_>> = Vec::new();
+    let mut first = state.queued.first().cloned();
+    while let Some(key) = first {
+        let mut taken = 0;
+        let mut left = if is_let(state, &key) { room_of(state, &key) } else { Some(0) };
+        let last = TaskKey { index: Some(u32::MAX), ..key.clone() };
+        for key in state.queued.range(key..=last.clone()) {
+            if taken >= of_stage_max {
+                found.cut = true;
+                break;
+            }
+            let Some(task) = state.tasks.get(key) else { continue };
+            if task.not_before > now {
+                let wait = task.not_before.0 - now.0;
+                next = Some(next.map_or(wait, |other| other.min(wait)));
+                continue;
+            }
+            if !task.attempts.is_empty() && !state.is_let_go(task) {
+                continue;
+            }
+            match &mut left {
+                Some(0) => break,
+                Some(left) => *left -= 1,
+                None => {}
+            }
+            ready.push((taken, task));
+            taken += 1;
+        }
+        first = state.queued.range((Bound::Excluded(last), Bound::Unbounded)).next().cloned();
+    }
+    // Those whose attempt is lost count as running until another has its place.
+    let lost = state.replaceable.keys().filter_map(|key| state.tasks.get(key));
+    let lost = lost.filter(|task| state.is_let_go(task) && is_let(state, &task.key));
+    ready.extend(lost.map(|task| (0, task)));
+    ready.sort_by_key(urgency);
+    if ready.len() > DEMANDS_MAX {
+        found.cut = true;
+        ready = share(ready, DEMANDS_MAX, now, wanted);
+    }
+    found.list = ready.into_iter().map(|(_, task)| demand(task)).collect();
+    // Only where it matters: tasks that last differently are not alike to the scheduler.
+    if state.nodes.values().any(|node| node.until.is_some()) {
+        for demand in &mut found.list {
+            demand.lasts_ms = stage_of(state, &demand.key).and_then(lasts_ms);
+        }
+    }
+    if !state.maintenance.is_empty() {
+        for demand in &mut found.list {
+            demand.expected_ms = expected_ms(state, &demand.key);
+        }
+    }
+    if !state.rooms.is_empty() {
+        for demand in &mut found.list {
+            let Some(room) = state.rooms.get(&demand.key) else { continue };
+            demand.promised.clone_from(&room.nodes);
+            demand.is_made_room = state.is_being_made(room);
+        }
+    }
+    found.next = next.map(Duration::from_millis);
+    found
+}
+
+fn urgency((_, task): &Ready<'_>) -> impl Ord + use<> {
+    (std::cmp::Reverse(task.priority), task.queued_at)
+}
+
+/// So many of the tasks, which come by their urgency: the most urgent half, and then the first of each other stage, so that
+/// nobody waits unseen behind others that find no room. Of more stages than that, each has its turn; `wanted` is always there.
+fn share<'a>(
+    mut ready: Vec<Ready<'a>>,
+    most: usize,
+    now: DurationMs,
+    wanted: Option<&TaskKey>,
+) -> Vec<Ready<'a>> {
+    let mut rest = ready.split_off(most / 2);
+    let places = most - ready.len();
+    rest.sort_by_key(|(before, _)| *before);
+    let firsts = rest.partition_point(|(before, _)| *before == 0);
+    if firsts > places {
+        // By one place each millisecond: passes are so near to each other that none is left out.
+        rest[..firsts].rotate_left((now.0 % firsts as u64) as usize);
+    }
+    if let Some(at) = rest.iter().position(|(_, task)| Some(&task.key) == wanted) {
+        rest[..=at].rotate_right(1);
+    }
+    ready.extend(rest.into_iter().take(places));
+    ready.sort_by_key(urgency);
+    ready
+}
+
+/// Whether he for whom a task runs may still have it run. What is served does not depend on who deployed it.
+pub(super) fn is_let(state: &State, key: &TaskKey) -> bool {
+    let run = key.run().and_then(|run| state.run(&key.project, run));
+    run.is_none_or(|run| still_submits(state, run).is_ok())
+}
+
+/// How many more of the stage's tasks its file lets run at one time; `None`: any number.
+fn room_of(state: &State, key: &TaskKey) -> Option<u32> {
+    let Parent::Stage { run, .. } = &key.parent else { return None };
+    let task = state.tasks.get(key)?;
+    let run = state.run(&key.project, run)?;
+    let max = run.pipeline.stage(task.stage.as_ref()?.as_str())?.matrix.as_ref()?.max_parallel?;
+    Some(max.saturating_sub(active_of(state, key)))
+}
+
+fn active_of(state: &State, key: &TaskKey) -> u32 {
+    let Parent::Stage { run, stage } = &key.parent else { return 0 };
+    let progress = state.run(&key.project, run).and_then(|run| run.stages.get(stage));
+    progress.map_or(0, |progress| progress.active)
+}
+
+pub fn demand(task: &Task) -> Demand {
+    let mounts = task.inputs.iter().filter_map(|input| match &input.source {
+        ResolvedSource::Mount { path, .. } => Some(path.clone()),
+        ResolvedSource::Tree(_) | ResolvedSource::Image(_) => None,
+    });
+    let mut resources = task.resources.clone();
+    // An image that was found for one architecture is not offered to others.
+    if let Some(arch) = task.inputs.iter().find_map(|input| input.arch) {
+        resources.constrain(|constraints| constraints.arch = constraints.arch.or(Some(arch)));
+    }
+    Demand {
+        priority: task.priority,
+        since_ms: task.queued_at.map_or(0, |at| at.0),
+        nodes: task.nodes,
+        network: task.network.clone(),
+        mounts: mounts.collect(),
+        container: task.image().is_some(),
+        avoid: failed_placements(task),
+        ..Demand::new(task.key.clone(), resources)
+    }
+}
+
+/// How long a task may take at most, until it is killed; `None` if its file does not say.
+pub fn lasts_ms(stage: &Stage) -> Option<u64> {
+    stage.timeout.map(|timeout| timeout.0.saturating_add(STAGE_GRACE.0).saturating_add(BEGINS_MS))
+}
+
+/// How long a task is likely to take: 0 for what can leave at any time, as replicas and stages that save checkpoints.
+fn expected_ms(state: &State, key: &TaskKey) -> u64 {
+    let Some(stage) = stage_of(state, key).filter(|stage| stage.checkpoint.is_none()) else {
+        return 0;
+    };
+    lasts_ms(stage).or_else(|| took_ms(state, key)).unwrap_or(UNKNOWN_MS)
+}
+
+/// The longest that its stage took of late, in this run or the newest one in which it had a result.
+fn took_ms(state: &State, key: &TaskKey) -> Option<u64> {
+    let Parent::Stage { run, stage } = &key.parent else { return None };
+    let runs = state.runs.range(..=(key.project.clone(), run.clone())).rev();
+    let runs = runs.take_while(|((project, other), _)| {
+        *project == key.project && other.pipeline == run.pipeline
+    });
+    let mut took = runs.take(RUNS_MAX).filter_map(|(_, run)| {
+        let progress = run.stages.get(stage)?;
+        progress.took_ms.iter().copied().max()
+    });
+    took.next()
+}
+
+fn stage_of<'a>(state: &'a State, key: &TaskKey) -> Option<&'a Stage> {
+    let Parent::Stage { run, stage } = &key.parent else { return None };
+    state.run(&key.project, run)?.pipeline.stage(stage.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use runyard_test_state::Env;
+
+    use super::*;
+
+    #[test]
+    fn of_more_stages_than_a_pass_considers_the_most_urgent_stay_and_the_others_take_turns() {
+        const MOST: usize = 8;
+        let mut env = Env::new();
+        let stages: String = (10..30).map(|n| format!("  s{n}: {{ run: x }}\n")).collect();
+        env.submit(&format!("version: 1\nname: many\nstages:\n{stages}"));
+        for number in 10..30 {
+            env.queue(&format!("many-1/s{number}"), Vec::new());
+        }
+        let all: Vec<Ready<'_>> = env.state.tasks.values().map(|task| (0, task)).collect();
+        let at = |ms, wanted: Option<&TaskKey>| {
+            let taken = share(all.clone(), MOST, DurationMs(ms), wanted);
+            assert!(taken.len() == MOST && taken.is_sorted_by_key(urgency), "{taken:?}");
+            taken.into_iter().map(|(_, task)| task.key.clone()).collect::<Vec<_>>()
+        };
+        let mut seen = BTreeSet::new();
+        for ms in (0..20).step_by(MOST / 2) {
+            let taken = at(ms, None);
+            assert!(all[..MOST / 2].iter().all(|(_, task)| taken.contains(&task.key)), "{taken:?}");
+            seen.extend(taken);
+        }
+        assert_eq!(seen.len(), all.len());
+        for (_, task) in &all {
+            assert!(at(0, Some(&task.key)).contains(&task.key), "{} is asked about", task.key);
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Nodes that are drained: what is there leaves, each at its time.
+//!
+//! Who saves checkpoints goes at once and loses nothing. Replicas go one after the other, each while all of them are ready.
+//! All else may end by itself until the node is to be empty.
+
+use runyard_state::entity::{Eligibility, Node, Task};
+use runyard_state::{Command, EvictAttempt, State};
+use runyard_types::{DurationMs, Parent, ProjectName, WorkerKey};
+
+use crate::soft_state::Live;
+
+/// What becomes of a worker on a node that is drained.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// It leaves now.
+    Leaves,
+    /// It stays for a while, for this reason.
+    Stays(&'static str),
+}
+
+/// Revisions of which a replica was asked to leave in this pass.
+type Moved<'a> = Vec<(&'a ProjectName, &'a Parent)>;
+
+/// Asks those to leave whose time has come.
+pub(crate) fn evict(live: &Live, state: &State, now: DurationMs) -> Vec<Command> {
+    if !state.evicts() {
+        return Vec::new();
+    }
+    let draining = state.nodes.values().filter(|node| node.eligibility == Eligibility::Draining);
+    // First those that wait for nobody: others take note of what leaves there.
+    let (over, patient): (Vec<&Node>, Vec<&Node>) =
+        draining.map(|node| &**node).partition(|node| is_over(node, now));
+    let mut moved = Moved::new();
+    let nodes = over.into_iter().chain(patient);
+    nodes.flat_map(|node| evict_from(live, state, now, node, &mut moved)).collect()
+}
+
+fn is_over(node: &Node, now: DurationMs) -> bool {
+    node.empty_by.is_some_and(|by| now >= by)
+}
+
+fn evict_from<'a>(
+    live: &Live,
+    state: &State,
+    now: DurationMs,
+    node: &'a Node,
+    moved: &mut Moved<'a>,
+) -> Vec<Command> {
+    let is_over = is_over(node, now);
+    let leaves = |key: &&WorkerKey| match fate(live, state, key) {
+        Fate::Leaves => true,
+        Fate::Stays(_) => is_over && !is_leaving(state, key),
+    };
+    let mut commands = Vec::new();
+    for key in node.workers.iter().filter(leaves) {
+        let task = &key.attempt.task;
+        // The second of two would see the first one ready still, on whatever node that is.
+        if matches!(task.parent, Parent::Revision { .. }) {
+            let revision = (&task.project, &task.parent);
+            if moved.contains(&revision) && !is_over {
+                continue;
+            }
+            moved.push(revision);
+        }
+        let reason = match node.reason.as_str() {
+            "" => format!("node {} is drained", node.name),
+            why => format!("node {} is drained ({why})", node.name),
+        };
+        commands.push(Command::EvictAttempt(EvictAttempt { attempt: key.attempt.clone(), reason }));
+    }
+    commands
+}
+
+/// Asks all to leave whose host is about to go.
+pub fn evict_all(state: &State, node: &Node) -> Vec<Command> {
+    let why = node.trouble.as_deref().unwrap_or("its host is about to go");
+    let reason = format!("node {}: {why}", node.name);
+    let staying = node.workers.iter().filter(|key| state.evicts() && !is_leaving(state, key));
+    let evict =
+        |key: &WorkerKey| EvictAttempt { attempt: key.attempt.clone(), reason: reason.clone() };
+    staying.map(|key| Command::EvictAttempt(evict(key))).collect()
+}
+
+/// What a node that is drained waits for, and why.
+pub fn awaited<'a>(
+    live: &'a Live,
+    state: &'a State,
+    node: &'a Node,
+) -> impl Iterator<Item = (&'a WorkerKey, String)> {
+    let workers = node.workers.iter().filter(|_| node.eligibility == Eligibility::Draining);
+    workers.map(|key| match fate(live, state, key) {
+        Fate::Leaves => (key, "it is about to be asked to leave".to_owned()),
+        Fate::Stays(why) => (key, why.to_owned()),
+    })
+}
+
+fn fate(live: &Live, state: &State, key: &WorkerKey) -> Fate {
+    let Some((task, attempt)) = state.attempt(&key.attempt) else {
+        return Fate::Stays("nobody knows it");
+    };
+    if attempt.outcome.is_some() {
+        return Fate::Stays("it has ended, and is being cleared away");
+    }
+    if attempt.stop.is_some() {
+        return Fate::Stays("it was asked to leave");
+    }
+    if attempt.started_at.is_none() || state.checkpoint_of(&task.key).is_some() {
+        return Fate::Leaves;
+    }
+    let Parent::Revision { deployment, revision } = &task.key.parent else {
+        return Fate::Stays("it saves no checkpoints, and may end by itself");
+    };
+    let replicas = || state.replicas(&task.key.project, deployment, *revision);
+    let all = replicas().count() as u32;
+    if all < 2 {
+        return Fate::Stays("it is the only replica, and moving it would leave a gap");
+    }
+    let revision = (task.key.project.clone(), deployment.clone(), *revision);
+    let gateways = live.revision(&revision);
+    // A new leader has not heard them yet. And what they say may be older than that another was asked to leave.
+    let all_serve = !gateways.is_empty()
+        && gateways.iter().all(|gateway| gateway.ready_replicas >= all)
+        && replicas().all(|replica| is_running(replica));
+    match all_serve {
+        true => Fate::Leaves,
+        false => Fate::Stays("it serves until all other replicas do"),
+    }
+}
+
+fn is_running(replica: &Task) -> bool {
+    replica.attempts.last().is_some_and(|attempt| {
+        attempt.started_at.is_some() && attempt.outcome.is_none() && attempt.stop.is_none()
+    })
+}
+
+fn is_leaving(state: &State, key: &WorkerKey) -> bool {
+    let known = state.attempt(&key.attempt);
+    known.is_none_or(|(_, attempt)| attempt.outcome.is_some() || attempt.stop.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_proto::agent::RevisionReport;
+    use runyard_state::entity::RevisionSpec;
+    use runyard_state::{
+        Deploy, DrainNode, ReportWorkers, RevisionStep, STATE_VERSION, WorkerStep,
+    };
+    use runyard_test_state::Env;
+    use runyard_types::{AttemptKey, NodeName};
+
+    use super::*;
+
+    const WORK: &str = "version: 1\nname: w\nstages:\n  saves: { run: x, checkpoint: c }\n  plain: { run: x }\n  late: { run: x }\n";
+
+    fn n1() -> NodeName {
+        "n1".parse().expect("a name")
+    }
+
+    fn runs(env: &mut Env, attempt: &AttemptKey) {
+        let (_, known) = env.state.attempt(attempt).expect("it was placed");
+        let node = known.workers[0].node.clone();
+        for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
+            let items = vec![(WorkerKey { attempt: attempt.clone(), rank: 0 }, step)];
+            env.ok(Command::ReportWorkers(ReportWorkers { node: node.clone(), items }));
+        }
+    }
+
+    fn drain(env: &mut Env, patience: Option<DurationMs>) {
+        drain_node(env, n1(), patience);
+    }
+
+    fn drain_node(env: &mut Env, node: NodeName, patience: Option<DurationMs>) {
+        let (reason, principal) = ("new fan".into(), "ops".into());
+        env.ok(Command::DrainNode(DrainNode { node, patience, reason, principal }));
+    }
+
+    fn asked(live: &Live, env: &Env) -> Vec<EvictAttempt> {
+        let commands = evict(live, &env.state, env.state.clock.elapsed);
+        let asked = commands.into_iter().map(|command| match command {
+            Command::EvictAttempt(evict) => evict,
+            other => panic!("{other:?}"),
+        });
+        asked.collect()
+    }
+
+    #[test]
+    fn who_saves_checkpoints_leaves_at_once_and_others_when_the_node_is_to_be_empty() {
+        let (live, mut env) = (Live::new(), Env::new());
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit(WORK);
+        let mut attempts = Vec::new();
+        for task in ["w-1/saves", "w-1/plain", "w-1/late"] {
+            env.queue(task, Vec::new());
+            attempts.push(env.place(task, &["n1"]));
+        }
+        attempts[..2].iter().for_each(|attempt| runs(&mut env, attempt));
+        assert_eq!(asked(&live, &env), []);
+        drain(&mut env, Some(DurationMs(60_000)));
+        let first = asked(&live, &env);
+        let named: Vec<_> = first.iter().map(|evict| evict.attempt.to_string()).collect();
+        assert_eq!(named, ["w-1/late.1", "w-1/saves.1"], "what has not begun loses nothing");
+        assert_eq!(first[0].reason, "node n1 is drained (new fan)");
+        for evict in first {
+            env.ok(Command::EvictAttempt(evict));
+        }
+        assert_eq!(asked(&live, &env), []);
+        let waits: Vec<_> = awaited(&live, &env.state, &env.state.nodes[&n1()]).collect();
+        assert_eq!(waits.len(), 3, "{waits:?}");
+        assert!(waits[1].1.contains("may end by itself"), "{waits:?}");
+        env.pass(60_000);
+        let last = asked(&live, &env);
+        assert_eq!(last.len(), 1);
+        assert_eq!(last[0].attempt, attempts[1]);
+    }
+
+    #[test]
+    fn replicas_leave_one_after_the_other_and_one_that_is_alone_stays() {
+        let (live, mut env) = (Live::new(), Env::new());
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.model();
+        let first = env.deploy(0, None);
+        let alone = env.place("digits@1/replica[0]", &["n1"]);
+        runs(&mut env, &alone);
+        env.advance(first, RevisionStep::Serving);
+        drain(&mut env, None);
+        assert_eq!(asked(&live, &env), [], "its users would notice");
+        let open = runyard_state::SetEligibility {
+            node: n1(),
+            eligibility: Eligibility::Open,
+            reason: String::new(),
+            principal: "ops".into(),
+        };
+        env.ok(Command::SetEligibility(open));
+
+        deploy_two(&mut env, ["n1", "n1"]);
+        drain(&mut env, None);
+        say(&live, 1);
+        assert_eq!(asked(&live, &env), [], "the other one is not ready");
+        say(&live, 2);
+        assert_eq!(named(&asked(&live, &env)), ["digits@2/replica[0].1"], "one at a time");
+    }
+
+    /// A second revision, with a replica on each of these nodes.
+    fn deploy_two(env: &mut Env, nodes: [&str; 2]) {
+        let deployment = env.state.deployments.values().next().expect("there is one").clone();
+        let known = deployment.revisions[0].spec.clone();
+        env.ok(Command::Deploy(Box::new(Deploy {
+            project: deployment.project.clone(),
+            deployment: deployment.name.clone(),
+            spec: RevisionSpec { replicas: 2, command: "serve two".into(), ..known },
+            task: None,
+        })));
+        for (replica, node) in ["digits@2/replica[0]", "digits@2/replica[1]"].iter().zip(nodes) {
+            let attempt = env.place(replica, &[node]);
+            runs(env, &attempt);
+        }
+    }
+
+    /// A gateway tells how many replicas of the second revision are ready.
+    fn say(live: &Live, ready_replicas: u32) {
+        let deployment = "digits".parse().expect("a name");
+        let key = (ProjectName::default_project(), deployment, 2);
+        let report = RevisionReport { revision: 2, ready_replicas, ..Default::default() };
+        live.set_revision(&n1(), key, report);
+    }
+
+    fn named(asked: &[EvictAttempt]) -> Vec<String> {
+        asked.iter().map(|evict| evict.attempt.to_string()).collect()
+    }
+
+    #[test]
+    fn two_nodes_that_are_drained_at_once_do_not_take_all_replicas_along() {
+        let (live, mut env) = (Live::new(), Env::new());
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.node("n2", &[]);
+        env.model();
+        let first = env.deploy(0, None);
+        let alone = env.place("digits@1/replica[0]", &["n1"]);
+        runs(&mut env, &alone);
+        env.advance(first, RevisionStep::Serving);
+        deploy_two(&mut env, ["n1", "n2"]);
+        drain(&mut env, None);
+        drain_node(&mut env, "n2".parse().expect("a name"), Some(DurationMs(60_000)));
+        assert_eq!(asked(&live, &env), [], "a new leader has heard no gateway yet");
+        say(&live, 2);
+        let mut first = asked(&live, &env);
+        assert_eq!(named(&first), ["digits@2/replica[0].1"]);
+        env.ok(Command::EvictAttempt(first.remove(0)));
+        assert_eq!(asked(&live, &env), [], "what the gateway says is old");
+        env.pass(60_000);
+        assert_eq!(named(&asked(&live, &env)), ["digits@2/replica[1].1"], "its time is over");
+    }
+}

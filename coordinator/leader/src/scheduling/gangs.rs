@@ -1,0 +1,101 @@
+//! Gangs of which a node is lost. The rest holds its room and may run on, so it is asked to leave only when another
+//! gang would have its place: that of the rest counted in.
+
+use runyard_scheduler::{Availability, Cluster, Limits, schedule};
+use runyard_state::entity::{Attempt, Task, WorkerPhase};
+use runyard_state::{Command, State, StopAttempt};
+use runyard_types::{AttemptKey, Cause, DurationMs};
+
+use super::demands::{demand, demands, is_let};
+use super::placement::{OF_STAGE_MAX, cluster, give_back};
+
+/// Asks the rest of one lost gang to leave; of two, the second may need the room of the first.
+pub(crate) fn regather(state: &State, now: DurationMs) -> Option<Command> {
+    let mut lost = state.replaceable.iter().filter_map(|(key, reason)| {
+        let task = state.tasks.get(key).filter(|task| is_let(state, &task.key))?;
+        // What holds of an older attempt was asked to end already.
+        let rest = state.holding(task).filter(|attempt| attempt.outcome.is_none())?;
+        Some((task, rest, reason))
+    });
+    let first = lost.next()?;
+    let (nodes, queue) = (cluster(state), demands(state, now, OF_STAGE_MAX).list);
+    let limits = Limits { now_ms: state.clock.wall.0, reasons: false, ..Limits::default() };
+    std::iter::once(first).chain(lost).find_map(|(task, rest, reason)| {
+        // Those before it in the queue take what they need first.
+        let queue: Vec<_> = queue.iter().cloned().chain([demand(task)]).collect();
+        let plan = schedule(&without(&nodes, task, rest), &queue, &limits);
+        let placed = plan.placements.iter().any(|placement| placement.task == task.key);
+        placed.then(|| {
+            Command::StopAttempt(StopAttempt {
+                attempt: AttemptKey { task: task.key.clone(), number: rest.number },
+                cause: Cause::Error,
+                reason: format!("{reason}; there is room for its gang without that node"),
+                give_back: false,
+            })
+        })
+    })
+}
+
+/// The nodes as they were if the attempt held nothing of those that are heard.
+fn without(nodes: &Cluster, task: &Task, attempt: &Attempt) -> Cluster {
+    let mut nodes = nodes.clone();
+    for worker in &attempt.workers {
+        let holds = worker.phase != WorkerPhase::Released && worker.wedged.is_none();
+        let Some(node) = nodes.nodes.get_mut(&worker.node).filter(|_| holds) else { continue };
+        node.cpu_used = node.cpu_used.saturating_sub(task.resources.cpu);
+        node.memory_used = node.memory_used.saturating_sub(task.resources.memory);
+        for device in &mut node.devices {
+            if worker.devices.contains(&device.uuid) {
+                device.holder = None;
+            }
+        }
+        if node.availability != Availability::Lost {
+            give_back(nodes.gpu_quotas.get_mut(&task.key.project), worker.devices.len());
+        }
+    }
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::Liveness;
+    use runyard_state::{LoseAttempt, SetLiveness};
+    use runyard_test_state::{Env, task};
+    use runyard_types::Outcome;
+
+    use super::*;
+
+    const GANG: &str = "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, resources: { cpu: 8 } }\n  b: { run: 'true', resources: { cpu: 8 } }\n";
+
+    fn lost() -> (Env, AttemptKey) {
+        let mut env = Env::new();
+        for name in ["n1", "n2", "n3"] {
+            env.node(name, &[]);
+        }
+        env.submit(GANG);
+        env.queue("gang-1/a", Vec::new());
+        env.queue("gang-1/b", Vec::new());
+        let attempt = env.place("gang-1/a", &["n1", "n2"]);
+        let other = env.place("gang-1/b", &["n3"]);
+        let (node, liveness) = ("n1".parse().expect("a name"), Liveness::Lost);
+        env.ok(Command::SetLiveness(SetLiveness { node, liveness }));
+        env.ok(Command::LoseAttempt(LoseAttempt { attempt, reason: "node n1 is lost".into() }));
+        (env, other)
+    }
+
+    #[test]
+    fn f27_the_rest_of_a_lost_gang_is_asked_to_leave_only_when_another_gang_has_room() {
+        let (mut env, other) = lost();
+        let now = env.state.clock.elapsed;
+        assert_eq!(regather(&env.state, now), None, "n3 is taken: the rest may run on");
+        env.finish(other, Outcome::Succeeded, 0, Default::default());
+        let Some(Command::StopAttempt(stop)) = regather(&env.state, now) else {
+            panic!("n2, which it has, and n3 would do");
+        };
+        assert_eq!(stop.attempt.to_string(), "gang-1/a.1");
+        env.ok(Command::StopAttempt(stop));
+        let ended = &env.state.tasks[&task("gang-1/a")];
+        assert!(ended.attempts[0].outcome.is_some(), "nobody waits for n1 any more");
+        assert_eq!(regather(&env.state, now), None);
+    }
+}

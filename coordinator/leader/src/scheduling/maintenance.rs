@@ -1,0 +1,21 @@
+//! Planned maintenance: its nodes are drained when its time comes, and opened when it is over.
+
+use runyard_state::{Command, State};
+use runyard_types::DurationMs;
+
+use super::preempt::wall;
+
+/// What is due at `now`.
+pub(crate) fn turn(state: &State, now: DurationMs) -> Vec<Command> {
+    let wall = wall(state, now);
+    let due = state.maintenance.iter().filter_map(|(number, planned)| {
+        if wall >= planned.until {
+            Some(Command::EndMaintenance(*number))
+        } else if state.is_due(planned, wall) {
+            Some(Command::BeginMaintenance(*number))
+        } else {
+            None
+        }
+    });
+    due.collect()
+}

@@ -1,0 +1,12 @@
+//! Where tasks run and when they must leave: queue demands, placement, preemption, drains and maintenance windows.
+
+pub mod demands;
+pub mod drain;
+mod failed_placements;
+pub(crate) mod gangs;
+pub(crate) mod maintenance;
+pub mod placement;
+mod preempt;
+mod prefetch;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,263 @@
+//! Computes placements for queued tasks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use runyard_scheduler::{Availability, Cluster, Demand, Device, GpuQuota, Limits, Node, schedule};
+use runyard_state::entity::{self, Attempt, Eligibility, Liveness};
+use runyard_state::{Command, Placement, State, WorkerPlacement};
+use runyard_types::{Arch, DurationMs, NodeName, ProjectName, TaskKey, WorkerKey};
+
+use super::demands::demands;
+use super::preempt::{self, INTERVAL};
+use super::prefetch::{self, TIMEOUT};
+use crate::requeue::Pass;
+use crate::soft_state::Live;
+
+/// Tasks of one stage considered in one pass; the next pass follows upon its placements.
+pub(super) const OF_STAGE_MAX: usize = 128;
+/// The same, for each node and one more: a small cluster has no room for more, and looks at them in vain.
+const OF_STAGE_NODE: usize = 16;
+/// How often the whole queue is considered where nothing was found for the first of each stage.
+const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Placements in one entry.
+const BATCH: usize = 256;
+
+/// Where what waits goes at `now` of the state's summed clock: the log's entries, and when to look again.
+pub fn place(live: &Live, state: &State, now: DurationMs) -> (Vec<Vec<Command>>, Pass) {
+    let waits = state.nodes.values().any(|node| !node.next.is_empty());
+    if state.queued.is_empty() && state.replaceable.is_empty() && !waits {
+        return (Vec::new(), Pass::Idle);
+    }
+    let of_stage = OF_STAGE_MAX.min(OF_STAGE_NODE * (state.nodes.size() + 1));
+    let mut found = demands(state, now, of_stage);
+    let fleet = present(live, state);
+    let mut placements = placements(state, &fleet, now, &found.list);
+    if placements.is_empty() && found.cut {
+        // What was left out may differ from what found no room, in its mounts or in what it has failed on.
+        if live.is_due("the whole queue", FULL_SCAN_INTERVAL) {
+            found = demands(state, now, usize::MAX);
+            placements = self::placements(state, &fleet, now, &found.list);
+        } else {
+            found.next =
+                Some(found.next.map_or(FULL_SCAN_INTERVAL, |next| next.min(FULL_SCAN_INTERVAL)));
+        }
+    }
+    let mut again = None;
+    let mut rooms = Vec::new();
+    if !found.list.is_empty() {
+        again = Some(INTERVAL);
+        if live.is_due("room for what goes first", INTERVAL) {
+            match preempt::make_room(state, now, &fleet, &found.list) {
+                Some(made) => rooms = made,
+                None => again = None,
+            }
+        }
+    }
+    let overdue = prefetch::overdue(state, now);
+    let mut entries: Vec<Vec<Command>> =
+        placements.chunks(BATCH).map(|batch| vec![Command::Place(batch.to_vec())]).collect();
+    entries.extend([overdue, rooms].into_iter().filter(|commands| !commands.is_empty()));
+    let look = waits.then_some(TIMEOUT);
+    (
+        entries,
+        found.next.into_iter().chain(look).chain(again).min().map_or(Pass::OnChange, Pass::After),
+    )
+}
+
+/// Where these demands go, in their order: those that find room, and then those that wait for that of another.
+fn placements(
+    state: &State,
+    fleet: &Cluster,
+    now: DurationMs,
+    demands: &[Demand],
+) -> Vec<Placement> {
+    if demands.is_empty() {
+        return Vec::new();
+    }
+    let limits = Limits { now_ms: state.clock.wall.0, reasons: false, ..Limits::default() };
+    let plan = schedule(fleet, demands, &limits);
+    let reserved: Vec<NodeName> = plan.reservations.into_iter().flat_map(|one| one.nodes).collect();
+    let mut placements: Vec<Placement> = plan
+        .placements
+        .into_iter()
+        .map(|placement| Placement {
+            task: placement.task,
+            workers: placement
+                .workers
+                .into_iter()
+                .map(|worker| WorkerPlacement { node: worker.node, devices: worker.devices })
+                .collect(),
+            after: None,
+        })
+        .collect();
+    let waiting = plan.waiting.iter().map(|waiting| &waiting.task);
+    let behind = prefetch::behind(state, now, &placements, waiting, &reserved);
+    placements.extend(behind);
+    placements
+}
+
+/// The nodes as this leader finds them. After a failover the state calls all ready for a while; one that is gone would keep
+/// what is placed on it for minutes.
+fn present(live: &Live, state: &State) -> Cluster {
+    let mut fleet = cluster(state);
+    for name in live.absent(state.nodes.keys()) {
+        if let Some(node) = fleet.nodes.get_mut(name)
+            && node.availability == Availability::Open
+        {
+            node.availability = Availability::Unreachable;
+        }
+    }
+    fleet
+}
+
+/// The same fleet with nobody on it.
+pub fn emptied(mut fleet: Cluster) -> Cluster {
+    for node in fleet.nodes.values_mut() {
+        node.cpu_used = Default::default();
+        node.memory_used = Default::default();
+        for device in &mut node.devices {
+            device.holder = None;
+        }
+    }
+    fleet.gpu_quotas.values_mut().for_each(|quota| (quota.held, quota.served) = (0, 0));
+    fleet
+}
+
+/// The same fleet once some of the attempts there are gone.
+pub(crate) fn without(
+    state: &State,
+    mut fleet: Cluster,
+    gone: impl Fn(&TaskKey, &Attempt) -> bool,
+) -> Cluster {
+    for node in state.nodes.values() {
+        let Some(entry) = fleet.nodes.get_mut(&node.name) else { continue };
+        for worker in &node.workers {
+            let Some((task, attempt)) = state.attempt(&worker.attempt) else { continue };
+            let stays = attempt.is_behind() || node.wedged.contains_key(worker);
+            if stays || !gone(&task.key, attempt) {
+                continue;
+            }
+            entry.cpu_used = entry.cpu_used.saturating_sub(task.resources.cpu);
+            entry.memory_used = entry.memory_used.saturating_sub(task.resources.memory);
+            for device in &mut entry.devices {
+                if node.used.devices.get(&device.uuid) == Some(worker) {
+                    device.holder = None;
+                }
+            }
+            // Those on lost nodes don't count as held.
+            if node.liveness != Liveness::Lost {
+                let own = node.used.devices.values().filter(|holder| *holder == worker);
+                give_back(fleet.gpu_quotas.get_mut(&task.key.project), own.count());
+            }
+        }
+    }
+    fleet
+}
+
+/// The devices of a node as the scheduler sees them. What can't be ended gives none back, whoever is asked to leave: `name` tells
+/// of a worker that has one, and `wedged` of one that is so.
+pub fn devices(
+    node: &entity::Node,
+    name: impl Fn(&WorkerKey) -> String,
+    wedged: impl Fn(&WorkerKey) -> String,
+) -> Vec<Device> {
+    let one = |device: &entity::NodeDevice| {
+        let worker = node.used.devices.get(&device.uuid);
+        let is_wedged = worker.is_some_and(|worker| node.wedged.contains_key(worker));
+        Device {
+            uuid: device.uuid.clone(),
+            model: device.model.clone(),
+            memory: device.memory,
+            holder: worker.filter(|_| !is_wedged).map(&name),
+            withheld: device.withheld().or_else(|| worker.filter(|_| is_wedged).map(&wedged)),
+            versions: device.versions,
+        }
+    };
+    node.devices.iter().map(one).collect()
+}
+
+/// The nodes as the scheduler sees them.
+pub fn cluster(state: &State) -> Cluster {
+    let nodes = state
+        .nodes
+        .values()
+        .map(|node| {
+            let availability = match (node.liveness, node.eligibility) {
+                (Liveness::Lost | Liveness::Joined, _) => Availability::Lost,
+                (Liveness::Unreachable, _) => Availability::Unreachable,
+                (Liveness::Ready, Eligibility::Cordoned) => {
+                    Availability::Cordoned(node.reason.clone())
+                }
+                (Liveness::Ready, Eligibility::Draining) => {
+                    Availability::Draining(node.reason.clone())
+                }
+                (Liveness::Ready, Eligibility::Open) => match node.unwell() {
+                    Some(trouble) => Availability::Unwell(trouble),
+                    None => Availability::Open,
+                },
+            };
+            let entry = Node {
+                cpu: node.cpu,
+                memory: node.memory,
+                cpu_used: node.used.cpu,
+                memory_used: node.used.memory,
+                devices: devices(node, ToString::to_string, |worker| format!("{worker} is wedged")),
+                availability,
+                networks: node.networks.clone(),
+                behind: node.reach.behind.clone(),
+                apart: apart(node),
+                mounts: node.mounts.clone(),
+                containers: !node.containers.is_empty(),
+                arch: Arch::of_platform(&node.platform),
+                taints: node.all_taints().into_iter().cloned().collect(),
+                labels: node.all_labels(),
+                left_ms: node.until.map(|until| until.since(state.clock.wall).0),
+                closes_ms: state.closes_at(node).map(|at| at.since(state.clock.wall).0),
+                tenants: Vec::new(),
+            };
+            (node.name.clone(), entry)
+        })
+        .collect();
+    Cluster { nodes, gpu_quotas: gpu_quotas(state) }
+}
+
+/// Why no gang spans the node, by each network that it may want.
+fn apart(node: &entity::Node) -> BTreeMap<String, String> {
+    if node.apart.is_empty() {
+        return BTreeMap::new();
+    }
+    let wanted = std::iter::once(None).chain(node.networks.iter().map(|name| Some(name.as_str())));
+    wanted
+        .filter_map(|network| {
+            Some((network.unwrap_or_default().to_owned(), node.apart_in(network)?.clone()))
+        })
+        .collect()
+}
+
+/// How many GPUs those projects have that may not have any number of them.
+fn gpu_quotas(state: &State) -> BTreeMap<ProjectName, GpuQuota> {
+    let quotas = state.quotas.iter().filter_map(|(project, quota)| Some((project, quota.gpus?)));
+    let mut quotas = quotas.peekable();
+    // As a rule there are none, and this is asked in each pass.
+    if quotas.peek().is_none() {
+        return BTreeMap::new();
+    }
+    let (held, served) = (state.gpus_held(), state.gpus_served());
+    let count = |gpus: &BTreeMap<&ProjectName, u32>, project: &ProjectName| {
+        gpus.get(project).copied().unwrap_or(0)
+    };
+    quotas
+        .map(|(project, most)| {
+            let (held, served) = (count(&held, project), count(&served, project));
+            (project.clone(), GpuQuota { held, served, most })
+        })
+        .collect()
+}
+
+/// So many GPUs are a project's no longer.
+pub(super) fn give_back(quota: Option<&mut GpuQuota>, gpus: usize) {
+    if let Some(quota) = quota {
+        quota.held = quota.held.saturating_sub(gpus as u32);
+    }
+}

@@ -1,0 +1,193 @@
+//! Room for what waits and goes first: those of a lower class leave their places to it, and go on elsewhere or later.
+
+use std::time::Duration;
+
+use runyard_scheduler::{Cluster, Demand, Limits, Loss, Running, WorkerPlacement, preempt};
+use runyard_state::entity::{Attempt, Liveness, Task, Worker};
+use runyard_state::{Command, Preempt, State};
+use runyard_types::{AttemptKey, DurationMs, Parent, TaskKey, TimestampMs};
+
+use super::placement::without;
+
+/// How often it is looked who could leave.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+/// What waits for less takes nobody's place: most of what is short has ended by then.
+const WAIT_BEFORE_PREEMPTION_MS: u64 = 3_000;
+/// Whoever has given way once keeps the next place for so long; and twice as long after each further time, so that it comes to an
+/// end whatever goes before it.
+const SPARED_MS: u64 = 5 * 60_000;
+
+/// Asks those to leave without whom something finds room that waits; `None` where nobody could be asked as things stand.
+/// `fleet`: the nodes as the leader finds them.
+pub(super) fn make_room(
+    state: &State,
+    now: DurationMs,
+    fleet: &Cluster,
+    queue: &[Demand],
+) -> Option<Vec<Command>> {
+    if !state.evicts() {
+        return None;
+    }
+    let class = |key: &TaskKey| {
+        let task = state.tasks.get(key).filter(|_| state.queued.contains(key));
+        task.map_or(i32::MIN, |task| task.class())
+    };
+    let highest = queue.iter().map(|demand| class(&demand.key)).max()?;
+    let active = state.active.iter().filter_map(|key| state.tasks.get(key));
+    let mut lower = active.filter(|task| task.class() < highest).peekable();
+    lower.peek()?;
+    let running: Vec<Running> = lower.filter_map(|task| running(state, now, task)).collect();
+    if running.is_empty() {
+        return Some(Vec::new());
+    }
+    // Those who leave already have given their room.
+    let gone = |_: &TaskKey, one: &Attempt| one.stop.is_some() || one.outcome.is_some();
+    let fleet = without(state, fleet.clone(), gone);
+    let wall = wall(state, now);
+    let waits = |demand: &Demand| match wall.0.saturating_sub(demand.since_ms)
+        < WAIT_BEFORE_PREEMPTION_MS
+    {
+        true => i32::MIN,
+        false => class(&demand.key),
+    };
+    let limits = Limits { now_ms: state.clock.wall.0, reasons: false, ..Limits::default() };
+    let found = preempt(&fleet, queue, &running, waits, &limits).into_iter();
+    let command = found.map(|room| {
+        Command::Preempt(Preempt {
+            task: room.task,
+            nodes: room.nodes.into_iter().collect(),
+            victims: room.victims.into_iter().collect(),
+        })
+    });
+    Some(command.collect())
+}
+
+/// The attempt of a task, if it can be asked to leave.
+fn running(state: &State, now: DurationMs, task: &Task) -> Option<Running> {
+    let attempt = task.attempts.last()?;
+    let key = AttemptKey { task: task.key.clone(), number: attempt.number };
+    let hears = |worker: &Worker| {
+        let node = state.nodes.get(&worker.node);
+        // One that waits behind it would have the room.
+        node.is_some_and(|node| node.liveness == Liveness::Ready && !node.next.contains_key(&key))
+    };
+    let can_leave = matches!(task.key.parent, Parent::Stage { .. })
+        && attempt.outcome.is_none()
+        && attempt.stop.is_none()
+        && attempt.after.is_none()
+        && attempt.workers.iter().all(|worker| worker.wedged.is_none() && hears(worker))
+        && state.lease_of(&task.key).is_none()
+        && attempt.had_room(state.clock, now) >= spared(task);
+    can_leave.then(|| Running {
+        attempt: key.clone(),
+        class: task.class(),
+        workers: attempt.workers.iter().map(|worker| held(state, worker)).collect(),
+        cpu: task.resources.cpu,
+        memory: task.resources.memory,
+        loss: loss(task, attempt, wall(state, now)),
+    })
+}
+
+/// For how long it keeps its place, whatever waits.
+fn spared(task: &Task) -> DurationMs {
+    let left = |attempt: &&Attempt| attempt.stop.as_ref().is_some_and(|stop| stop.preempted);
+    match task.attempts.iter().filter(left).count() as u32 {
+        0 => DurationMs::ZERO,
+        times => DurationMs(SPARED_MS << (times - 1).min(10)),
+    }
+}
+
+/// What others can have when it leaves: no device that is withheld then.
+fn held(state: &State, worker: &Worker) -> WorkerPlacement {
+    let node = state.nodes.get(&worker.node);
+    let devices = node.iter().flat_map(|node| &node.devices);
+    let own = devices.filter(|one| worker.devices.contains(&one.uuid) && one.withheld().is_none());
+    WorkerPlacement {
+        node: worker.node.clone(),
+        devices: own.map(|one| one.uuid.clone()).collect(),
+    }
+}
+
+/// What it has done since its last checkpoint, or since it began.
+fn loss(task: &Task, attempt: &Attempt, wall: TimestampMs) -> Loss {
+    let saved = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
+    let since = saved.map(|point| point.saved_at).or(attempt.started_at);
+    let ms = since.map_or(0, |since| wall.since(since).0);
+    let devices: u64 = attempt.workers.iter().map(|worker| worker.devices.len() as u64).sum();
+    let cpu_milli = task.resources.cpu.0.saturating_mul(attempt.workers.len() as u64);
+    Loss { device_ms: ms.saturating_mul(devices), cpu_ms: ms.saturating_mul(cpu_milli) / 1_000 }
+}
+
+/// The log's wall clock at `now` on its summed one.
+pub(super) fn wall(state: &State, now: DurationMs) -> TimestampMs {
+    let since = now.0.saturating_sub(state.clock.elapsed.0);
+    TimestampMs(state.clock.wall.0.saturating_add(since))
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::STATE_VERSION;
+    use runyard_test_state::{Env, task};
+    use runyard_types::{Cause, Outcome};
+
+    use super::*;
+    use crate::scheduling::demands::demands;
+    use crate::scheduling::placement::cluster;
+
+    const WORK: &str = "version: 1\nname: w\nstages:\n  plain: { run: x, resources: { cpu: 8 } }\n  alone: { run: x, exclusive: true, resources: { cpu: 8 } }\n  urgent: { run: x, priority: high, resources: { cpu: 4 } }\n";
+
+    /// One of the stages runs on the only node, and the urgent one waits.
+    fn contended(runs: &str) -> (Env, AttemptKey) {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit(WORK);
+        env.queue(runs, Vec::new());
+        let attempt = env.place(runs, &["n1"]);
+        env.queue("w-1/urgent", Vec::new());
+        (env, attempt)
+    }
+
+    /// What is asked for when the last of the queue has waited for so long.
+    fn asked(env: &Env, waited_ms: u64) -> Vec<Command> {
+        let now = DurationMs(env.state.clock.elapsed.0 + waited_ms);
+        let queue = demands(&env.state, now, 100).list;
+        make_room(&env.state, now, &cluster(&env.state), &queue).unwrap_or_default()
+    }
+
+    #[test]
+    fn who_gave_way_keeps_the_next_place_for_a_while() {
+        let (mut env, first) = contended("w-1/plain");
+        assert_eq!(asked(&env, WAIT_BEFORE_PREEMPTION_MS - 1), [], "it may end by itself");
+        let wanted = |victim: &AttemptKey| {
+            Command::Preempt(Preempt {
+                task: task("w-1/urgent"),
+                nodes: ["n1".parse().expect("a name")].into(),
+                victims: [victim.clone()].into(),
+            })
+        };
+        assert_eq!(asked(&env, WAIT_BEFORE_PREEMPTION_MS), [wanted(&first)]);
+        env.ok(wanted(&first));
+        assert_eq!(asked(&env, WAIT_BEFORE_PREEMPTION_MS), [], "it leaves already");
+        let left = Outcome::Ended { cause: Cause::Error, reason: "left".into() };
+        env.finish(first, left, 0, Default::default());
+        let second = env.place("w-1/plain", &["n1"]);
+        assert_eq!(asked(&env, SPARED_MS - 1), []);
+        assert_eq!(asked(&env, SPARED_MS), [wanted(&second)]);
+    }
+
+    #[test]
+    fn an_exclusive_stage_does_not_give_way() {
+        let (env, _) = contended("w-1/alone");
+        assert_eq!(asked(&env, 60_000), []);
+    }
+
+    #[test]
+    fn without_a_lower_class_nobody_looks_again() {
+        let (mut env, attempt) = contended("w-1/plain");
+        env.finish(attempt, Outcome::Succeeded, 0, Default::default());
+        let queue = demands(&env.state, env.state.clock.elapsed, 100).list;
+        let now = env.state.clock.elapsed;
+        assert_eq!(make_room(&env.state, now, &cluster(&env.state), &queue), None);
+    }
+}

@@ -1,0 +1,264 @@
+//! What the reconcilers make of a state.
+
+use std::collections::BTreeMap;
+
+use runyard_scheduler::{Limits, Plan, schedule};
+use runyard_state::entity::{
+    Liveness, Quota, ResolvedInput, ResolvedSource, Role, TaskResult, Whom,
+};
+use runyard_state::{
+    CancelRun, Command, LoseAttempt, PlanMaintenance, RetryRun, STATE_VERSION, SetLiveness,
+    SetQuota,
+};
+use runyard_test_state::{Env, task};
+use runyard_types::{Cause, DurationMs, Outcome, ProjectName, TimestampMs};
+
+use super::demands::{self, demands};
+use super::placement::cluster;
+use super::prefetch;
+
+/// Where the whole queue would go now.
+fn plan(env: &Env) -> Plan {
+    let queue = demands(&env.state, env.state.clock.elapsed, usize::MAX).list;
+    schedule(&cluster(&env.state), &queue, &Limits::default())
+}
+
+/// The node and devices that each task would get.
+fn places(env: &Env) -> BTreeMap<String, String> {
+    let placements = plan(env).placements.into_iter();
+    let place = |worker: &runyard_scheduler::WorkerPlacement| match worker.devices.as_slice() {
+        [] => worker.node.to_string(),
+        devices => devices.join(" "),
+    };
+    placements.map(|placed| (placed.task.to_string(), place(&placed.workers[0]))).collect()
+}
+
+#[test]
+fn a_task_that_reads_a_mount_goes_only_where_that_is_given() {
+    let mut env = Env::new();
+    env.node("n1", &["/database", "/other"]);
+    env.node("n2", &[]);
+    env.submit(
+        "version: 1\nname: read\nstages:\n  a: { run: 'true', inputs: { rows: 'mount:/data/rows' } }\n  b: { run: 'true' }\n",
+    );
+    let source = ResolvedSource::Mount { path: "/data/rows".into(), digest: false, found: None };
+    let input = ResolvedInput {
+        name: "rows".into(),
+        from: "mount:/data/rows".into(),
+        source,
+        at: None,
+        folder: None,
+        arch: None,
+    };
+    env.queue("read-1/a", vec![input]);
+    env.queue("read-1/b", Vec::new());
+    let waiting = plan(&env).waiting;
+    assert_eq!(waiting.len(), 1, "only the one that reads it: {waiting:?}");
+    let reasons: Vec<String> = waiting[0].reasons.iter().map(|r| r.reason.to_string()).collect();
+    assert_eq!(reasons, ["no mount of /data/rows"], "/database is not in /data");
+    env.node("n3", &["/data"]);
+    assert_eq!(places(&env)["read-1/a"], "n3");
+}
+
+#[test]
+fn a39_behind_any_number_of_tasks_that_find_no_room_others_find_theirs() {
+    let mut env = Env::new();
+    env.node("n1", &[]);
+    env.crowd();
+    env.submit("version: 1\nname: late\nstages: { a: { run: x } }\n");
+    env.queue("late-1/a", Vec::new());
+    assert_eq!(places(&env), BTreeMap::from([("late-1/a".to_owned(), "n1".to_owned())]));
+}
+
+#[test]
+fn a24_a_run_waits_as_long_as_he_may_not_submit_for_whom_it_acts() {
+    let mut env = Env::new();
+    env.state.version = STATE_VERSION;
+    env.node("n1", &[]);
+    env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
+    env.queue("t-1/a", Vec::new());
+    let is_placed = |env: &Env| !places(env).is_empty();
+    assert!(is_placed(&env), "there were no users when this state began");
+    for (role, disabled, expected) in [
+        (Role::Submitter, false, true),
+        (Role::Submitter, true, false),
+        (Role::Viewer, false, false),
+        (Role::Admin, false, true),
+        (Role::Admin, true, false),
+    ] {
+        env.submitter(role, disabled);
+        assert_eq!(is_placed(&env), expected, "{role:?}, disabled: {disabled}");
+    }
+    // Somebody else takes it over.
+    let (project, principal) = (ProjectName::default_project(), "ada".to_owned());
+    let retry = RetryRun { project, run: "t-1".parse().expect("a name"), stage: None, principal };
+    let RetryRun { project, run, principal, .. } = retry.clone();
+    env.ok(Command::CancelRun(CancelRun { project, run, reason: String::new(), principal }));
+    env.ok(Command::RetryRun(retry));
+    env.queue("t-1/a", Vec::new());
+    assert!(is_placed(&env), "it is hers now");
+}
+
+/// The part of a pass that is the scheduler's is in its own scenarios.
+#[test]
+fn a39_what_a_project_has_of_its_gpus_is_counted_until_it_is_released_or_lost() {
+    let mut env = Env::new();
+    env.state.version = STATE_VERSION;
+    for name in ["n1", "n2"] {
+        env.node(name, &[]);
+        env.devices(name, 2);
+    }
+    let quota = Quota { gpus: Some(2), ..Quota::default() };
+    let (project, principal) = (ProjectName::default_project(), "ada".into());
+    env.ok(Command::SetQuota(SetQuota { project, quota, principal }));
+    env.submit(
+        "version: 1\nname: t\nstages:\n  gang: { run: x, nodes: 2, resources: { gpu: 1 } }\n  next: { run: x, resources: { gpu: 1 } }\n",
+    );
+    env.queue("t-1/gang", Vec::new());
+    let gang = env.place_on("t-1/gang", "n1:0 n2:0");
+    env.queue("t-1/next", Vec::new());
+    let next = |env: &Env| places(env).get("t-1/next").cloned();
+    assert_eq!(next(&env), None, "its gang has both");
+    for (liveness, place) in [(Liveness::Lost, Some("n1:1")), (Liveness::Ready, None)] {
+        let node = "n2".parse().expect("a name");
+        env.ok(Command::SetLiveness(SetLiveness { node, liveness }));
+        assert_eq!(next(&env).as_deref(), place, "{liveness:?}");
+    }
+    let failed = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
+    env.finish(gang, failed, 0, TaskResult::default());
+    assert!(next(&env).is_some());
+}
+
+/// These are not given back by themselves: what wants them as well must not hold up others.
+#[test]
+fn a39_of_a_projects_gpus_those_of_replicas_are_told_apart() {
+    let mut env = Env::new();
+    env.state.version = STATE_VERSION;
+    env.model();
+    env.node("n1", &[]);
+    env.devices("n1", 2);
+    let quota = Quota { gpus: Some(4), ..Quota::default() };
+    let (project, principal) = (ProjectName::default_project(), "ada".into());
+    env.ok(Command::SetQuota(SetQuota { project: project.clone(), quota, principal }));
+    let number = env.deploy(1, None);
+    env.place_on(&format!("digits@{number}/replica[0]"), "n1:0");
+    env.submit("version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n");
+    env.queue("t-1/a", Vec::new());
+    env.place_on("t-1/a", "n1:1");
+    let known = cluster(&env.state).gpu_quotas[&project];
+    assert_eq!((known.held, known.served, known.most), (2, 1, 4));
+}
+
+#[test]
+fn before_its_maintenance_a_node_takes_what_is_likely_to_have_ended_by_then() {
+    const HOUR_MS: u64 = 3_600_000;
+    let text = "version: 1\nname: m\nstages:\n  timed: { run: x, timeout: 3h }\n  new: { run: x }\n  saves: { run: x, timeout: 3h, checkpoint: c }\n";
+    let mut env = Env::new();
+    env.state.version = STATE_VERSION;
+    env.node("n1", &[]);
+    env.ok(Command::PlanMaintenance(PlanMaintenance {
+        whom: Whom::Node("n1".parse().expect("a name")),
+        from: TimestampMs(env.state.clock.wall.0 + 2 * HOUR_MS),
+        lasts: DurationMs(HOUR_MS),
+        lead: DurationMs::ZERO,
+        reason: String::new(),
+        principal: "ops".into(),
+        every: None,
+    }));
+    env.submit(text);
+    for key in ["m-1/timed", "m-1/new", "m-1/saves"] {
+        env.queue(key, Vec::new());
+    }
+    let taken = |env: &Env| places(env).into_keys().collect::<Vec<_>>();
+    assert_eq!(taken(&env), ["m-1/new", "m-1/saves"]);
+    let attempt = env.place("m-1/new", &["n1"]);
+    env.pass(3 * HOUR_MS);
+    env.finish(attempt, Outcome::Succeeded, 0, TaskResult::default());
+    env.submit(text);
+    env.queue("m-2/new", Vec::new());
+    assert_eq!(taken(&env), ["m-1/saves"], "it took three hours the last time");
+}
+
+/// DESIGN: an error is never tried again on the device that just failed, and a node that fails a task twice in a
+/// row is left alone, while there is another place.
+#[test]
+fn what_failed_by_a_fault_is_tried_elsewhere() {
+    let mut env = Env::new();
+    env.node("n1", &[]);
+    env.devices("n1", 3);
+    env.submit(
+        "version: 1\nname: one\nstages:\n  a: { run: 'true', resources: { gpu: 1 }, retry: { max: 9, on: [error, failure], backoff: 1s } }\n",
+    );
+    env.queue("one-1/a", Vec::new());
+    let fail = |env: &mut Env, cause| {
+        let place = places(env)["one-1/a"].clone();
+        let attempt = env.place_on("one-1/a", &place);
+        let outcome = Outcome::Ended { cause, reason: "it broke".into() };
+        env.finish(attempt, outcome, 0, TaskResult::default());
+        env.pass(600_000);
+        place
+    };
+    let first = fail(&mut env, Cause::Error);
+    let second = fail(&mut env, Cause::Error);
+    assert_ne!(first, second);
+    // Twice in a row on n1, which has one more device: that comes after any other node.
+    env.node("n2", &[]);
+    env.devices("n2", 1);
+    assert_eq!(fail(&mut env, Cause::Error), "n2:0");
+    // All nodes but n1 are out of the question: its last device is the only one that has not failed.
+    let third = places(&env)["one-1/a"].clone();
+    assert!(third.starts_with("n1:") && third != first && third != second, "{third}");
+    // A failure is the code's own: the place is as good as any.
+    fail(&mut env, Cause::Failure);
+    assert_eq!(demands::demand(&env.state.tasks[&task("one-1/a")]).avoid.len(), 0);
+}
+
+/// Of a gang, only the place of the worker that failed is avoided: the rest may be needed.
+#[test]
+fn a_gang_avoids_the_place_of_the_worker_that_failed() {
+    let mut env = Env::new();
+    for name in ["n1", "n2", "n3"] {
+        env.node(name, &[]);
+        env.devices(name, 1);
+    }
+    env.submit(
+        "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, resources: { gpu: 1 } }\n",
+    );
+    env.queue("gang-1/a", Vec::new());
+    let placed = &plan(&env).placements[0];
+    let devices: Vec<String> = placed.workers.iter().flat_map(|w| w.devices.clone()).collect();
+    let attempt = env.place_on("gang-1/a", &devices.join(" "));
+    let outcome = Outcome::Ended { cause: Cause::Error, reason: "it broke".into() };
+    env.finish(attempt, outcome, 1, TaskResult::default());
+    env.pass(600_000);
+    let again = &plan(&env).placements[0];
+    let again: Vec<String> = again.workers.iter().flat_map(|w| w.devices.clone()).collect();
+    assert!(again.contains(&devices[0]) && !again.contains(&devices[1]), "{devices:?}, {again:?}");
+}
+
+/// Short tasks are placed ahead, but not in place of one that may run on.
+#[test]
+fn f27_what_runs_on_a_lost_node_is_not_placed_behind_another() {
+    let mut env = Env::new();
+    env.node("n1", &[]);
+    env.node("n2", &[]);
+    env.submit(
+        "version: 1\nname: many\nstages:\n  a: { run: 'true', resources: { cpu: 8 }, matrix: { axes: { n: [0, 1, 2, 3] } } }\n",
+    );
+    env.work("many-1/a[0]", "n1", "made");
+    for key in ["many-1/a[1]", "many-1/a[2]", "many-1/a[3]"] {
+        env.queue(key, Vec::new());
+    }
+    env.place("many-1/a[1]", &["n1"]);
+    let attempt = env.place("many-1/a[2]", &["n2"]);
+    for liveness in [Liveness::Unreachable, Liveness::Lost] {
+        let node = "n2".parse().expect("a name");
+        env.ok(Command::SetLiveness(SetLiveness { node, liveness }));
+    }
+    env.ok(Command::LoseAttempt(LoseAttempt { attempt, reason: "its node is lost".into() }));
+    let behind = |key: &str| {
+        let now = env.state.clock.elapsed;
+        prefetch::behind(&env.state, now, &[], [&task(key)].into_iter(), &[]).len()
+    };
+    assert_eq!((behind("many-1/a[3]"), behind("many-1/a[2]")), (1, 0));
+}

@@ -1,0 +1,178 @@
+//! Selects and decrypts the secrets that a worker may receive.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_encryption::{SealingKey, open_secret};
+use runyard_pipeline::SecretName;
+use runyard_proto::agent::Secret;
+use runyard_state::State;
+use runyard_state::entity::WorkerPhase;
+use runyard_types::{NodeName, Parent, WorkerKey};
+use tonic::Status;
+
+use crate::permissions::still_submits;
+
+/// All secrets of one stage: the pipe by which they reach it holds a little more.
+const BYTES_MAX: usize = 1_000_000;
+
+/// The values that a node is given for a worker, opened with the group's `key`.
+///
+/// # Errors
+/// The worker is not the node's or not about to start, or one of its secrets can't be had.
+pub fn secrets_for(
+    state: &State,
+    node: &NodeName,
+    worker: &WorkerKey,
+    key: impl FnOnce() -> Result<Arc<SealingKey>, Status>,
+) -> Result<Vec<Secret>, Status> {
+    let names = granted(state, node, worker)?;
+    let key = key()?;
+    open(&key, state, worker, &names)
+}
+
+/// The names of the secrets that a node may have for a worker: it is about to start it, the stage names them (A15, A16), and he
+/// for whom the run acts may still submit there (A24).
+fn granted(
+    state: &State,
+    node: &NodeName,
+    key: &WorkerKey,
+) -> Result<BTreeSet<SecretName>, Status> {
+    // Whether there is such a worker elsewhere is not the node's business.
+    let known = state.worker(key).filter(|(_, worker)| worker.node == *node);
+    let Some((attempt, worker)) = known else {
+        return Err(Status::permission_denied(format!("node {node} has no worker {key}")));
+    };
+    let task = state.tasks.get(&key.attempt.task);
+    let is_latest = task.is_some_and(|task| task.newest() == key.attempt.number);
+    let is_open = attempt.outcome.is_none() && attempt.stop.is_none();
+    if !is_latest || !is_open || worker.phase >= WorkerPhase::Running {
+        return Err(Status::failed_precondition(format!(
+            "worker {key} is not about to start, so it is given no secrets"
+        )));
+    }
+    let project = &key.attempt.task.project;
+    let names = match &key.attempt.task.parent {
+        Parent::Stage { run, .. } => {
+            let run = state.run(project, run);
+            // It was placed before its owner lost his right.
+            run.map_or(Ok(()), |run| still_submits(state, run))
+                .map_err(Status::failed_precondition)?;
+            let stage = run
+                .zip(task)
+                .and_then(|(run, task)| run.pipeline.stage(task.stage.as_ref()?.as_str()));
+            stage.map(|stage| stage.secrets.clone())
+        }
+        Parent::Revision { deployment, revision } => {
+            let deployment = state.deployment(project, deployment);
+            let revision = deployment.and_then(|deployment| deployment.revision(*revision));
+            revision.map(|revision| revision.spec.secrets.keys().cloned().collect())
+        }
+    };
+    Ok(names.unwrap_or_default())
+}
+
+fn open(
+    key: &SealingKey,
+    state: &State,
+    worker: &WorkerKey,
+    names: &BTreeSet<SecretName>,
+) -> Result<Vec<Secret>, Status> {
+    let project = &worker.attempt.task.project;
+    let mut secrets = Vec::new();
+    for name in names {
+        let remedy = format!("an admin sets it: `runyard secrets set {name}`");
+        let known = state.secrets.get(&(project.clone(), name.clone())).ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "project {project} has no secret {name} any more; {remedy}"
+            ))
+        })?;
+        let value = open_secret(key, project, name, &known.sealed).ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "the secret {name} was sealed with another key than the group has now; {remedy}"
+            ))
+        })?;
+        secrets.push(Secret { name: name.to_string(), value: value.into() });
+    }
+    let bytes: usize = secrets.iter().map(|one| one.name.len() + one.value.len() + 2).sum();
+    if bytes > BYTES_MAX {
+        return Err(Status::failed_precondition(format!(
+            "the secrets of {worker} take {bytes} bytes, over the limit of {BYTES_MAX} for one stage; give it fewer"
+        )));
+    }
+    Ok(secrets)
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::Role;
+    use runyard_state::{
+        Command, ReportWorkers, STATE_VERSION, SetVersion, StopAttempt, WorkerStep,
+    };
+    use runyard_test_state::{Env, node, task};
+    use runyard_types::{AttemptKey, Cause};
+    use tonic::Code;
+
+    use super::*;
+
+    const TWO: &str = "version: 1\nname: two\nsecrets: [A, B]\nstages:\n  a: { run: x, secrets: A }\n  b: { run: x }\n";
+
+    #[test]
+    fn a15_a16_secrets_are_for_the_node_that_is_about_to_start_a_stage_that_names_them() {
+        let mut env = Env::new();
+        env.ok(Command::SetVersion(SetVersion { version: 2, principal: "ada".into() }));
+        for name in ["n1", "n2"] {
+            node(name, &[]).into_iter().for_each(|command| drop(env.ok(command)));
+        }
+        env.submit(TWO);
+        let first = |attempt: &AttemptKey| WorkerKey { attempt: attempt.clone(), rank: 0 };
+        let ask = |env: &Env, node: &str, key: &WorkerKey| {
+            let names = granted(&env.state, &node.parse().expect("a name"), key);
+            let names = names.map_err(|status| status.code())?;
+            Ok::<_, Code>(names.iter().map(ToString::to_string).collect::<Vec<_>>())
+        };
+        for stage in ["two-1/a", "two-1/b"] {
+            env.queue(stage, Vec::new());
+        }
+        let (old, plain) = (env.place("two-1/a", &["n1"]), env.place("two-1/b", &["n1"]));
+        assert_eq!(ask(&env, "n1", &first(&old)), Ok(vec!["A".to_owned()]));
+        assert_eq!(ask(&env, "n1", &first(&plain)), Ok(Vec::new()), "it names none");
+        assert_eq!(ask(&env, "n2", &first(&old)), Err(Code::PermissionDenied));
+        let future = AttemptKey { task: task("two-1/a"), number: 2 };
+        assert_eq!(ask(&env, "n1", &first(&future)), Err(Code::PermissionDenied));
+
+        // It is to end: then it gets none, nor does it later.
+        let step = |env: &mut Env, key: &WorkerKey, step| {
+            let node = "n1".parse().expect("a name");
+            env.ok(Command::ReportWorkers(ReportWorkers { node, items: vec![(key.clone(), step)] }))
+        };
+        env.ok(Command::StopAttempt(StopAttempt {
+            attempt: old.clone(),
+            cause: Cause::Error,
+            reason: "its node drains".into(),
+            give_back: false,
+        }));
+        assert_eq!(ask(&env, "n1", &first(&old)), Err(Code::FailedPrecondition));
+        step(&mut env, &first(&plain), WorkerStep::Running { port: 0 });
+        assert_eq!(ask(&env, "n1", &first(&plain)), Err(Code::FailedPrecondition));
+    }
+
+    #[test]
+    fn a24_a_run_gets_no_secrets_when_he_for_whom_it_acts_may_not_submit_any_more() {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit(TWO);
+        env.queue("two-1/a", Vec::new());
+        let worker = WorkerKey { attempt: env.place("two-1/a", &["n1"]), rank: 0 };
+        let mut ask = |disabled| {
+            env.submitter(Role::Submitter, disabled);
+            granted(&env.state, &"n1".parse().expect("a name"), &worker)
+        };
+        assert_eq!(ask(false).expect("he may").len(), 1);
+        let refused = ask(true).expect_err("he is gone");
+        assert_eq!(refused.code(), Code::FailedPrecondition);
+        assert!(refused.message().contains("ann, for whom the run acts, is disabled"), "{refused}");
+        assert_eq!(ask(false).expect("he is back").len(), 1);
+    }
+}

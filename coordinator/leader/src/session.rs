@@ -1,0 +1,33 @@
+//! Checks whether an agent may open a session.
+
+use runyard_proto::agent::{Hello, RevisionReport};
+use runyard_types::{DeploymentName, NodeName, ProjectName};
+use tonic::Status;
+
+use crate::soft_state::RevisionKey;
+
+/// Whether a group of that generation, whose log ends at `reached`, may tell the node what to do.
+///
+/// # Errors
+/// The node has obeyed what this group knows nothing of.
+pub fn admit(node: &NodeName, hello: &Hello, generation: u64, reached: u64) -> Result<(), Status> {
+    if hello.generation > generation {
+        return Err(Status::failed_precondition(format!(
+            "node {node} has obeyed generation {}, this group is at {generation}: it was restored from an older state",
+            hello.generation
+        )));
+    }
+    if hello.generation == generation && hello.index > reached {
+        return Err(Status::failed_precondition(format!(
+            "node {node} has obeyed entry {} of generation {generation}, and this group's log ends at {reached}: the coordinator's data was lost or put back to an older state. What runs on the node runs on; give the coordinator its newest data back, or make a new group and let the node join that",
+            hello.index
+        )));
+    }
+    Ok(())
+}
+
+/// The revision that a gateway reports on.
+pub(crate) fn revision_key(report: &RevisionReport) -> Option<RevisionKey> {
+    let project = ProjectName::new(&report.project).ok()?;
+    Some((project, DeploymentName::new(&report.deployment).ok()?, report.revision))
+}

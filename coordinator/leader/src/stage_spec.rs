@@ -1,0 +1,136 @@
+//! What of a run a stage sees: its parameters, command and Python environment.
+
+use std::collections::BTreeMap;
+
+use runyard_pipeline::{PythonSource, Stage, StageKind, command_with_args, param_variable};
+use runyard_proto::agent as wire;
+use runyard_state::entity::{PythonEnvironment, Run};
+use runyard_types::Name;
+
+/// The parameters that a stage is given, and that count for its content key.
+///
+/// A parameter that stages mention (in their command, variables, arguments or condition) belongs to these
+/// stages and to those whose code reads it, so that changing it leaves the others' results valid. One that no
+/// stage mentions may be read by any script, and belongs to all.
+pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String> {
+    run.params
+        .iter()
+        .filter_map(|(name, value)| Some((Name::new(name).ok()?, value.clone())))
+        .filter(|(name, _)| {
+            mentions(stage, name)
+                || run.readers.get(name).is_some_and(|readers| readers.contains(&stage.name))
+                || !run.pipeline.stages.iter().any(|other| mentions(other, name))
+        })
+        .collect()
+}
+
+/// Whether the pipeline file says that the stage takes the parameter.
+pub fn mentions(stage: &Stage, name: &Name) -> bool {
+    if stage.args.is_some() {
+        return true;
+    }
+    let variable = param_variable(name);
+    let field = format!("params.{name}");
+    let texts = [stage.command(), stage.condition.as_deref()];
+    texts
+        .into_iter()
+        .flatten()
+        .chain(stage.env.values().map(String::as_str))
+        .any(|text| names(text, &variable) || text.contains(&field))
+}
+
+/// Whether `text` has `word` as a whole word.
+pub fn names(text: &str, word: &str) -> bool {
+    let part = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
+    text.match_indices(word).any(|(at, _)| {
+        !part(text[..at].chars().next_back()) && !part(text[at + word.len()..].chars().next())
+    })
+}
+
+/// The command with the parameters appended, if the stage asks for it.
+pub(crate) fn command(run: &Run, stage: &Stage) -> String {
+    let params: Vec<Name> = visible_params(run, stage).into_keys().collect();
+    command_with_args(stage.command().unwrap_or_default(), stage.args, &params)
+}
+
+/// Tells torchrun the worker's place in its gang. Addresses of IPv6 it takes in brackets.
+const TORCHRUN: &str = r#"
+command -v torchrun > /dev/null || {
+  echo '`launch: torchrun` takes torchrun from the environment of the stage, and it is not there:' >&2
+  echo 'name torch in what `python:` reads, or an `image:` that has it. `launch: per-gpu` needs none' >&2
+  exit 127
+}
+case $MASTER_ADDR in *:*) at="[$MASTER_ADDR]" ;; *) at=$MASTER_ADDR ;; esac
+exec torchrun --nnodes="$NNODES" --node_rank="$NODE_RANK" --nproc_per_node="$NPROC_PER_NODE" \
+  --master_addr="$at" --master_port="$MASTER_PORT" --no_python /bin/sh -c "$1"
+"#;
+
+/// The words that have torchrun, which the stage's environment has, start a command once for each device.
+pub(crate) fn by_torchrun(command: &str) -> Vec<String> {
+    ["/bin/sh", "-c", TORCHRUN, "torchrun", command].map(str::to_owned).into()
+}
+
+/// The Python environment as the agent builds it; the files are those of the code snapshot.
+pub(crate) fn python_environment(stage: &Stage) -> Option<PythonEnvironment> {
+    let python = stage.python.as_ref()?;
+    let mut environment = PythonEnvironment {
+        version: python.version.clone().unwrap_or_default(),
+        index: python.index.clone().unwrap_or_default(),
+        ..PythonEnvironment::default()
+    };
+    match &python.source {
+        PythonSource::Requirements(path) | PythonSource::Lock(path) => {
+            environment.requirements_path.clone_from(path)
+        }
+        PythonSource::Project(path) if path.ends_with(".toml") => {
+            environment.requirements_path.clone_from(path)
+        }
+        PythonSource::Project(path) => {
+            environment.requirements_path =
+                format!("{}/pyproject.toml", path.trim_end_matches('/'));
+        }
+        PythonSource::Venv(path) => environment.venv.clone_from(path),
+    }
+    Some(environment)
+}
+
+/// The same as a message.
+pub(crate) fn python(stage: &Stage) -> Option<wire::Python> {
+    let python = python_environment(stage)?;
+    Some(wire::Python {
+        requirements: python.requirements,
+        version: python.version,
+        index: python.index,
+        requirements_path: python.requirements_path,
+        venv: python.venv,
+    })
+}
+
+/// Whether the leader itself carries out a stage.
+pub fn runs_on_coordinator(stage: &Stage) -> bool {
+    matches!(stage.kind, StageKind::Gate(_) | StageKind::Deploy(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::{by_torchrun, names};
+
+    #[test]
+    fn without_torchrun_the_log_says_what_helps() {
+        let words = by_torchrun("true");
+        let said = Command::new(&words[0]).args(&words[1..]).env("PATH", "/nowhere").output();
+        let said = said.expect("a shell");
+        let text = String::from_utf8_lossy(&said.stderr);
+        assert_eq!(said.status.code(), Some(127), "{text}");
+        assert!(text.contains("name torch in what `python:` reads"), "{text}");
+    }
+
+    #[test]
+    fn a_variable_is_named_as_a_whole_word() {
+        assert!(names("train --lr $RUNYARD_PARAM_LR", "RUNYARD_PARAM_LR"));
+        assert!(names("${RUNYARD_PARAM_LR}", "RUNYARD_PARAM_LR"));
+        assert!(!names("$RUNYARD_PARAM_LR_MAX", "RUNYARD_PARAM_LR"));
+    }
+}

@@ -1,0 +1,149 @@
+//! Decides which agents upgrade next, and evaluates the outcome.
+
+#[cfg(test)]
+mod tests;
+
+use runyard_state::entity::{Liveness, Node, NodeUpgrade, Order, Upgrade, UpgradeState};
+use runyard_state::{Command, State, StepUpgrade, UpgradeStep};
+use runyard_support::shortened;
+use runyard_types::{DurationMs, NodeName};
+
+use crate::soft_state::Live;
+
+/// How long an agent may take to fetch a program, beside what it has to work as that. Its link may be slow.
+const FETCH_TIMEOUT_MS: u64 = 30 * 60_000;
+/// How long after that a node may take until it was well for long enough.
+const HEALTHY_TIMEOUT_MS: u64 = 10 * 60_000;
+
+/// What is to be noted of the upgrade that is under way.
+pub(crate) fn advance(live: &Live, state: &State, now: DurationMs) -> Vec<Command> {
+    let Some(upgrade) = state.upgrade.as_deref() else { return Vec::new() };
+    let mut steps: Vec<(&NodeName, UpgradeStep)> = upgrade
+        .nodes
+        .iter()
+        .filter_map(|(name, node)| {
+            let step = match node {
+                NodeUpgrade::Asked(order) => asked(live, upgrade, state, name, order, now),
+                NodeUpgrade::Settling(order) => settling(upgrade, state, name, order, now),
+                _ => None,
+            };
+            Some((name, step?))
+        })
+        .collect();
+    // The next ones only when the last are all well: what is wrong with a program may take a moment to show.
+    if upgrade.state == UpgradeState::Running && upgrade.moving().next().is_none() {
+        steps.extend(next(live, state, upgrade));
+    }
+    let step = |(node, step): (&NodeName, _)| StepUpgrade { node: node.clone(), step };
+    steps.into_iter().map(|one| Command::StepUpgrade(step(one))).collect()
+}
+
+/// Whether the agent has said what came of its order.
+fn asked(
+    live: &Live,
+    upgrade: &Upgrade,
+    state: &State,
+    name: &NodeName,
+    order: &Order,
+    now: DurationMs,
+) -> Option<UpgradeStep> {
+    let fail = |reason: String| Some(UpgradeStep::Fail { order: order.number, reason });
+    let Some(node) = state.nodes.get(name) else { return fail("it was removed".into()) };
+    match live.upgrade(name).filter(|said| said.order == order.number) {
+        Some(said) if said.done => return Some(UpgradeStep::Settle { order: order.number }),
+        Some(said) if !said.failed.is_empty() => {
+            return fail(shortened(&said.failed, 1_000));
+        }
+        _ => {}
+    }
+    if node.liveness == Liveness::Lost {
+        return fail("it is lost since it was asked".into());
+    }
+    // It may have to put the old program back as well.
+    let limit = upgrade.within.0.saturating_mul(2).saturating_add(FETCH_TIMEOUT_MS);
+    if now.0.saturating_sub(order.since.0) <= limit {
+        return None;
+    }
+    fail(format!("its agent has not said within {} what came of it", DurationMs(limit)))
+}
+
+fn settling(
+    upgrade: &Upgrade,
+    state: &State,
+    name: &NodeName,
+    order: &Order,
+    now: DurationMs,
+) -> Option<UpgradeStep> {
+    let trouble = match state.nodes.get(name) {
+        Some(node) => unwell(node, order.ill),
+        None => Some("it was removed".to_owned()),
+    };
+    let in_liveness = state.nodes.get(name).map_or(order.since, |node| node.liveness_since);
+    let well_since = order.since.max(in_liveness);
+    if trouble.is_none() && now.0.saturating_sub(well_since.0) >= upgrade.settle.0 {
+        return Some(UpgradeStep::Finish { order: order.number });
+    }
+    let limit = HEALTHY_TIMEOUT_MS.saturating_add(upgrade.settle.0);
+    (now.0.saturating_sub(order.since.0) > limit).then(|| {
+        let trouble = trouble.unwrap_or_else(|| "it comes and goes".to_owned());
+        let reason = format!(
+            "as version {} it was not well for {}: {trouble}",
+            upgrade.version, upgrade.settle
+        );
+        UpgradeStep::Fail { order: order.number, reason }
+    })
+}
+
+/// Why a node is not well; `ill`: so many of its devices were not before.
+fn unwell(node: &Node, ill: u32) -> Option<String> {
+    if node.liveness != Liveness::Ready {
+        return Some(format!("it is {}", node.liveness.as_str()));
+    }
+    let sick = node.devices.iter().filter_map(|device| device.unhealthy.as_ref());
+    let sick: Vec<&String> = sick.collect();
+    let more = (sick.len() > ill as usize).then(|| sick.last().map(ToString::to_string)).flatten();
+    node.trouble.clone().or(more)
+}
+
+/// How long after a change of the leader agents may take to open their sessions.
+const RECONNECT_TIMEOUT_MS: u64 = 15_000;
+
+/// The next batch. Who can't be asked now is passed over, and left as it is when nobody else remains.
+fn next<'a>(
+    live: &Live,
+    state: &'a State,
+    upgrade: &'a Upgrade,
+) -> Vec<(&'a NodeName, UpgradeStep)> {
+    let waiting = upgrade.nodes.iter().filter(|(_, node)| **node == NodeUpgrade::Waiting);
+    let (mut ready, mut away, mut unable) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, _) in waiting {
+        let leave = |reason: String| (name, UpgradeStep::Leave { reason });
+        let Some(node) = state.nodes.get(name) else {
+            unable.push(leave("it was removed".into()));
+            continue;
+        };
+        match live.session(name) {
+            Some(session) if !session.capabilities.upgrade => unable.push(leave(
+                "its agent takes no upgrades from the group, being too old or told so; `runyard agent upgrade` on the host does it".into(),
+            )),
+            Some(_) if unwell(node, u32::MAX).is_none() => ready.push((name, UpgradeStep::Ask)),
+            // A new leader has to be found by its agents first.
+            None if live.age_ms() < RECONNECT_TIMEOUT_MS && node.liveness == Liveness::Ready => return unable,
+            _ => {
+                let why = unwell(node, u32::MAX).unwrap_or_else(|| "its agent is not connected".into());
+                away.push(leave(format!("{why}; upgrade it when it is well")));
+            }
+        }
+    }
+    if ready.is_empty() {
+        unable.extend(away);
+    }
+    ready.truncate(upgrade.batch as usize);
+    ready.into_iter().chain(unable).collect()
+}
+
+/// Whether a node is to fetch a program, and so may read where these lie.
+pub fn fetches_program(state: &State, node: &NodeName) -> bool {
+    let upgrade = state.upgrade.as_deref();
+    upgrade.is_some_and(|upgrade| matches!(upgrade.nodes.get(node), Some(NodeUpgrade::Asked(_))))
+}

@@ -1,0 +1,145 @@
+use std::collections::BTreeMap;
+
+use runyard_proto::agent::{NodeHealth, UpgradeReport};
+use runyard_state::entity::{Liveness, Program};
+use runyard_state::{BeginUpgrade, Command, STATE_VERSION, SetHealth, SetLiveness, StepUpgrade};
+use runyard_test_state::Env;
+use runyard_types::{Digest, DurationMs, NodeName};
+use tokio::sync::mpsc;
+
+use super::{HEALTHY_TIMEOUT_MS, advance};
+use crate::soft_state::{Abilities, Live};
+
+const SETTLE_MS: u64 = 30_000;
+
+struct Fleet {
+    env: Env,
+    live: Live,
+}
+
+fn name(text: &str) -> NodeName {
+    text.parse().expect("a name")
+}
+
+impl Fleet {
+    /// Nodes with agents that take upgrades, of which `batch` go at one time.
+    fn new(nodes: &[&str], batch: u32) -> Self {
+        let mut fleet = Self { env: Env::new(), live: Live::new() };
+        fleet.env.state.version = STATE_VERSION;
+        for node in nodes {
+            fleet.env.node(node, &[]);
+            fleet.connect(node, true);
+        }
+        let program = Program { root: Digest::of(b"new"), bytes: 3 };
+        fleet.env.ok(Command::BeginUpgrade(BeginUpgrade {
+            version: "2.0.0".into(),
+            programs: BTreeMap::from([("linux".to_owned(), program)]),
+            nodes: nodes.iter().map(|node| name(node)).collect(),
+            batch,
+            settle: DurationMs(SETTLE_MS),
+            within: DurationMs(60_000),
+            principal: "ops".into(),
+        }));
+        fleet
+    }
+
+    fn connect(&self, node: &str, upgrade: bool) {
+        let (send, _) = mpsc::channel(4);
+        self.live.open_session(&name(node), send, Abilities { upgrade, ..Abilities::default() });
+    }
+
+    /// What the leader would note now, which is done.
+    fn pass(&mut self) -> Vec<String> {
+        let commands = advance(&self.live, &self.env.state, self.env.state.clock.elapsed);
+        let told = commands.iter().map(|command| match command {
+            Command::StepUpgrade(StepUpgrade { node, step }) => {
+                let word = format!("{step:?}");
+                format!("{node} {}", word.split([' ', '{']).next().unwrap_or_default())
+            }
+            other => panic!("{other:?}"),
+        });
+        let told = told.collect();
+        for command in commands {
+            self.env.ok(command);
+        }
+        told
+    }
+
+    /// The agent says what came of its order.
+    fn says(&self, node: &str, failed: &str) {
+        let upgrade = self.env.state.upgrade.as_ref().expect("begun");
+        let order = upgrade.nodes[&name(node)].order().expect("it was asked").number;
+        let done = failed.is_empty();
+        let report = UpgradeReport { order, done, failed: failed.to_owned() };
+        let health = NodeHealth { upgrade: Some(report), ..NodeHealth::default() };
+        self.live.set_health(&name(node), health);
+    }
+
+    fn state(&self) -> &'static str {
+        self.env.state.upgrade.as_ref().expect("begun").state.as_str()
+    }
+}
+
+#[test]
+fn the_next_batch_begins_when_all_of_the_last_were_well_for_a_while() {
+    let mut fleet = Fleet::new(&["n1", "n2", "n3"], 2);
+    assert_eq!(fleet.pass(), ["n1 Ask", "n2 Ask"]);
+    assert_eq!(fleet.pass(), [""; 0], "nobody has said anything");
+    fleet.says("n1", "");
+    assert_eq!(fleet.pass(), ["n1 Settle"]);
+    fleet.env.pass(SETTLE_MS);
+    assert_eq!(fleet.pass(), ["n1 Finish"]);
+    assert_eq!(fleet.pass(), [""; 0], "the other one of the batch is not there yet");
+    fleet.says("n2", "");
+    assert_eq!(fleet.pass(), ["n2 Settle"]);
+    // It is away for a moment, and has to be well anew.
+    for liveness in [Liveness::Unreachable, Liveness::Ready] {
+        fleet.env.pass(SETTLE_MS / 2);
+        fleet.env.ok(Command::SetLiveness(SetLiveness { node: name("n2"), liveness }));
+    }
+    fleet.env.pass(SETTLE_MS / 2);
+    assert_eq!(fleet.pass(), [""; 0]);
+    fleet.env.pass(SETTLE_MS / 2);
+    assert_eq!(fleet.pass(), ["n2 Finish"]);
+    assert_eq!(fleet.pass(), ["n3 Ask"]);
+    fleet.says("n3", "");
+    fleet.pass();
+    fleet.env.pass(SETTLE_MS);
+    fleet.pass();
+    assert_eq!(fleet.state(), "done");
+}
+
+#[test]
+fn one_that_does_not_come_back_well_halts_it() {
+    let mut fleet = Fleet::new(&["n1", "n2"], 1);
+    fleet.pass();
+    fleet.says("n1", "the new version was not kept");
+    assert_eq!(fleet.pass(), ["n1 Fail"]);
+    assert_eq!((fleet.state(), fleet.pass().len()), ("halted", 0), "nobody else is asked");
+
+    let mut fleet = Fleet::new(&["n1", "n2"], 1);
+    fleet.pass();
+    fleet.says("n1", "");
+    fleet.pass();
+    let trouble = Some("its disk is full".to_owned());
+    fleet.env.ok(Command::SetHealth(SetHealth { node: name("n1"), trouble }));
+    fleet.env.pass(SETTLE_MS + HEALTHY_TIMEOUT_MS + 1);
+    assert_eq!(fleet.pass(), ["n1 Fail"]);
+    let reason = fleet.env.state.upgrade.as_ref().expect("begun").reason.clone();
+    assert!(reason.contains("its disk is full"), "{reason}");
+}
+
+#[test]
+fn agents_that_do_not_know_the_order_are_left_alone_and_those_that_are_away_come_last() {
+    let mut fleet = Fleet::new(&["n1", "n2", "n3"], 1);
+    fleet.connect("n1", false);
+    let away = SetLiveness { node: name("n2"), liveness: Liveness::Unreachable };
+    fleet.env.ok(Command::SetLiveness(away));
+    assert_eq!(fleet.pass(), ["n3 Ask", "n1 Leave"]);
+    fleet.says("n3", "");
+    fleet.pass();
+    fleet.env.pass(SETTLE_MS);
+    assert_eq!(fleet.pass(), ["n3 Finish"]);
+    assert_eq!(fleet.pass(), ["n2 Leave"]);
+    assert_eq!(fleet.state(), "done");
+}

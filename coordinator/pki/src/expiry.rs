@@ -1,0 +1,69 @@
+//! Certificates that end soon and are not renewed by themselves: the authority's, and those whose renewal fails.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_proto::v1::EndingCertificate;
+use runyard_support::wall_ms;
+use tokio_util::sync::CancellationToken;
+
+use crate::identity::Group;
+
+const HOUR_MS: u64 = 3_600_000;
+pub const DAY_MS: u64 = 24 * HOUR_MS;
+/// From so long before its end on, the authority is told of: it takes people to renew it.
+const AUTHORITY_MS: u64 = 30 * DAY_MS;
+/// How often the log has it.
+const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// Those of the authority and of this coordinator.
+pub fn of_group(group: &Group, now_ms: u64) -> Vec<EndingCertificate> {
+    let authority = group.authorities().newest().first_end();
+    let authority = authority.filter(|(_, end)| *end < now_ms + AUTHORITY_MS);
+    let authority = authority.map(|(name, until_ms)| EndingCertificate {
+        kind: "authority".into(),
+        name,
+        until_ms,
+        remedy: "`runyard cert rotate --authority` begins with another one: docs/guide/recover.md, \"Another authority\"".into(),
+    });
+    let own = group.certificates.all().into_iter().filter_map(|(kind, held)| {
+        Some(EndingCertificate {
+            kind: kind.into(),
+            name: String::new(),
+            until_ms: held.until_ms,
+            remedy: format!("the coordinator could not renew it: {}", held.trouble?),
+        })
+    });
+    authority.into_iter().chain(own).collect()
+}
+
+/// What it is, and when it ends, in words.
+pub fn describe(ending: &EndingCertificate, now_ms: u64) -> String {
+    let what = match ending.kind.as_str() {
+        "authority" => "the certificate of the group's authority".to_owned(),
+        kind => format!("this coordinator's certificate for {kind}"),
+    };
+    match ending.until_ms.checked_sub(now_ms) {
+        Some(left_ms) if left_ms < 2 * DAY_MS => {
+            format!("{what} ends in {} hours", left_ms / HOUR_MS)
+        }
+        Some(left_ms) => format!("{what} ends in {} days", left_ms / DAY_MS),
+        None => format!("{what} has ended"),
+    }
+}
+
+/// Says it once a day, until the server stops.
+pub async fn warn_daily(group: Arc<Group>, stop: CancellationToken) {
+    loop {
+        let now_ms = wall_ms();
+        for ending in of_group(&group, now_ms) {
+            let (what, remedy) = (describe(&ending, now_ms), &ending.remedy);
+            tracing::warn!(name = ending.name, remedy, "{what}");
+        }
+        tokio::select! {
+            // Cancel-safe: a clock and a token.
+            () = tokio::time::sleep(WARNING_INTERVAL) => {}
+            () = stop.cancelled() => return,
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! This coordinator's identity in its cluster, with the keys that it currently uses.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use runyard_encryption::SealingKey;
+use runyard_state::State;
+use runyard_state::entity::{self, Peer, Sealing};
+use runyard_support::error_chain;
+use runyard_transport::ca::Ca;
+
+use crate::authority::Authorities;
+use crate::error::AuthorityError;
+use crate::keyring::Sealer;
+use crate::own_certificates::Own;
+
+impl Group {
+    /// Returns the id and the generation of the cluster, which together identify one history of events.
+    pub fn id_and_generation(&self) -> (String, u64) {
+        (self.id.clone(), self.generation)
+    }
+
+    /// Addresses under which users and agents reach the group, this coordinator's first.
+    pub fn cluster_addresses(&self, state: &State) -> Vec<String> {
+        let peers = state.peers.values().filter(|peer| !peer.removed);
+        let mut all = self.addresses.clone();
+        // A way by which a peer reaches itself leads others elsewhere, unless it is the only one.
+        let is_way = |peer: &Peer, address: &str| {
+            peer.addresses.len() == 1 || !address.starts_with("127.0.0.1:")
+        };
+        for (peer, address) in peers.flat_map(|p| p.addresses.iter().map(move |a| (p, a))) {
+            if is_way(peer, address) && !all.contains(address) {
+                all.push(address.clone());
+            }
+        }
+        all
+    }
+
+    /// The authorities of now.
+    pub fn authorities(&self) -> Arc<Authorities> {
+        self.authorities.load_full()
+    }
+
+    /// Those of a state, which may be newer than what this coordinator goes by.
+    pub fn authorities_of(&self, state: &State) -> Result<Arc<Authorities>, AuthorityError> {
+        let held = self.authorities();
+        match held.newer_of(state) {
+            Some(known) => {
+                let key = self.sealing_key_of(state)?;
+                Authorities::open(known, &self.id, &key).map(Arc::new)
+            }
+            None => Ok(held),
+        }
+    }
+
+    /// The sealing key that a state goes by.
+    pub fn sealing_key_of(&self, state: &State) -> Result<Arc<SealingKey>, AuthorityError> {
+        self.sealer.key_of(&self.id, state)
+    }
+
+    /// Seals an authority for a state.
+    pub fn seal(&self, state: &State, ca: &Ca) -> Result<entity::Authority, tonic::Status> {
+        let key = self.sealing_key_of(state);
+        let key = key.map_err(|error| tonic::Status::internal(error_chain(&error)))?;
+        let key = key.seal(&self.id, ca.key_der());
+        let key = key.map_err(|error| tonic::Status::internal(error.to_string()))?;
+        Ok(entity::Authority { certificates: ca.to_pem(), key: Sealing(key) })
+    }
+}
+
+/// Who this coordinator is.
+#[derive(Debug)]
+pub struct Group {
+    /// Whose certificates are good; see [`authorities`](Self::authorities).
+    pub authorities: ArcSwap<Authorities>,
+    /// What seals, and opens backups; see [`sealing_key_of`](Self::sealing_key_of).
+    pub sealer: Sealer,
+    pub id: String,
+    pub peer: u64,
+    pub generation: u64,
+    /// Addresses under which users and agents reach this coordinator.
+    pub addresses: Vec<String>,
+    pub page: String,
+    /// The program to start for a gate's statistics; it is this one.
+    pub program: PathBuf,
+    pub started_ms: u64,
+    /// Those that it has made for itself.
+    pub certificates: Own,
+}

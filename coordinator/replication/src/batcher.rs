@@ -1,0 +1,214 @@
+//! Commands of several callers share an entry of the log.
+//!
+//! An entry costs every peer a record, a message and a view of the state, however little is in it. So what comes while some
+//! are under way waits for the next one. Who comes alone waits for nobody.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use runyard_consensus::ProposeError;
+use runyard_state::{Applied, Entry, Stamp};
+use runyard_types::encode;
+use tokio::sync::oneshot;
+
+/// Entries under way at the same time: while one is made durable, the next ones travel.
+const ENTRIES_MAX: usize = 2;
+/// Callers that may wait, and the bytes of their commands.
+const WAITING_MAX: usize = 4_096;
+const WAITING_BYTES_MAX: usize = 32 << 20;
+
+/// One who waits for the answers to his commands.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    /// Each by itself, as [`encode`] has it.
+    pub(crate) commands: Vec<Vec<u8>>,
+    /// Whether they share no entry: a peer must be able to stop right behind them.
+    pub(crate) is_alone: bool,
+    pub(crate) answer: oneshot::Sender<Result<Vec<Applied>, ProposeError>>,
+}
+
+impl Caller {
+    fn bytes(&self) -> usize {
+        self.commands.iter().map(Vec::len).sum()
+    }
+}
+
+/// Who waits for the next entry.
+#[derive(Debug, Default)]
+pub(crate) struct Gather(Mutex<Queue>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    waiting: VecDeque<Caller>,
+    bytes: usize,
+    under_way: usize,
+}
+
+impl Gather {
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets a caller wait. Whether one more entry may be under way: then somebody has to call [`next`](Self::next) until
+    /// there is none.
+    pub(crate) fn add(&self, caller: Caller) -> Result<bool, ProposeError> {
+        let (mut queue, bytes) = (self.queue(), caller.bytes());
+        let is_full = queue.waiting.len() >= WAITING_MAX || queue.bytes + bytes > WAITING_BYTES_MAX;
+        if is_full && !queue.waiting.is_empty() {
+            return Err(ProposeError::Busy);
+        }
+        queue.bytes += bytes;
+        queue.waiting.push_back(caller);
+        let may_begin = queue.under_way < ENTRIES_MAX;
+        queue.under_way += usize::from(may_begin);
+        Ok(may_begin)
+    }
+
+    /// Those whose commands make the next entry, in order and of `bytes_max` at most. With none, one entry less is under
+    /// way.
+    pub(crate) fn next(&self, bytes_max: usize) -> Vec<Caller> {
+        let (mut queue, mut next, mut left) = (self.queue(), Vec::new(), bytes_max);
+        while let Some(caller) = queue.waiting.pop_front() {
+            let bytes = caller.bytes();
+            let goes_apart = |last: &Caller| last.is_alone || caller.is_alone || bytes > left;
+            if next.last().is_some_and(goes_apart) {
+                queue.waiting.push_front(caller);
+                break;
+            }
+            queue.bytes -= bytes;
+            // Of one who has gone nobody would hear what came of it.
+            if !caller.answer.is_closed() {
+                left = left.saturating_sub(bytes);
+                next.push(caller);
+            }
+        }
+        queue.under_way -= usize::from(next.is_empty());
+        next
+    }
+
+    /// Lets nobody wait any longer.
+    pub(crate) fn refuse(&self, error: &ProposeError) {
+        let waiting = {
+            let mut queue = self.queue();
+            queue.bytes = 0;
+            std::mem::take(&mut queue.waiting)
+        };
+        answer(waiting.into(), Err(error.clone()));
+    }
+}
+
+/// The entry that has all their commands.
+pub(crate) fn entry(min_version: u32, at: Stamp, callers: &[Caller]) -> Vec<u8> {
+    let mut bytes = encode(&Entry { min_version, at, commands: Vec::new() });
+    let commands = || callers.iter().flat_map(|caller| &caller.commands);
+    // It stays in memory for as long as a member lacks it.
+    bytes.reserve_exact(size_of::<u32>() + commands().map(Vec::len).sum::<usize>());
+    // The empty list is the last byte. In MessagePack a list is its length and then its elements.
+    bytes.pop();
+    bytes.push(0xdd);
+    bytes.extend((commands().count() as u32).to_be_bytes());
+    commands().for_each(|command| bytes.extend(command));
+    bytes
+}
+
+/// Gives each caller what is his.
+pub(crate) fn answer(callers: Vec<Caller>, result: Result<Vec<Applied>, ProposeError>) {
+    match result {
+        Ok(applied) => {
+            let mut applied = applied.into_iter();
+            for caller in callers {
+                let own = applied.by_ref().take(caller.commands.len()).collect();
+                // One who has gone wants no answer.
+                let _ = caller.answer.send(Ok(own));
+            }
+        }
+        Err(error) => {
+            for caller in callers {
+                let _ = caller.answer.send(Err(error.clone()));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{Command, Reply, RevokeToken};
+    use runyard_types::{DurationMs, TimestampMs, decode};
+
+    use super::*;
+
+    type Answer = oneshot::Receiver<Result<Vec<Applied>, ProposeError>>;
+
+    fn command(id: &str) -> Command {
+        Command::RevokeToken(RevokeToken { id: id.into(), principal: "ann".into() })
+    }
+
+    fn caller(ids: &[&str]) -> (Caller, Answer) {
+        let (answer, receive) = oneshot::channel();
+        let commands = ids.iter().map(|id| encode(&command(id))).collect();
+        (Caller { commands, is_alone: false, answer }, receive)
+    }
+
+    #[test]
+    fn commands_that_come_meanwhile_share_the_next_entry_in_order() {
+        let gather = Gather::default();
+        let mut answers = Vec::new();
+        let add = |answers: &mut Vec<Answer>, ids: &[&str]| {
+            let (caller, answer) = caller(ids);
+            answers.push(answer);
+            gather.add(caller).expect("there is room")
+        };
+        assert!(add(&mut answers, &["a"]), "nobody waits alone");
+        assert_eq!(gather.next(1_000).len(), 1);
+        assert!(add(&mut answers, &["b"]));
+        assert_eq!(gather.next(1_000).len(), 1);
+        assert!(!add(&mut answers, &["c", "d"]));
+        assert!(!add(&mut answers, &["gone"]));
+        assert!(!add(&mut answers, &["e"]));
+        drop(answers.remove(3));
+
+        let next = gather.next(1_000);
+        let at = Stamp { wall: TimestampMs(7), delta: DurationMs(1) };
+        let read: Entry = decode("an entry", &entry(3, at, &next)).expect("it is one");
+        assert_eq!(
+            read,
+            Entry { min_version: 3, at, commands: ["c", "d", "e"].map(command).to_vec() }
+        );
+        let applied =
+            |version| Applied { outcome: Ok(Reply::Version(version)), events: Vec::new() };
+        answer(next, Ok(vec![applied(1), applied(2), applied(3)]));
+        let mut said = |number: usize| answers[number].try_recv().expect("answered").expect("done");
+        assert_eq!((said(2), said(3)), (vec![applied(1), applied(2)], vec![applied(3)]));
+
+        assert!(gather.next(1_000).is_empty());
+        assert!(add(&mut answers, &["f"]), "one is done");
+    }
+
+    #[test]
+    fn what_peers_may_have_to_stop_behind_has_an_entry_of_its_own() {
+        let gather = Gather::default();
+        let mut answers = Vec::new();
+        for is_alone in [false, true, false, false] {
+            let (caller, answer) = caller(&["a"]);
+            answers.push(answer);
+            gather.add(Caller { is_alone, ..caller }).expect("there is room");
+        }
+        let lengths = [(); 4].map(|()| gather.next(1_000).len());
+        assert_eq!(lengths, [1, 1, 2, 0]);
+    }
+
+    #[test]
+    fn an_entry_has_no_more_than_it_can_hold_and_what_waits_is_bounded() {
+        let gather = Gather::default();
+        let large = "x".repeat(600);
+        let mut answers = Vec::new();
+        for _ in 0..WAITING_MAX {
+            let (caller, answer) = caller(&[&large]);
+            answers.push(answer);
+            gather.add(caller).expect("there is room");
+        }
+        assert_eq!(gather.add(caller(&["more"]).0), Err(ProposeError::Busy));
+        assert_eq!(gather.next(1_500).len(), 2);
+        assert_eq!(gather.next(100).len(), 1, "one by itself goes in any case");
+    }
+}

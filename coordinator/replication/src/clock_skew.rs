@@ -1,0 +1,249 @@
+//! The wall clocks of the other peers, as far as they are heard, and whether this one's is to be trusted.
+//!
+//! The state has its time from the leader: for cron, expiry and display. A leader whose clock is wrong would give a wrong
+//! time to all, so it leads no longer than it takes to see that most others have another one.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+/// A clock that is further off the others' median is wrong.
+pub const OFF_MS_MAX: i64 = 5_000;
+/// Messages are compared for so long, since one may have been under way for long: the fastest tells.
+const LISTEN_MS: i64 = 2_000;
+/// Who was not heard for so long is not counted.
+const FORGET_MS: i64 = 30_000;
+
+/// Both clocks of this peer at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct Now {
+    /// Since this peer started.
+    pub steady_ms: i64,
+    pub wall_ms: i64,
+}
+
+/// What is heard of the others' clocks.
+#[derive(Debug)]
+pub struct Clocks {
+    started: Instant,
+    heard: Mutex<BTreeMap<u64, Heard>>,
+}
+
+/// What a wall clock showed when this peer's steady clock was at zero. So a jump of this peer's own wall clock is seen at
+/// once, and not only with the next message.
+#[derive(Debug, Clone, Copy)]
+struct Heard {
+    began_ms: i64,
+    zero_ms: i64,
+    /// The same of the time before; without it too little was heard.
+    before: Option<i64>,
+    is_direct: bool,
+    /// When it was last heard, by this peer or by the leader.
+    spoke_ms: i64,
+}
+
+impl Heard {
+    /// How far that clock is ahead of this peer's.
+    fn ahead(&self, now: Now) -> Option<i64> {
+        let is_fresh = now.steady_ms - self.began_ms < FORGET_MS;
+        let zero_ms = self.zero_ms.max(self.before?);
+        is_fresh.then_some(zero_ms + now.steady_ms - now.wall_ms)
+    }
+}
+
+impl Clocks {
+    pub(crate) fn new() -> Self {
+        Self { started: Instant::now(), heard: Mutex::default() }
+    }
+
+    pub fn now(&self) -> Now {
+        let steady_ms = self.started.elapsed().as_millis() as i64;
+        Now { steady_ms, wall_ms: runyard_support::wall_ms() as i64 }
+    }
+
+    fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, Heard>> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A peer's clock showed `wall_ms`, as itself says or, if not `is_direct`, the leader. Whether there is news to judge.
+    pub fn note(&self, peer: u64, wall_ms: u64, is_direct: bool, now: Now) -> bool {
+        // A program of before does not say.
+        let Some(wall_ms) = i64::try_from(wall_ms).ok().filter(|ms| *ms > 0) else { return false };
+        let zero_ms = wall_ms.saturating_sub(now.steady_ms);
+        let spoke_ms = now.steady_ms;
+        let new = Heard { began_ms: spoke_ms, zero_ms, before: None, is_direct, spoke_ms };
+        let mut all = self.heard();
+        let heard = all.entry(peer).or_insert(new);
+        heard.spoke_ms = spoke_ms;
+        let age_ms = now.steady_ms - heard.began_ms;
+        // What the leader says of one that speaks for itself is older.
+        if heard.is_direct && !is_direct && age_ms < FORGET_MS {
+            return false;
+        }
+        // One that speaks for itself from now on is listened to anew.
+        if age_ms < LISTEN_MS && heard.is_direct >= is_direct {
+            heard.zero_ms = heard.zero_ms.max(zero_ms);
+            return false;
+        }
+        let before = (age_ms < FORGET_MS).then_some(heard.zero_ms);
+        *heard = Heard { before, ..new };
+        true
+    }
+
+    /// For how long a peer was not heard, as far as this one knows, which started no longer ago. Half a minute may be missing:
+    /// so long a leader goes on to tell of a clock.
+    pub fn silence_ms(&self, peer: u64, now: Now) -> u64 {
+        let spoke_ms = self.heard().get(&peer).map(|heard| heard.spoke_ms);
+        (now.steady_ms - spoke_ms.unwrap_or_default()).unsigned_abs()
+    }
+
+    /// What the clocks show that this peer hears itself.
+    pub fn direct(&self, now: Now) -> Vec<(u64, u64)> {
+        let all = self.heard();
+        let direct = all.iter().filter(|(_, heard)| heard.is_direct);
+        direct
+            .filter_map(|(peer, heard)| Some((*peer, heard.ahead(now)? + now.wall_ms)))
+            .filter_map(|(peer, wall_ms)| Some((peer, u64::try_from(wall_ms).ok()?)))
+            .collect()
+    }
+
+    /// How far this peer's clock is ahead of the others', if it is wrong: most of the group say so.
+    pub fn wrong(&self, voters: &[u64], now: Now) -> Option<i64> {
+        let all = self.heard();
+        let others = voters.iter().filter_map(|peer| all.get(peer)?.ahead(now));
+        let mut others: Vec<i64> = others.collect();
+        let before = others.iter().filter(|ahead| **ahead < -OFF_MS_MAX).count();
+        let behind = others.iter().filter(|ahead| **ahead > OFF_MS_MAX).count();
+        let most = voters.len() / 2 + 1;
+        (before >= most || behind >= most).then(|| off(0, &mut others))
+    }
+
+    /// How far each clock of the group is ahead of the median of the others, this peer's included.
+    pub fn offsets(&self, own: u64, now: Now) -> BTreeMap<u64, i64> {
+        let all = self.heard();
+        let others = all.iter().filter_map(|(peer, heard)| Some((*peer, heard.ahead(now)?)));
+        let ahead: BTreeMap<u64, i64> = others.chain([(own, 0)]).collect();
+        drop(all);
+        if ahead.len() < 2 {
+            return BTreeMap::new();
+        }
+        let of = |peer: &u64| {
+            let mut others: Vec<i64> =
+                ahead.iter().filter(|(id, _)| *id != peer).map(|(_, ahead)| *ahead).collect();
+            off(ahead[peer], &mut others)
+        };
+        ahead.keys().map(|peer| (*peer, of(peer))).collect()
+    }
+}
+
+/// How far `own` is from the median of the others. Of an even number there are two in the middle, and all between them
+/// is as good.
+fn off(own: i64, others: &mut [i64]) -> i64 {
+    others.sort_unstable();
+    match others.len() {
+        0 => 0,
+        len => own - own.clamp(others[(len - 1) / 2], others[len / 2]),
+    }
+}
+
+/// An offset as people say it.
+pub fn describe_skew(off_ms: i64) -> String {
+    let far = match (off_ms.unsigned_abs() + 500) / 1_000 {
+        seconds @ ..=119 => format!("{seconds} s"),
+        seconds @ ..=7_199 => format!("{} min", (seconds + 30) / 60),
+        seconds @ ..=172_799 => format!("{} h", (seconds + 1_800) / 3_600),
+        seconds => format!("{} days", (seconds + 43_200) / 86_400),
+    };
+    format!("{far} {} the others'", if off_ms < 0 { "behind" } else { "ahead of" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: i64 = 3_600_000;
+    const START: i64 = 1_700_000_000_000;
+
+    fn at(steady_ms: i64, jump: i64) -> Now {
+        Now { steady_ms, wall_ms: START + steady_ms + jump }
+    }
+
+    /// What one hears for ten seconds in which the others' clocks are so far ahead of the true time.
+    fn hear(clocks: &Clocks, from: i64, others: &[(u64, i64)]) {
+        for ms in (from..from + 10_000).step_by(100) {
+            for (peer, ahead) in others {
+                clocks.note(*peer, (START + ms + ahead) as u64, true, at(ms + 3, 0));
+            }
+        }
+    }
+
+    #[test]
+    fn f21_whoever_is_off_most_others_is_wrong_and_nobody_else() {
+        for (voters, others, wrong) in [
+            (3, vec![(2, 0), (3, 0)], false),
+            (3, vec![(2, 4_000), (3, 4_500)], false),
+            (3, vec![(2, HOUR), (3, HOUR)], true),
+            (3, vec![(2, -HOUR), (3, -6_000)], true),
+            // It is the other one that is wrong, or nobody can say.
+            (3, vec![(2, HOUR), (3, 0)], false),
+            (3, vec![(2, HOUR), (3, -HOUR)], false),
+            (3, vec![(2, HOUR)], false),
+            (2, vec![(2, HOUR)], false),
+            (1, vec![], false),
+            (5, vec![(2, HOUR), (3, HOUR), (4, 0), (5, 0)], false),
+            (5, vec![(2, HOUR), (3, HOUR), (4, HOUR), (5, 0)], true),
+        ] {
+            let clocks = Clocks::new();
+            hear(&clocks, 0, &others);
+            let voters: Vec<u64> = (1..=voters).collect();
+            let said = clocks.wrong(&voters, at(10_000, 0));
+            assert_eq!(said.is_some(), wrong, "{voters:?} {others:?}: {said:?}");
+        }
+    }
+
+    #[test]
+    fn f21_a_jump_of_the_own_clock_is_seen_before_anything_is_heard() {
+        let clocks = Clocks::new();
+        hear(&clocks, 0, &[(2, 0), (3, 0)]);
+        let year = 365 * 24 * HOUR;
+        for jump in [HOUR, -HOUR, 10 * year, -10 * year] {
+            let wrong = clocks.wrong(&[1, 2, 3], at(10_050, jump)).expect("it jumped");
+            assert!((wrong - jump).abs() < 100, "{wrong} after {jump}");
+        }
+        assert_eq!(clocks.wrong(&[1, 2, 3], at(10_050, 0)), None, "it is put right");
+        let offsets = clocks.offsets(1, at(10_050, HOUR));
+        assert!((offsets[&1] - HOUR).abs() < 100 && offsets[&2].abs() < 100, "{offsets:?}");
+    }
+
+    #[test]
+    fn f21_what_was_long_under_way_or_stood_still_makes_no_clock_wrong() {
+        let clocks = Clocks::new();
+        hear(&clocks, 0, &[(2, 0), (3, 0)]);
+        // Stopped for eight seconds; then it reads what has waited.
+        for peer in [2, 3] {
+            clocks.note(peer, (START + 10_000) as u64, true, at(18_000, 0));
+        }
+        assert_eq!(clocks.wrong(&[1, 2, 3], at(18_001, 0)), None);
+        hear(&clocks, 18_010, &[(2, 0), (3, 0)]);
+        assert_eq!(clocks.wrong(&[1, 2, 3], at(28_100, 0)), None);
+        // Who is silent is not counted for ever.
+        assert_eq!(clocks.wrong(&[1, 2, 3], at(100_000, HOUR)), None);
+        assert_eq!(clocks.silence_ms(2, at(100_000, 0)), 100_000 - 27_913);
+        assert!(clocks.offsets(1, at(100_000, 0)).is_empty());
+    }
+
+    #[test]
+    fn f21_what_the_leader_says_of_others_counts_where_they_do_not_speak_themselves() {
+        let clocks = Clocks::new();
+        for ms in (0..10_000).step_by(100) {
+            clocks.note(2, (START + ms + HOUR) as u64, true, at(ms, 0));
+            clocks.note(3, (START + ms + HOUR) as u64, false, at(ms, 0));
+            // An older word of one that speaks for itself.
+            clocks.note(2, START as u64, false, at(ms, 0));
+        }
+        let now = at(10_000, 0);
+        assert!(clocks.wrong(&[1, 2, 3], now).is_some());
+        let direct: Vec<u64> = clocks.direct(now).into_iter().map(|(peer, _)| peer).collect();
+        assert_eq!(direct, [2]);
+    }
+}

@@ -1,0 +1,81 @@
+//! What may still be written when the log's disk is full (F8): the reserve is for ends, not for beginnings.
+
+use runyard_state::{Command, RevisionStep};
+
+/// Whether a command ends work, gives back what it holds, or tells what happened, so that it may go into the
+/// log's reserve.
+pub(crate) fn may_use(command: &Command) -> bool {
+    match command {
+        Command::CancelRun(_)
+        | Command::ReportWorkers(_)
+        | Command::FinishAttempt(_)
+        | Command::LoseAttempt(_)
+        | Command::StopAttempt(_)
+        | Command::EvictAttempt(_)
+        | Command::SaveCheckpoint(_)
+        | Command::LoseCheckpoint(_)
+        | Command::FailTask(_)
+        | Command::Seal(_)
+        | Command::ReportRevision(_)
+        | Command::Rollback(_)
+        | Command::RemoveDeployment(_)
+        | Command::NodeHello(_)
+        | Command::SetLiveness(_)
+        | Command::SetEligibility(_)
+        | Command::DrainNode(_)
+        | Command::CancelMaintenance(_)
+        | Command::BeginMaintenance(_)
+        | Command::EndMaintenance(_)
+        | Command::SetHealth(_)
+        | Command::SetDevices(_)
+        | Command::SetApart(_)
+        | Command::SetOrphans(_)
+        | Command::StopOrphan(_)
+        | Command::RemoveNode(_)
+        | Command::SetPeer(_)
+        | Command::RemovePeer(_)
+        | Command::HaltPeer(_)
+        | Command::RevokeToken(_)
+        | Command::RemoveUser(_)
+        | Command::RemoveSecret(_)
+        | Command::SteerUpgrade(_)
+        | Command::StepUpgrade(_) => true,
+        Command::SetUser(command) => command.disabled == Some(true),
+        Command::AdvanceRevision(step) => step.to == RevisionStep::Retire,
+        Command::Once(once) => may_use(&once.command),
+        Command::SubmitRun(_)
+        | Command::RetryRun(_)
+        | Command::ResolveTasks(_)
+        | Command::AddReferenceTask(_)
+        | Command::Place(_)
+        | Command::Preempt(_)
+        | Command::DecideGate(_)
+        | Command::ApproveGate(_)
+        | Command::SetAlias(_)
+        | Command::Deploy(_)
+        | Command::JoinNode(_)
+        | Command::TaintNode(_)
+        | Command::LabelNode(_)
+        | Command::PlanMaintenance(_)
+        | Command::EnterPeer(_)
+        | Command::ReplacePeer(_)
+        | Command::CreateToken(_)
+        | Command::IssueToken(_)
+        | Command::BindToken(_)
+        | Command::SetVersion(_)
+        | Command::ArchiveRuns(_)
+        | Command::RewriteArchive(_)
+        | Command::DeleteRun(_)
+        | Command::SetSecret(_)
+        | Command::SetQuota(_)
+        | Command::SetSettings(_)
+        | Command::NoteBackup(_)
+        | Command::NoteStored(_)
+        | Command::SetAuthorities(_)
+        | Command::SetSealingKey(_)
+        | Command::SealAnew(_)
+        | Command::BeginUpgrade(_)
+        // It is in the log of the process, too, and whoever has a token makes as many as he likes.
+        | Command::RaiseTokenAlarm(_) => false,
+    }
+}

@@ -1,0 +1,360 @@
+//! The state machine that consensus replicates, and what it publishes after each step.
+
+pub(crate) mod consistency_check;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use runyard_consensus::{CannotApply, RestoreError, Serialise, StateMachine};
+use runyard_state::{Applied, Command, Entry, HaltPeer, STATE_VERSION, State};
+use runyard_support::{VERSION, error_chain, wall_ms};
+use runyard_telemetry::Histogram;
+use runyard_types::{decode, encode};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use self::consistency_check::Marks;
+use crate::clock_skew::Clocks;
+
+/// For so long a peer may not notice that it hears no leader any more: the longest time to an election.
+const UNNOTICED_MAX: Duration = Duration::from_secs(2);
+
+/// The state at an index. Cheap to clone, never changes. Who holds one while he waits keeps all in memory that leaves the state
+/// meanwhile.
+#[derive(Debug, Clone)]
+pub struct View {
+    /// Of the last entry that made it.
+    pub index: u64,
+    pub state: Arc<State>,
+}
+
+/// Where the machine puts each new view.
+#[derive(Debug)]
+pub struct Published {
+    view: ArcSwap<View>,
+    index: watch::Sender<u64>,
+    /// When the entry before was proposed, so that each carries the monotonic time since.
+    proposed: Mutex<Instant>,
+    /// Since when no leader is known.
+    lost: Mutex<Option<Instant>>,
+    /// Whether one was known since this process began.
+    was_led: AtomicBool,
+    /// How long entries took to be applied since this process began.
+    took: Mutex<Histogram>,
+    pub(crate) marks: Marks,
+    pub(crate) clocks: Arc<Clocks>,
+    /// Set by tests: the next entry makes another state here than elsewhere.
+    #[cfg(feature = "fault-injection")]
+    pub(crate) goes_wrong: std::sync::atomic::AtomicBool,
+}
+
+impl Published {
+    pub fn new() -> Arc<Self> {
+        let view = View { index: 0, state: Arc::new(State::default()) };
+        Arc::new(Self {
+            view: ArcSwap::from_pointee(view),
+            index: watch::Sender::new(0),
+            proposed: Mutex::new(Instant::now()),
+            lost: Mutex::default(),
+            was_led: AtomicBool::default(),
+            took: Mutex::new(Histogram::short()),
+            marks: Marks::new(),
+            clocks: Arc::new(Clocks::new()),
+            #[cfg(feature = "fault-injection")]
+            goes_wrong: std::sync::atomic::AtomicBool::default(),
+        })
+    }
+
+    /// This peer leads from now on. While nobody did, the state's time stood still.
+    pub fn begin_term(&self) {
+        *self.proposed() = Instant::now();
+    }
+
+    /// A leader is known, or no longer.
+    pub fn note_leader(&self, is_known: bool) {
+        let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
+        *lost = if is_known { None } else { Some(lost.unwrap_or_else(Instant::now)) };
+        self.was_led.fetch_or(is_known, Ordering::Relaxed);
+    }
+
+    /// How long this peer may not have heard a leader.
+    pub(crate) fn unled(&self) -> Duration {
+        let lost = *self.lost.lock().unwrap_or_else(PoisonError::into_inner);
+        UNNOTICED_MAX + lost.map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
+    /// How old the view of a peer that does not lead is at most. One that was started again and has heard nobody since knows
+    /// only of what is in its log.
+    pub(crate) fn age(&self) -> Duration {
+        let is_lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        if !is_lost || self.was_led.load(Ordering::Relaxed) {
+            return self.unled();
+        }
+        let newest_ms = self.view().state.clock.newest.0;
+        Duration::from_millis(wall_ms().saturating_sub(newest_ms)).max(self.unled())
+    }
+
+    pub(crate) fn took(&self) -> MutexGuard<'_, Histogram> {
+        self.took.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn proposed(&self) -> MutexGuard<'_, Instant> {
+        self.proposed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn view(&self) -> Arc<View> {
+        self.view.load_full()
+    }
+
+    /// Changes with each published view; it may skip indexes, never the last one.
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.index.subscribe()
+    }
+}
+
+/// The form of the state in snapshot files.
+#[derive(Serialize, Deserialize)]
+struct SnapshotForm {
+    /// Raised when older code could not read the rest.
+    format: u32,
+    written_by: String,
+    state: State,
+}
+
+#[derive(Deserialize)]
+struct SnapshotHead {
+    format: u32,
+}
+
+const SNAPSHOT_FORMAT: u32 = 1;
+/// For whoever starts an older program after `cluster finalize`.
+const WAY_BACK: &str = "The way back behind `runyard cluster finalize` is a backup of before: see `kept` in the coordinator's directory, and `runyard backup restore --help`";
+
+/// Writes the state as snapshot files have it, a little at a time.
+pub fn write_state(
+    state: &State,
+    out: &mut impl std::io::Write,
+) -> Result<(), rmp_serde::encode::Error> {
+    rmp_serde::encode::write_named(out, &SnapshotForm::of(state.clone()))
+}
+
+/// The same in one piece.
+pub fn encode_state(state: State) -> Vec<u8> {
+    encode(&SnapshotForm::of(state))
+}
+
+/// Why this program can't work with a state of that version; `None` if it can.
+pub fn too_new(version: u32) -> Option<String> {
+    (version > STATE_VERSION).then(|| {
+        format!(
+            "the state has version {version}, and this is version {} of runyard, which knows up to {STATE_VERSION}; start the version that wrote it, or a newer one. {WAY_BACK}",
+            VERSION
+        )
+    })
+}
+
+impl SnapshotForm {
+    fn of(state: State) -> Self {
+        Self { format: SNAPSHOT_FORMAT, written_by: VERSION.to_owned(), state }
+    }
+}
+
+/// Applies entries to the state.
+#[derive(Debug)]
+pub struct Machine {
+    state: State,
+    /// The peer whose machine it is; 0 for one that nobody runs.
+    own: u64,
+    /// The entry that was admitted and comes next.
+    next: Option<Entry>,
+    published: Arc<Published>,
+}
+
+/// What tells of an entry whether the rest can be read.
+#[derive(Deserialize)]
+struct EntryHead {
+    min_version: u32,
+}
+
+impl Machine {
+    pub fn new(published: Arc<Published>) -> Self {
+        Self { state: State::default(), own: 0, next: None, published }
+    }
+
+    /// That of a peer, which stops where the log says that its state is not that of the others.
+    pub fn of(own: u64, published: Arc<Published>) -> Self {
+        Self { own, ..Self::new(published) }
+    }
+
+    /// The state of a machine that nobody runs.
+    pub fn state_mut(&mut self) -> &mut State {
+        &mut self.state
+    }
+}
+
+impl StateMachine for Machine {
+    type Reply = Vec<Applied>;
+
+    fn admit(&mut self, _index: u64, data: &[u8]) -> Result<(), CannotApply> {
+        let unreadable = |error: &dyn std::error::Error| {
+            CannotApply(format!(
+                "{}; start the version that wrote it, or a newer one",
+                error_chain(error)
+            ))
+        };
+        let entry = decode::<Entry>("a log entry", data);
+        // Of an entry that is too new, all but the head may be unknown.
+        let head = match &entry {
+            Ok(entry) => EntryHead { min_version: entry.min_version },
+            Err(_) => decode("a log entry", data).map_err(|e| unreadable(&e))?,
+        };
+        // The entry that raised the state's version is one that this program can apply; what follows is not.
+        let needed = head.min_version.max(self.state.version);
+        if needed > STATE_VERSION {
+            return Err(CannotApply(format!(
+                "it needs state version {needed}, and this is version {} of runyard, which knows up to {STATE_VERSION}; start the version that wrote it, or a newer one. {WAY_BACK}",
+                VERSION
+            )));
+        }
+        let entry = entry.map_err(|e| unreadable(&e))?;
+        for command in &entry.commands {
+            if let Command::HaltPeer(halt) = command
+                && halt.peer == self.own
+            {
+                return Err(gone_wrong(halt));
+            }
+        }
+        self.next = Some(entry);
+        Ok(())
+    }
+
+    fn apply(&mut self, index: u64, _data: &[u8]) -> Vec<Applied> {
+        // Read when it was admitted.
+        let Some(entry) = self.next.take() else { return Vec::new() };
+        let begun = Instant::now();
+        #[cfg(feature = "fault-injection")]
+        if self.published.goes_wrong.swap(false, std::sync::atomic::Ordering::Relaxed) {
+            self.state.limits.live_runs += 1;
+        }
+        if entry.commands.is_empty() {
+            self.published.marks.put(index, self.state.clone());
+        }
+        let mut at = entry.at;
+        let applied = entry.commands.into_iter().map(|command| {
+            let applied = self.state.apply(index, at, command);
+            // The entry's time passes once, with its first command.
+            at.delta = Default::default();
+            applied
+        });
+        let applied = applied.collect();
+        self.published.took().add(begun.elapsed().as_secs_f64());
+        applied
+    }
+
+    fn publish(&mut self, index: u64) {
+        let view = View { index, state: Arc::new(self.state.clone()) };
+        self.published.marks.let_go(index);
+        self.published.view.store(Arc::new(view));
+        self.published.index.send_replace(index);
+    }
+
+    fn snapshot(&self) -> Serialise {
+        let state = self.state.clone();
+        Box::new(move || encode_state(state))
+    }
+
+    fn restore(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let refuse = |what: String| RestoreError(what);
+        let form = decode::<SnapshotForm>("a snapshot", bytes);
+        // Of one that is too new, all but the head may be unknown.
+        let format = match &form {
+            Ok(form) => form.format,
+            Err(_) => {
+                decode::<SnapshotHead>("a snapshot", bytes)
+                    .map_err(|e| refuse(error_chain(&e)))?
+                    .format
+            }
+        };
+        if format > SNAPSHOT_FORMAT {
+            return Err(refuse(format!(
+                "the snapshot has format {format}, this program reads up to {SNAPSHOT_FORMAT}; start the newer version"
+            )));
+        }
+        let form = form.map_err(|e| refuse(error_chain(&e)))?;
+        if form.state.version > STATE_VERSION {
+            return Err(refuse(format!(
+                "the state has version {}, and this is version {} of runyard, which knows up to {STATE_VERSION}; start version {} or newer. {WAY_BACK}",
+                form.state.version, VERSION, form.written_by
+            )));
+        }
+        self.state = form.state;
+        self.state.adopt_users();
+        Ok(())
+    }
+}
+
+/// What stops a peer for good: whatever it answered could be wrong, and its snapshots are made of the same state.
+fn gone_wrong(halt: &HaltPeer) -> CannotApply {
+    let HaltPeer { peer, index } = halt;
+    CannotApply(format!(
+        "at entry {index} the state of this coordinator was not that of the others, which go on without it. `runyard cluster replace {peer:016x}` puts a new one in its place; keep this directory for whoever looks for the cause"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::Stamp;
+    use runyard_types::TimestampMs;
+
+    use super::*;
+
+    fn entry(min_version: u32) -> Entry {
+        let at = Stamp { wall: TimestampMs(7), delta: Default::default() };
+        Entry { min_version, at, commands: vec![Command::Place(Vec::new())] }
+    }
+
+    #[test]
+    fn f13_one_that_was_started_again_and_hears_nobody_is_as_old_as_its_last_entry() {
+        let published = Published::new();
+        let mut machine = Machine::new(Arc::clone(&published));
+        machine.admit(1, &encode(&entry(STATE_VERSION))).expect("understood");
+        machine.apply(1, &[]);
+        machine.publish(1);
+        let year = Duration::from_secs(365 * 86_400);
+        published.note_leader(false);
+        assert!(published.age() > year && published.unled() < year);
+        published.note_leader(true);
+        published.note_leader(false);
+        assert!(published.age() < year, "it has all that was known to that leader");
+    }
+
+    #[test]
+    fn an_entry_that_is_newer_or_garbled_is_not_admitted_and_changes_nothing() {
+        let published = Published::new();
+        let mut machine = Machine::new(Arc::clone(&published));
+        machine.admit(1, &encode(&entry(STATE_VERSION))).expect("understood");
+        assert_eq!(machine.apply(1, &[]).len(), 1);
+        let before = machine.state.clone();
+
+        let newer = machine.admit(2, &encode(&entry(STATE_VERSION + 1))).expect_err("too new");
+        assert!(newer.to_string().starts_with("it needs state version"), "{newer}");
+        #[derive(Serialize)]
+        struct Unknown {
+            min_version: u32,
+            commands: &'static str,
+        }
+        // Too new, and of a form that is unknown here: what is wrong with it is its version.
+        let form = Unknown { min_version: STATE_VERSION + 1, commands: "none" };
+        let newer = machine.admit(2, &encode(&form)).expect_err("too new");
+        assert!(newer.to_string().starts_with("it needs state version"), "{newer}");
+        let odd = Unknown { min_version: STATE_VERSION, commands: "none" };
+        for bytes in [encode(&odd), b"garbled".to_vec(), Vec::new()] {
+            let garbled = machine.admit(2, &bytes).expect_err("garbled");
+            assert!(garbled.to_string().contains("cannot decode a log entry"), "{garbled}");
+            assert!(machine.apply(2, &bytes).is_empty());
+        }
+        assert_eq!(machine.state, before);
+    }
+}

@@ -1,0 +1,176 @@
+//! What is left on the disks that a coordinator needs: that of its log, and that of the blobs.
+//!
+//! It is for those who look after the group. What is refused for want of room goes by the writes themselves.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use nix::sys::statvfs::statvfs;
+use runyard_blobs::pack::PACK_BYTES_MAX;
+use runyard_blobs::store::is_there;
+use runyard_consensus::DiskState;
+use runyard_history::read_model::store::ReadModel;
+use runyard_proto::v1::DiskRoom;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// Between two looks.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A folder of blobs that could not be looked at for so long is out of reach.
+const SILENT_MAX: Duration = Duration::from_secs(10);
+/// A disk of blobs on which no pack may fit any more is full; of a small one, this part.
+const PART: u64 = 20;
+
+/// The words of [`DiskRoom::state`].
+pub(crate) const OK: &str = "ok";
+const RESERVE: &str = "reserve";
+pub(crate) const FULL: &str = "full";
+pub(crate) const AWAY: &str = "away";
+
+/// What was last seen of both.
+#[derive(Debug, Default)]
+pub(crate) struct Disks {
+    log: Seen,
+    blobs: Seen,
+    /// It lies beside the log, and is the first to show that a disk damages what is on it.
+    read_model: Option<Arc<ReadModel>>,
+}
+
+/// With the time of the look; `None` before the first.
+type Seen = Mutex<Option<(Space, Instant)>>;
+
+/// What a file system has for who is no superuser, in bytes.
+#[derive(Debug, Clone, Copy)]
+struct Space {
+    all: u64,
+    free: u64,
+}
+
+impl Space {
+    fn takes_packs(self) -> bool {
+        self.free >= PACK_BYTES_MAX.min(self.all / PART)
+    }
+}
+
+#[cfg(test)]
+impl Disks {
+    /// One on which that of the blobs is full.
+    pub(crate) fn without_room_for_blobs() -> Self {
+        let space = Space { all: 1 << 40, free: 0 };
+        Self { blobs: Mutex::new(Some((space, Instant::now()))), ..Self::default() }
+    }
+
+    /// One whose folder of blobs has said nothing for so long.
+    pub(crate) fn with_blobs_silent_for(silent: Duration) -> Self {
+        let at = Instant::now().checked_sub(silent).expect("the host is up for longer");
+        let space = Space { all: 1 << 40, free: 1 << 40 };
+        Self { blobs: Mutex::new(Some((space, at))), ..Self::default() }
+    }
+}
+
+impl Disks {
+    /// Those of a coordinator with this read model.
+    pub(crate) fn with(read_model: &Arc<ReadModel>) -> Self {
+        Self { read_model: Some(Arc::clone(read_model)), ..Self::default() }
+    }
+
+    /// Looks at both until `stop`. One may hang, as a file server does that is away, and the other is seen all the same.
+    pub(crate) async fn keep(
+        self: Arc<Self>,
+        log: PathBuf,
+        blobs: PathBuf,
+        stop: CancellationToken,
+    ) {
+        tokio::select! {
+            // Dropped, a look that hangs is nobody's business any more.
+            () = stop.cancelled() => {}
+            _ = futures::future::join(
+                look(&self.log, log, |_| true),
+                look(&self.blobs, blobs, is_there),
+            ) => {}
+        }
+    }
+
+    /// That of the log, about which consensus says `state`.
+    pub(crate) fn log(&self, state: DiskState) -> Option<DiskRoom> {
+        let (space, _) = seen(&self.log)?;
+        let rebuilt_ms = self.read_model.as_ref().map_or(0, |model| model.rebuilt_ms());
+        Some(DiskRoom { state: state_label(state).to_owned(), free_bytes: space.free, rebuilt_ms })
+    }
+
+    /// That of the blobs.
+    pub(crate) fn blobs(&self) -> Option<DiskRoom> {
+        let (space, at) = seen(&self.blobs)?;
+        let state = match space.takes_packs() {
+            _ if at.elapsed() > SILENT_MAX => AWAY,
+            true => OK,
+            false => FULL,
+        };
+        Some(DiskRoom { state: state.to_owned(), free_bytes: space.free, rebuilt_ms: 0 })
+    }
+}
+
+/// What the disk of a log allows, as it is told to others.
+pub(crate) fn state_label(state: DiskState) -> &'static str {
+    match state {
+        DiskState::Ready => OK,
+        DiskState::Reserve => RESERVE,
+        DiskState::ReadOnly => FULL,
+    }
+}
+
+fn seen(disk: &Seen) -> Option<(Space, Instant)> {
+    *disk.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn look(disk: &Seen, dir: PathBuf, is_there: fn(&Path) -> bool) {
+    loop {
+        let at = dir.clone();
+        let looked = spawn_blocking(move || is_there(&at).then(|| statvfs(&at))).await;
+        // A disk that does not say is shown as it was.
+        if let Ok(Some(Ok(found))) = looked {
+            let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+            let space = Space { all: bytes(found.blocks()), free: bytes(found.blocks_available()) };
+            *disk.lock().unwrap_or_else(PoisonError::into_inner) = Some((space, Instant::now()));
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn f10_a_read_model_that_was_broken_is_told_of_with_its_disk() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("read-model");
+        fs_err::write(&path, "it should be a folder").expect("written");
+        let log = Mutex::new(Some((Space { all: 7, free: 7 }, Instant::now())));
+        let disks = Disks { log, ..Disks::with(&Arc::new(ReadModel::open(&path))) };
+        let room = disks.log(DiskState::Ready).expect("it was looked at");
+        assert_ne!(room.rebuilt_ms, 0);
+    }
+
+    #[test]
+    fn f12_blobs_that_could_not_be_looked_at_for_long_are_out_of_reach() {
+        for (silent, state) in [(Duration::ZERO, OK), (SILENT_MAX * 2, AWAY)] {
+            let room = Disks::with_blobs_silent_for(silent).blobs().expect("it was looked at");
+            assert_eq!(room.state, state);
+        }
+    }
+
+    #[test]
+    fn a_disk_of_blobs_is_full_when_no_pack_may_fit() {
+        for (all, free, takes) in [
+            (1 << 40, PACK_BYTES_MAX, true),
+            (1 << 40, PACK_BYTES_MAX - 1, false),
+            (64 << 20, 4 << 20, true),
+            (64 << 20, 3 << 20, false),
+        ] {
+            assert_eq!(Space { all, free }.takes_packs(), takes, "{free} of {all}");
+        }
+    }
+}

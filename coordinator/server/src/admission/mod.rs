@@ -1,0 +1,230 @@
+//! Admission control: how much work a coordinator accepts at once, and which requests it sheds.
+//!
+//! Agents and peers are always admitted: their number is known, and their messages keep running work alive. Users get a share
+//! of the file descriptors (enforced by the listener), a share of the memory, and a limited number of concurrent requests.
+//! A rejected client is told when to retry, which is cheaper than letting it wait.
+
+pub(crate) mod disks;
+pub(crate) mod memory;
+pub(crate) mod readiness;
+pub(crate) mod storage_quota;
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use runyard_transport::retry::busy;
+use runyard_transport::{ConnectInfo, Crowd, Ticket};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+use tonic::{Extensions, Status};
+
+/// From where a call comes, by whichever coordinator.
+pub(crate) fn address(extensions: &Extensions) -> Option<IpAddr> {
+    extensions.get::<ConnectInfo>().map(|info| info.peer_addr.ip())
+}
+
+/// Calls that are worked on at once, at most; what the log does for many costs hardly more than for one.
+const WORKING_MAX: u64 = 512;
+/// With little memory there are fewer. The largest message fits in so many bytes eight times.
+const WORKING_BYTES: u64 = 32 << 20;
+const WORKING_MIN: u64 = 16;
+/// For each call that is worked on, so many may be here in all.
+const HERE_PER_WORKING: u64 = 4;
+/// Logs and events are streams that go as slowly as who reads them likes. So much may wait for one who reads nothing, and for
+/// so many bytes of memory one may be open.
+const STREAM_BYTES: u64 = 8 << 20;
+/// Most readers keep up, so that there is room for these also where memory is scarce.
+const STREAMS_MIN: u64 = 256;
+const STREAMS_MAX: u64 = 8_192;
+/// How long a call waits for its turn. Its client has better things to do than to wait for long, and often leaves.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The part of its memory from which on a coordinator takes on nothing new, in hundredths.
+const FULL_PERCENT: u64 = 85;
+/// How often the memory is looked at.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The places of one coordinator.
+#[derive(Debug)]
+pub(crate) struct Load {
+    here: Arc<Crowd>,
+    working: Arc<Semaphore>,
+    /// Open logs and events, by who reads them.
+    streams: Arc<Crowd<String>>,
+    /// What this process may have, in bytes.
+    memory_max: u64,
+    memory: Mutex<Memory>,
+    /// How many were sent away.
+    shed: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Memory {
+    looked: Option<Instant>,
+    used: u64,
+}
+
+impl Load {
+    /// The places of a coordinator that may have so many bytes of memory.
+    pub(crate) fn within(memory_max: u64) -> Self {
+        let working = (memory_max / WORKING_BYTES).clamp(WORKING_MIN, WORKING_MAX) as usize;
+        let here = working * HERE_PER_WORKING as usize;
+        let streams = (memory_max / STREAM_BYTES).clamp(STREAMS_MIN, STREAMS_MAX) as usize;
+        Self {
+            // One address alone must not fill it.
+            here: Crowd::new(here / 2, here),
+            working: Arc::new(Semaphore::new(working)),
+            streams: Crowd::new(streams / 2, streams),
+            memory_max,
+            memory: Mutex::new(Memory { looked: None, used: 0 }),
+            shed: AtomicU64::new(0),
+        }
+    }
+
+    /// Lets in a call of a user from `ip`.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` with the time to come back.
+    pub(crate) fn enter(&self, ip: IpAddr) -> Result<Ticket, Status> {
+        self.here.enter(ip).ok_or_else(|| self.shed())
+    }
+
+    /// Waits for the turn of a call that is in and has said what it wants; it is worked on while this is held.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` with the time to come back.
+    ///
+    /// # Cancel safety
+    /// A call whose caller leaves gives up its place in the row.
+    pub(crate) async fn turn(&self) -> Result<OwnedSemaphorePermit, Status> {
+        match timeout(PERMIT_TIMEOUT, Arc::clone(&self.working).acquire_owned()).await {
+            Ok(Ok(turn)) => Ok(turn),
+            // Nobody closes the semaphore.
+            Ok(Err(_)) | Err(_) => Err(self.shed()),
+        }
+    }
+
+    /// The place of a stream that `user` reads, for as long as any of it is here.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` with the time to come back.
+    pub(crate) fn open_stream(&self, user: &str) -> Result<Ticket<String>, Status> {
+        self.streams.enter_as(user.to_owned()).ok_or_else(|| {
+            self.count("too many open logs and events");
+            busy(format!(
+                "so many logs and events are open at this coordinator that {user} gets no further one; end some (`logs -f`, `events -f`, `run`), or give it more memory"
+            ))
+        })
+    }
+
+    /// Whether there is memory for something new.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` with the time to come back.
+    pub(crate) fn check_memory(&self) -> Result<(), Status> {
+        let used = self.memory_used();
+        if used <= self.memory_max / 100 * FULL_PERCENT {
+            return Ok(());
+        }
+        self.count("its memory is used up");
+        Err(busy(format!(
+            "the coordinator has {} of {} MiB of memory in use, and takes on nothing new for the moment; if that stays so, give it more",
+            used >> 20,
+            self.memory_max >> 20
+        )))
+    }
+
+    fn memory_used(&self) -> u64 {
+        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        if memory.looked.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
+            (memory.looked, memory.used) = (Some(Instant::now()), memory::used().unwrap_or(0));
+        }
+        memory.used
+    }
+
+    fn shed(&self) -> Status {
+        self.count("too many calls at once");
+        busy("the coordinator has too much to do at the moment; try again in a moment")
+    }
+
+    /// Says it for the 1st, 2nd, 4th, 8th …: a flood must not flood the log, too.
+    fn count(&self, why: &str) {
+        let count = self.shed.fetch_add(1, Ordering::Relaxed) + 1;
+        if count.is_power_of_two() {
+            tracing::warn!(why, count, "calls are sent away for a moment");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use runyard_transport::retry::{Verdict, classify};
+
+    use super::*;
+
+    fn ip(last: u8) -> IpAddr {
+        [10, 0, 0, last].into()
+    }
+
+    fn sent_away<T: std::fmt::Debug>(answer: Result<T, Status>) {
+        let status = answer.expect_err("there is no place");
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+        assert!(matches!(classify(&status), Verdict::Retry { after: Some(_) }), "{status:?}");
+    }
+
+    #[test]
+    fn f23_so_many_calls_are_in_and_no_address_has_them_all() {
+        let load = Load::within(0);
+        let all = WORKING_MIN * HERE_PER_WORKING;
+        let mut here: Vec<_> = (0..all / 2).map(|_| load.enter(ip(1)).expect("a place")).collect();
+        sent_away(load.enter(ip(1)));
+        here.extend(std::iter::from_fn(|| load.enter(ip(2)).ok()));
+        here.push(load.enter(ip(3)).expect("two leave a place for a third"));
+        let others = (4..=u8::MAX).filter_map(|last| load.enter(ip(last)).ok());
+        here.extend(others);
+        assert_eq!(here.len() as u64, all);
+        sent_away(load.enter(ip(3)));
+        drop(here);
+        load.enter(ip(1)).expect("they are free again");
+    }
+
+    #[test]
+    fn a38_no_user_has_all_streams_and_places_come_back() {
+        let load = Load::within(0);
+        let open =
+            |user: &'static str| std::iter::from_fn(|| load.open_stream(user).ok()).take(10_000);
+        let eves: Vec<_> = open("eve").collect();
+        assert_eq!(eves.len() as u64, STREAMS_MIN / 2);
+        sent_away(load.open_stream("eve"));
+        let others: Vec<_> = open("ada").chain(open("bob")).collect();
+        assert!((eves.len() + others.len()) as u64 <= STREAMS_MIN);
+        load.open_stream("cy").expect("who has none gets one");
+        drop(eves);
+        load.open_stream("eve").expect("they are free again");
+    }
+
+    #[tokio::test]
+    async fn f23_a_call_waits_for_its_turn_for_a_bounded_time_and_not_once_its_caller_has_left() {
+        let load = Load::within(0);
+        let working = join_all((0..WORKING_MIN).map(|_| load.turn())).await;
+        assert!(working.iter().all(Result::is_ok));
+        let (mut left, mut next) = (Box::pin(load.turn()), Box::pin(load.turn()));
+        assert!(futures::poll!(&mut left).is_pending() && futures::poll!(&mut next).is_pending());
+        drop((left, working));
+        let held = next.await.expect("its turn has come");
+        let _others = join_all((1..WORKING_MIN).map(|_| load.turn())).await;
+        let begun = Instant::now();
+        sent_away(load.turn().await);
+        assert!(begun.elapsed() >= PERMIT_TIMEOUT, "its turn might have come");
+        drop(held);
+    }
+
+    #[test]
+    fn f45_without_memory_nothing_new_is_taken_on() {
+        Load::within(u64::MAX).check_memory().expect("there is plenty");
+        let poor = Load::within(1 << 20);
+        sent_away(poor.check_memory());
+    }
+}

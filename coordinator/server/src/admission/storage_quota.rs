@@ -1,0 +1,21 @@
+//! Rejects writes to a project that has used up its storage quota.
+
+use runyard_blobs::LocalStore;
+use runyard_replication::Truth;
+use runyard_types::{ByteSize, ProjectName};
+use tonic::Status;
+
+use crate::grpc_status::refused;
+
+/// Whether users may give a project more to store.
+///
+/// # Errors
+/// `ResourceExhausted`, with whom to ask.
+pub(crate) fn check_stored(
+    replicated: &Truth,
+    store: &LocalStore,
+    project: &ProjectName,
+) -> Result<(), Status> {
+    let has = ByteSize(store.stored_bytes(project));
+    replicated.local_view().state.check_stored(project, has).map_err(|refusal| refused(&refusal))
+}

@@ -1,0 +1,396 @@
+//! Which way is to be tried when, and what follows from those that are closed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use runyard_proto::agent::WayReport;
+use runyard_scheduler::DEFAULT_NETWORK;
+use runyard_state::entity::{Liveness, Node};
+use runyard_state::{SetApart, State};
+use runyard_support::shortened;
+use runyard_types::{NodeName, WorkerKey};
+
+/// A node is tried with so many of those that follow it by name on each of its networks, and with as many before it. A gang
+/// is given nodes that stand together, where they are alike.
+const NEXT: usize = 3;
+/// Between two tries of a way that is open.
+const INTERVAL: Duration = Duration::from_secs(3_600);
+/// The same of one that is closed, or of which nobody could tell.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// After the first failure, which may be chance; so many in a row are none.
+const SOON: Duration = Duration::from_secs(2);
+const SURE: u32 = 2;
+/// What of an agent's words on it is kept.
+const WHY_BYTES_MAX: usize = 200;
+/// What is sent to see how fast a way is: a thirtieth of a second on a gigabit link.
+const BYTES: u64 = 4_000_000;
+
+/// A way from one node to another, at the address that the workers of a gang use.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Way {
+    pub(super) from: NodeName,
+    pub(super) to: NodeName,
+    /// The one that a gang wants by name, if the node has an address of its own there; else empty.
+    network: String,
+    pub(super) address: String,
+}
+
+impl Way {
+    pub(super) fn touches(&self, node: &NodeName) -> bool {
+        self.from == *node || self.to == *node
+    }
+}
+
+/// What is known of a way.
+#[derive(Debug, Clone)]
+pub(super) struct Found {
+    /// When it was last tried.
+    at: Instant,
+    /// How often in a row the other end was not reached; `None` if nobody could tell yet.
+    failures: Option<u32>,
+    /// What the last failure was.
+    why: String,
+    /// Bytes a second when that was last measured, and at most; 0 if it never was.
+    pub(super) speed: u64,
+    pub(super) best: u64,
+}
+
+impl Found {
+    /// `report`: what an agent has found, if one could tell.
+    pub(super) fn after(before: Option<Self>, report: Option<WayReport>, at: Instant) -> Self {
+        let new = Self { at, failures: None, why: String::new(), speed: 0, best: 0 };
+        let mut found = Self { at, ..before.unwrap_or(new) };
+        let Some(WayReport { failed, bytes_per_second, .. }) = report else { return found };
+        if !failed.is_empty() {
+            found.failures = Some(found.failures.unwrap_or(0).saturating_add(1));
+            found.why = shortened(&failed, WHY_BYTES_MAX);
+            return found;
+        }
+        found.failures = Some(0);
+        if bytes_per_second > 0 {
+            (found.speed, found.best) = (bytes_per_second, found.best.max(bytes_per_second));
+        }
+        found
+    }
+
+    fn is_open(&self) -> bool {
+        self.failures == Some(0)
+    }
+
+    fn is_closed(&self) -> bool {
+        self.failures >= Some(SURE)
+    }
+
+    /// It has failed, and not often enough to be told of.
+    fn is_in_doubt(&self) -> bool {
+        matches!(self.failures, Some(1..SURE))
+    }
+
+    /// When it is to be tried again.
+    fn next(&self) -> Instant {
+        self.at
+            + match self.failures {
+                Some(0) => INTERVAL,
+                Some(1..SURE) => SOON,
+                Some(_) | None => RETRY_INTERVAL,
+            }
+    }
+}
+
+/// The ways by which it is judged whether nodes reach each other.
+pub(super) fn ways(state: &State) -> BTreeSet<Way> {
+    let mut on: BTreeMap<&str, Vec<&Node>> = BTreeMap::new();
+    for node in state.nodes.values().filter(|node| is_there(node)) {
+        for network in networks(node) {
+            on.entry(network).or_default().push(node);
+        }
+    }
+    let mut ways = BTreeSet::new();
+    for (network, nodes) in on {
+        for (at, node) in nodes.iter().enumerate() {
+            let next = nodes.iter().cycle().skip(at + 1).take(NEXT.min(nodes.len() - 1));
+            // It may name a network twice.
+            for other in next.filter(|other| other.name != node.name) {
+                for (from, to) in [(node, other), (other, node)] {
+                    let way = |network: &str, address: &str| Way {
+                        from: from.name.clone(),
+                        to: to.name.clone(),
+                        network: network.to_owned(),
+                        address: address.to_owned(),
+                    };
+                    ways.insert(way("", &to.address));
+                    ways.extend(to.reach.networks.get(network).map(|own| way(network, own)));
+                }
+            }
+        }
+    }
+    ways
+}
+
+fn is_there(node: &Node) -> bool {
+    matches!(node.liveness, Liveness::Ready | Liveness::Unreachable) && !node.address.is_empty()
+}
+
+/// The networks on which gangs may span the node, as the scheduler has them.
+fn networks(node: &Node) -> Vec<&str> {
+    if node.networks.is_empty() {
+        return vec![node.reach.behind.as_deref().unwrap_or(DEFAULT_NETWORK)];
+    }
+    node.networks.iter().map(String::as_str).collect()
+}
+
+/// The way that is to be tried now, and how many bytes are to be sent there. `can`: whether the agent of a node can look, if it is
+/// connected.
+pub(super) fn due(
+    state: &State,
+    ways: &BTreeSet<Way>,
+    known: &BTreeMap<Way, Found>,
+    can: impl Fn(&NodeName) -> Option<bool>,
+    now: Instant,
+) -> Option<(Way, u64)> {
+    let can_look = |name: &NodeName| {
+        let is_ready = |node: &Arc<Node>| node.liveness == Liveness::Ready;
+        state.nodes.get(name).is_some_and(is_ready) && can(name) == Some(true)
+    };
+    let due = ways.iter().filter_map(|way| {
+        let found = known.get(way);
+        let next = found.map(Found::next);
+        let is_due = next.is_none_or(|next| next <= now);
+        if !is_due || !can_look(&way.from) || !can_look(&way.to) {
+            return None;
+        }
+        // A second failure is to be known before a gang goes there, and thousands of others may be due.
+        let may_wait = !found.is_some_and(Found::is_in_doubt);
+        Some(((may_wait, next), way, room(state, way, found.is_some_and(Found::is_open))?))
+    });
+    due.min_by_key(|(turn, _, _)| *turn).map(|(_, way, bytes)| (way.clone(), bytes))
+}
+
+/// How much may be sent over a way while others use its nodes. A gang that runs over one that was open is left in peace: `None`.
+/// Over another one it may be looking for its workers in vain, and somebody should know why.
+fn room(state: &State, way: &Way, was_open: bool) -> Option<u64> {
+    let mut bytes = BYTES;
+    for node in [&way.from, &way.to].into_iter().filter_map(|name| state.nodes.get(name)) {
+        let is_of_gang = |worker: &WorkerKey| {
+            state.attempt(&worker.attempt).is_some_and(|(_, attempt)| attempt.workers.len() > 1)
+        };
+        if was_open && node.workers.iter().any(is_of_gang) {
+            return None;
+        }
+        if !node.workers.is_empty() {
+            bytes = 0;
+        }
+    }
+    Some(bytes)
+}
+
+/// What the state does not say yet of nodes that no gang can span.
+pub(super) fn news(
+    state: &State,
+    ways: &BTreeSet<Way>,
+    known: &BTreeMap<Way, Found>,
+    can: impl Fn(&NodeName) -> Option<bool>,
+) -> Vec<SetApart> {
+    let mut apart = apart(state, known);
+    // What another leader has found stands until this one has looked, but where an agent is too old to.
+    let is_awaited = |way: &Way| {
+        !known.get(way).is_some_and(|found| found.is_open() || found.is_closed())
+            && can(&way.from) != Some(false)
+            && can(&way.to) != Some(false)
+    };
+    let may_stand = |node: &Node| {
+        let own: Vec<&Way> = ways.iter().filter(|way| way.touches(&node.name)).collect();
+        match own.is_empty() {
+            // While it is away, or all others are, nothing has changed between them: hosts that begin anew come back to it.
+            true => !is_there(node) || has_neighbours(state, node),
+            false => own.into_iter().any(is_awaited),
+        }
+    };
+    let news = state.nodes.values().filter_map(|node| {
+        let now = apart.remove(&node.name).unwrap_or_default();
+        if now == node.apart || now.is_empty() && may_stand(node) {
+            return None;
+        }
+        Some(SetApart { node: node.name.clone(), apart: now })
+    });
+    news.collect()
+}
+
+/// Whether a gang could span the node and another one, were they there.
+fn has_neighbours(state: &State, node: &Node) -> bool {
+    let own = networks(node);
+    state.nodes.values().any(|other| {
+        other.name != node.name && networks(other).iter().any(|network| own.contains(network))
+    })
+}
+
+/// The nodes without which all others reach each other, as far as that is known, by network; and why it is they. Those with the most
+/// closed ways go first; of two, the one that was left out already, and then the one that is not reached: its own firewall is the cause,
+/// as a rule.
+fn apart(
+    state: &State,
+    known: &BTreeMap<Way, Found>,
+) -> BTreeMap<NodeName, BTreeMap<String, String>> {
+    let is_noted = |network: &str, node: &NodeName| {
+        state.nodes.get(node).is_some_and(|node| node.apart.contains_key(network))
+    };
+    let mut closed: Vec<(&Way, &Found)> =
+        known.iter().filter(|(_, found)| found.is_closed()).collect();
+    let mut apart: BTreeMap<NodeName, BTreeMap<String, String>> = BTreeMap::new();
+    loop {
+        let mut counts: BTreeMap<(&str, &NodeName), (u32, u32)> = BTreeMap::new();
+        for &(way, _) in &closed {
+            counts.entry((way.network.as_str(), &way.from)).or_default().0 += 1;
+            let (all, comes) = counts.entry((way.network.as_str(), &way.to)).or_default();
+            (*all, *comes) = (*all + 1, *comes + 1);
+        }
+        let most = counts
+            .into_iter()
+            .max_by_key(|((network, node), (all, comes))| (*all, is_noted(network, node), *comes));
+        let Some(((network, node), _)) = most else { return apart };
+        let is_own = |way: &Way| way.network == network && way.touches(node);
+        // That others don't reach it says more than the other way round.
+        let own = closed.iter().filter(|(way, _)| is_own(way));
+        if let Some((way, found)) = own.min_by_key(|(way, _)| way.to != *node) {
+            let why = match way.to == *node {
+                true => format!("{} can't reach it at {}: {}", way.from, way.address, found.why),
+                false => format!("it can't reach {} at {}: {}", way.to, way.address, found.why),
+            };
+            apart.entry(node.clone()).or_default().insert(network.to_owned(), why);
+        }
+        closed.retain(|(way, _)| !is_own(way));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{Command, RemoveNode, STATE_VERSION, SetLiveness};
+    use runyard_test_state::Env;
+
+    use super::*;
+
+    const PIPELINE: &str = "version: 1\nname: t\nstages:\n  alone: { run: 'true' }\n  gang: { run: 'true', nodes: 2 }\n";
+
+    fn three() -> Env {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        ["n1", "n2", "n3"].into_iter().for_each(|name| env.node(name, &[]));
+        env
+    }
+
+    fn can(_: &NodeName) -> Option<bool> {
+        Some(true)
+    }
+
+    fn failed(why: &str) -> Option<WayReport> {
+        Some(WayReport { failed: why.into(), ..WayReport::default() })
+    }
+
+    /// What is known once all ways were tried; `is_closed` by the names of their ends.
+    fn tried(ways: &BTreeSet<Way>, is_closed: impl Fn(&str, &str) -> bool) -> BTreeMap<Way, Found> {
+        let found = |way: &Way| {
+            let report = match is_closed(way.from.as_str(), way.to.as_str()) {
+                true => failed("no answer within 3 s"),
+                false => Some(WayReport { bytes_per_second: 100, ..WayReport::default() }),
+            };
+            let first = Found::after(None, report.clone(), Instant::now());
+            (way.clone(), Found::after(Some(first), report, Instant::now()))
+        };
+        ways.iter().map(found).collect()
+    }
+
+    #[test]
+    fn ways_are_tried_one_after_the_other_and_running_gangs_are_left_in_peace() {
+        let mut env = three();
+        let (all, now) = (ways(&env.state), Instant::now());
+        assert_eq!(all.len(), 6, "each of three with each, both ways: {all:?}");
+        let mut known = BTreeMap::new();
+        let (first, _) = due(&env.state, &all, &known, can, now).expect("all are");
+        known.insert(first.clone(), Found::after(None, failed("refused"), now));
+        let next = due(&env.state, &all, &known, can, now).expect("the others are");
+        assert_ne!(next.0, first, "it may be better in a moment");
+        let next = due(&env.state, &all, &known, can, now + SOON).expect("it is, too");
+        assert_eq!(next.0, first, "a gang may be on its way there");
+        known.clear();
+        while let Some((way, bytes)) = due(&env.state, &all, &known, can, now) {
+            assert_eq!(bytes, BYTES);
+            let report = Some(WayReport::default());
+            assert!(known.insert(way, Found::after(None, report, now)).is_none(), "it was tried");
+        }
+        assert_eq!(known.len(), 6);
+        assert!(due(&env.state, &all, &known, can, now + INTERVAL).is_some(), "and again later");
+        assert!(due(&env.state, &all, &BTreeMap::new(), |_| Some(false), now).is_none());
+
+        env.submit(PIPELINE);
+        env.queue("t-1/alone", Vec::new());
+        env.place("t-1/alone", &["n1"]);
+        let of = |env: &Env, known: &BTreeMap<Way, Found>, from: &str, to: &str| {
+            let own = |way: &&Way| (way.from.as_str(), way.to.as_str()) == (from, to);
+            let way: BTreeSet<Way> = all.iter().filter(own).cloned().collect();
+            due(&env.state, &way, known, can, now + INTERVAL).map(|(_, bytes)| bytes)
+        };
+        assert_eq!(of(&env, &known, "n1", "n2"), Some(0), "somebody else needs the network");
+        assert_eq!(of(&env, &known, "n2", "n3"), Some(BYTES));
+        env.queue("t-1/gang", Vec::new());
+        env.place("t-1/gang", &["n2", "n3"]);
+        assert_eq!(of(&env, &known, "n2", "n3"), None);
+        let closed = tried(&all, |_, _| true);
+        assert_eq!(of(&env, &closed, "n2", "n3"), Some(0), "the gang may hang by it");
+    }
+
+    #[test]
+    fn a_node_that_others_do_not_reach_is_apart_until_they_do() {
+        let mut env = three();
+        let all = ways(&env.state);
+        let once = Found::after(None, failed("refused"), Instant::now());
+        assert!(!once.is_closed() && once.next() <= Instant::now() + SOON, "it may be chance");
+
+        let known = tried(&all, |_, to| to == "n2");
+        let told = news(&env.state, &all, &known, can);
+        let why = "n1 can't reach it at 127.0.0.1: no answer within 3 s".to_owned();
+        let apart = BTreeMap::from([(String::new(), why)]);
+        assert_eq!(told, [SetApart { node: "n2".parse().expect("a name"), apart }]);
+        told.into_iter().for_each(|set| drop(env.ok(Command::SetApart(set))));
+        assert!(news(&env.state, &all, &known, can).is_empty(), "said once");
+
+        let half = news(&env.state, &all, &tried(&all, |from, to| (from, to) == ("n2", "n1")), can);
+        let words = half.iter().map(|set| (set.node.as_str(), set.apart[""].as_str()));
+        let still = "it can't reach n1 at 127.0.0.1: no answer within 3 s";
+        assert_eq!(words.collect::<Vec<_>>(), [("n2", still)], "it stays the one");
+
+        // The next leader knows nothing yet.
+        assert!(news(&env.state, &all, &BTreeMap::new(), can).is_empty());
+        assert!(news(&env.state, &all, &BTreeMap::new(), |_| None).is_empty());
+        let open = tried(&all, |_, _| false);
+        let over = |told: Vec<SetApart>| told.len() == 1 && told[0].apart.is_empty();
+        assert!(over(news(&env.state, &all, &open, can)));
+        let too_old = news(&env.state, &all, &BTreeMap::new(), |_| Some(false));
+        assert!(over(too_old), "nobody would ever look again");
+
+        // Their hosts are started anew, and come back to the same firewall.
+        for node in ["n1", "n3"].map(|name| name.parse::<NodeName>().expect("a name")) {
+            env.ok(Command::SetLiveness(SetLiveness { node, liveness: Liveness::Lost }));
+        }
+        let nobody_else = ways(&env.state);
+        assert!(nobody_else.is_empty());
+        assert!(news(&env.state, &nobody_else, &BTreeMap::new(), can).is_empty());
+        for node in ["n1", "n3"].map(|name| name.parse::<NodeName>().expect("a name")) {
+            let remove = RemoveNode { node, force: false, principal: "ops".into() };
+            env.ok(Command::RemoveNode(remove));
+        }
+        assert!(over(news(&env.state, &nobody_else, &BTreeMap::new(), can)), "they are no more");
+    }
+
+    #[test]
+    fn of_nodes_that_fall_apart_as_few_as_possible_are_left_out() {
+        let env = three();
+        let all = ways(&env.state);
+        let of = |is_closed: fn(&str, &str) -> bool| -> Vec<String> {
+            apart(&env.state, &tried(&all, is_closed)).keys().map(ToString::to_string).collect()
+        };
+        assert_eq!(of(|from, _| from == "n1"), ["n1"], "it reaches nobody");
+        assert_eq!(of(|from, to| (from, to) == ("n3", "n1")), ["n1"], "it is not reached");
+        assert_eq!(of(|_, _| true), ["n2", "n3"], "nobody reaches anybody");
+    }
+}

@@ -1,0 +1,415 @@
+//! Applies agents' reports: updates the leader's soft state and proposes the resulting commands.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use runyard_leader::reports::ingest::{TakenIn, ingest_reports, note_revisions, releases};
+use runyard_leader::reports::{convert, orphans};
+use runyard_leader::scheduling::drain;
+use runyard_proto::agent::{NodeHealth, Phase, Report, WorkerReport};
+use runyard_proto::v1::Device;
+use runyard_state::{Command, SetHealth};
+use runyard_types::NodeName;
+use tonic::Status;
+
+use super::context::ReportContext;
+use super::devices;
+use crate::{grpc_status, stage_cache};
+
+/// Puts what waits into one: a worker's later word, which is whole, stands for those before it.
+pub(crate) fn merge_reports(reports: impl IntoIterator<Item = Report>) -> Report {
+    let mut all = Report::default();
+    let mut known: BTreeMap<(String, String), usize> = BTreeMap::new();
+    for report in reports {
+        for worker in report.workers {
+            match known.entry((worker.project.clone(), worker.key.clone())) {
+                Entry::Occupied(at) => all.workers[*at.get()] = worker,
+                Entry::Vacant(place) => {
+                    place.insert(all.workers.len());
+                    all.workers.push(worker);
+                }
+            }
+        }
+        if !report.devices.is_empty() {
+            all.devices = report.devices;
+        }
+        all.revisions.extend(report.revisions);
+        all.health = report.health.or(all.health);
+        if !report.orphans.is_empty() {
+            all.orphans = report.orphans;
+        }
+    }
+    // Nobody says again that a list has become empty: a release is the last word on a worker, also over a list of before.
+    let workers = &all.workers;
+    let is_gone = |key: &String| {
+        workers.iter().any(|one| one.phase == Phase::Released as i32 && one.key == *key)
+    };
+    all.orphans.retain(|key| !is_gone(key));
+    all
+}
+
+/// Whether all that a report tells is that work is being made ready, or has begun.
+pub(crate) fn only_begins(report: &Report) -> bool {
+    let begins = |worker: &WorkerReport| {
+        let begun = [Phase::Preparing as i32, Phase::Running as i32, Phase::Publishing as i32];
+        begun.contains(&worker.phase) && worker.wedged.is_empty() && worker.struck.is_empty()
+    };
+    report.revisions.is_empty() && report.workers.iter().all(begins)
+}
+
+/// Takes in a report of `node`. What comes back of it could not be noted: how the host is. It is to be taken in again, for
+/// agents tell a change once.
+pub(crate) async fn ingest(
+    ctx: &ReportContext,
+    node: &NodeName,
+    mut report: Report,
+) -> Option<Report> {
+    let devices = std::mem::take(&mut report.devices);
+    // Readings come from each node every second, and no reconciler goes by them: what they show of a device's health is in
+    // the state.
+    let is_news = report != Report::default();
+    let refused = ingest_host(ctx, node, devices, report.health.as_ref()).await;
+    if let Err(error) = ingest_work(ctx, node, report).await {
+        // The liveness monitor takes its workers in again.
+        tracing::warn!(%node, %error, "a report could not be taken in");
+    }
+    if is_news {
+        ctx.live.notify();
+    }
+    refused
+}
+
+/// Notes how a host and its devices are. What is refused of that comes back.
+async fn ingest_host(
+    ctx: &ReportContext,
+    node: &NodeName,
+    devices: Vec<Device>,
+    health: Option<&NodeHealth>,
+) -> Option<Report> {
+    let mut refused = Report::default();
+    if !devices.is_empty() {
+        if let Err(error) = devices::note(ctx, node, &devices).await {
+            tracing::warn!(%node, %error, "how its devices are could not be noted; it is tried again");
+            refused.devices.clone_from(&devices);
+        }
+        ctx.live.set_devices(node, devices);
+    }
+    if let Some(health) = health {
+        ctx.live.set_health(node, health.clone());
+        if let Err(error) = note_health(ctx, node, convert::trouble(health)).await {
+            tracing::warn!(%node, %error, "how the host is could not be noted; it is tried again");
+            refused.health = Some(health.clone());
+        }
+    }
+    (refused != Report::default()).then_some(refused)
+}
+
+/// Takes in what a report tells of the work on a node.
+async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Result<(), Status> {
+    note_revisions(&ctx.live, node, report.revisions);
+    ingest_workers(ctx, node, report.workers).await?;
+    // After its ends: who has ended was not asked to. Nothing new comes there since its health was noted.
+    if report.health.as_ref().is_some_and(|health| health.leaving) {
+        evict_all(ctx, node).await?;
+    }
+    orphans::note(&ctx.live, &ctx.replicated.local_view().state, node, &report.orphans);
+    super::orphans::propose_changes(ctx, node).await
+}
+
+/// Makes known why nothing new should run on a node, if that is news.
+async fn note_health(
+    ctx: &ReportContext,
+    node: &NodeName,
+    trouble: Option<String>,
+) -> Result<(), Status> {
+    let view = ctx.replicated.local_view();
+    if view.state.nodes.get(node).is_some_and(|known| known.trouble == trouble) {
+        return Ok(());
+    }
+    let set = SetHealth { node: node.clone(), trouble };
+    ctx.replicated.propose(Command::SetHealth(set)).await.map_err(grpc_status::status)?;
+    Ok(())
+}
+
+/// Asks all that are on a node to leave, as its host is about to go.
+async fn evict_all(ctx: &ReportContext, node: &NodeName) -> Result<(), Status> {
+    let view = ctx.replicated.local_view();
+    let known = view.state.nodes.get(node);
+    let commands = known.map_or_else(Vec::new, |known| drain::evict_all(&view.state, known));
+    if !commands.is_empty() {
+        ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
+    }
+    Ok(())
+}
+
+/// Takes in what the hello of a new session names: all of the workers that the agent has.
+pub(super) async fn ingest_hello(
+    ctx: &ReportContext,
+    node: &NodeName,
+    reports: Vec<WorkerReport>,
+) -> Result<(), Status> {
+    ctx.live.clear_orphans(node);
+    ingest_workers(ctx, node, reports).await?;
+    super::orphans::propose_changes(ctx, node).await
+}
+
+pub(crate) async fn ingest_workers(
+    ctx: &ReportContext,
+    node: &NodeName,
+    reports: Vec<WorkerReport>,
+) -> Result<(), Status> {
+    let TakenIn { commands, finished, reusable } =
+        ingest_reports(ctx, &ctx.replicated.local_view(), node, reports);
+    if commands.is_empty() {
+        return Ok(());
+    }
+    let answers = ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
+    for answer in &answers {
+        if let Err(refusal) = &answer.outcome {
+            tracing::debug!(%node, %refusal, "a report was refused");
+        }
+    }
+    stage_cache::remember(&ctx.replicated, &ctx.store, &reusable).await;
+    for attempt in finished {
+        let commands = releases(&ctx.live, &ctx.replicated.local_view().state, &attempt);
+        if !commands.is_empty() {
+            ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use runyard_blobs::tree::encode_dir;
+    use runyard_consensus::PeerId;
+    use runyard_proto::agent::{Result as Ended, SavedCheckpoint};
+    use runyard_state::{ReportWorkers, STATE_VERSION, SaveCheckpoint, StopAttempt, WorkerStep};
+    use runyard_test_state::Env;
+    use runyard_types::{Cause, Digest, Outcome, ProjectName, TimestampMs, WorkerKey};
+
+    use super::*;
+    use crate::context::Core;
+    use crate::testing::{Stage, coordinator};
+
+    fn saved(rank: u32, step: &str, saved_ms: u64) -> SavedCheckpoint {
+        let root = Digest::of(format!("{rank} {step}").as_bytes()).to_string();
+        SavedCheckpoint { step: step.into(), root, bytes: 1, saved_ms }
+    }
+
+    fn save(env: &mut Env, worker: WorkerKey, one: &SavedCheckpoint) {
+        env.ok(Command::SaveCheckpoint(SaveCheckpoint {
+            worker,
+            step: one.step.clone(),
+            saved_at: TimestampMs(one.saved_ms),
+            root: Digest::parse(&one.root).expect("a digest"),
+            bytes: 1,
+        }));
+    }
+
+    const ALONE: &str = "version: 1\nname: g\nstages: { a: { run: x, checkpoint: c } }\n";
+
+    /// The only worker of a stage on the node `n1`.
+    fn alone(env: &mut Env) -> WorkerKey {
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit(ALONE);
+        env.queue("g-1/a", Vec::new());
+        WorkerKey { attempt: env.place("g-1/a", &["n1"]), rank: 0 }
+    }
+
+    /// Puts an empty tree into the store.
+    fn store_tree(ctx: &Core) -> Digest {
+        let mut nodes = Vec::new();
+        let root = encode_dir(&[], &mut nodes).expect("encoded");
+        ctx.store.put_chunks(&ProjectName::default_project(), nodes).expect("stored");
+        root
+    }
+
+    /// What an agent says of a worker that is gone, with an error.
+    fn gone(worker: &WorkerKey) -> WorkerReport {
+        WorkerReport {
+            project: worker.attempt.task.project.to_string(),
+            key: worker.to_string(),
+            phase: Phase::Released as i32,
+            result: Some(Ended {
+                succeeded: false,
+                cause: "error".into(),
+                reason: "it is gone".into(),
+            }),
+            ..Default::default()
+        }
+    }
+
+    fn n1() -> NodeName {
+        "n1".parse().expect("a name")
+    }
+
+    /// A worker whose last words name a checkpoint that the store has and can't read.
+    struct Unreadable {
+        stage: Stage,
+        report: WorkerReport,
+        worker: WorkerKey,
+        place: PathBuf,
+        aside: PathBuf,
+    }
+
+    impl Unreadable {
+        async fn new() -> Self {
+            let mut env = Env::new();
+            let worker = alone(&mut env);
+            for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
+                let items = vec![(worker.clone(), step)];
+                env.ok(Command::ReportWorkers(ReportWorkers { node: n1(), items }));
+            }
+            let stage = Stage::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+            let root = store_tree(&stage.ctx);
+            let (place, _) =
+                stage.ctx.store.place(&worker.attempt.task.project, &root).expect("it is there");
+            let aside = place.with_extension("elsewhere");
+            fs_err::rename(&place, &aside).expect("renamed");
+            // A name that leads to itself: that it can't be opened says nothing about the file.
+            fs_err::os::unix::fs::symlink(&place, &place).expect("linked");
+            let mut report = gone(&worker);
+            let root = root.to_string();
+            report.checkpoints.push(SavedCheckpoint { root, ..saved(0, "a", 100) });
+            Self { stage, report, worker, place, aside }
+        }
+
+        fn heal(&self) {
+            fs_err::remove_file(&self.place).expect("removed");
+            fs_err::rename(&self.aside, &self.place).expect("renamed");
+        }
+
+        /// How the attempt has ended once its report was heard, and how many checkpoints it has.
+        async fn heard(&self) -> (Option<Outcome>, usize) {
+            let ctx = &self.stage.ctx;
+            ingest_workers(&ctx.report_context(), &n1(), vec![self.report.clone()])
+                .await
+                .expect("it is heard");
+            let view = ctx.replicated.local_view();
+            let (_, attempt) = view.state.attempt(&self.worker.attempt).expect("it was placed");
+            let saved = attempt.progress.as_ref().map_or(0, |progress| progress.saved.len());
+            (attempt.outcome.clone(), saved)
+        }
+    }
+
+    #[tokio::test]
+    async fn a10_a_checkpoint_whose_name_leads_elsewhere_is_not_heard() {
+        let mut env = Env::new();
+        let worker = alone(&mut env);
+        let stage = Stage::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+        let root = store_tree(&stage.ctx).to_string();
+        let said =
+            |(step, saved_ms)| SavedCheckpoint { root: root.clone(), ..saved(0, step, saved_ms) };
+        let steps = [("../../victim", 100), ("/var/lib", 200), ("step-1", 300), ("a/b", 400)];
+        let report = WorkerReport {
+            project: worker.attempt.task.project.to_string(),
+            key: worker.to_string(),
+            phase: Phase::Preparing as i32,
+            checkpoints: steps.map(said).to_vec(),
+            ..Default::default()
+        };
+        ingest_workers(&stage.ctx.report_context(), &n1(), vec![report])
+            .await
+            .expect("it is heard");
+        let view = stage.ctx.replicated.local_view();
+        let (_, attempt) = view.state.attempt(&worker.attempt).expect("it was placed");
+        let saved = attempt.progress.iter().flat_map(|progress| &progress.saved);
+        assert_eq!(saved.map(|one| one.step.as_str()).collect::<Vec<_>>(), ["step-1"]);
+    }
+
+    #[tokio::test]
+    async fn the_last_checkpoint_is_not_lost_because_the_store_cannot_be_read_for_a_moment() {
+        let last = Unreadable::new().await;
+        assert_eq!(last.heard().await, (None, 0), "it is waited for");
+        last.heal();
+        let (outcome, saved) = last.heard().await;
+        assert!(outcome.is_some() && saved == 1, "{outcome:?}, {saved} saved");
+    }
+
+    #[tokio::test]
+    async fn a_store_that_cannot_be_read_holds_no_devices_for_what_nobody_goes_on_from() {
+        let mut done = Unreadable::new().await;
+        let succeeded = Ended { succeeded: true, ..Default::default() };
+        done.report.result = Some(succeeded);
+        assert_eq!(done.heard().await, (Some(Outcome::Succeeded), 0));
+
+        let cancelled = Unreadable::new().await;
+        assert_eq!(cancelled.heard().await, (None, 0));
+        let stop = StopAttempt {
+            attempt: cancelled.worker.attempt.clone(),
+            cause: Cause::Cancelled,
+            reason: "enough".into(),
+            give_back: false,
+        };
+        let replicated = &cancelled.stage.ctx.replicated;
+        replicated.propose(Command::StopAttempt(stop)).await.expect("it is asked to");
+        let outcome = Outcome::Ended { cause: Cause::Cancelled, reason: "enough".into() };
+        assert_eq!(cancelled.heard().await, (Some(outcome), 0));
+    }
+
+    #[tokio::test]
+    async fn f41_what_a_host_reads_wrongly_is_discarded_only_if_the_store_has_lost_it() {
+        for is_stored in [true, false] {
+            let mut env = Env::new();
+            let first = alone(&mut env);
+            let mut nodes = Vec::new();
+            let root = encode_dir(&[], &mut nodes).expect("encoded").to_string();
+            save(&mut env, first.clone(), &SavedCheckpoint { root, ..saved(0, "a", 100) });
+            let outcome = Outcome::Ended { cause: Cause::Error, reason: "it is gone".into() };
+            env.finish(first.attempt.clone(), outcome, 0, Default::default());
+            env.pass(100_000);
+            let second = WorkerKey { attempt: env.place("g-1/a", &["n1"]), rank: 0 };
+            let stage = Stage::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+            if is_stored {
+                store_tree(&stage.ctx);
+            }
+            let report = WorkerReport { lost_checkpoint: "it is rotten".into(), ..gone(&second) };
+            ingest_workers(&stage.ctx.report_context(), &n1(), vec![report])
+                .await
+                .expect("it is heard");
+            let view = stage.ctx.replicated.local_view();
+            let attempt = |key| view.state.attempt(key).expect("it was placed").1;
+            let kept = attempt(&first.attempt).progress.as_ref().map(|one| one.saved.len());
+            assert_eq!(kept, Some(usize::from(is_stored)));
+            let stop = attempt(&second.attempt).stop.as_ref().expect("it can't begin");
+            assert_eq!(stop.given_back, !is_stored, "{}", stop.reason);
+        }
+    }
+
+    #[test]
+    fn who_was_released_is_no_orphan_by_a_list_that_was_sent_before() {
+        let key = |key: &str| key.to_owned();
+        let listed =
+            Report { orphans: vec![key("a-1/x.1:0"), key("a-1/y.1:0")], ..Report::default() };
+        let gone = WorkerReport {
+            key: key("a-1/x.1:0"),
+            phase: Phase::Released as i32,
+            ..WorkerReport::default()
+        };
+        let released = Report { workers: vec![gone], ..Report::default() };
+        assert_eq!(merge_reports([listed, released]).orphans, ["a-1/y.1:0"]);
+    }
+
+    #[tokio::test]
+    async fn f8_what_is_refused_of_a_host_costs_no_worker_its_report_and_is_kept() {
+        // Without a leader nothing can be noted.
+        let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
+        let node = "n1".parse().expect("a name");
+        let worker = WorkerReport {
+            project: ProjectName::default_project().to_string(),
+            key: "a-1/x.1:0".to_owned(),
+            phase: Phase::Running as i32,
+            ..WorkerReport::default()
+        };
+        let health = NodeHealth { trouble: "its disk is full".into(), ..NodeHealth::default() };
+        let report =
+            Report { workers: vec![worker], health: Some(health.clone()), ..Report::default() };
+        let refused = ingest(&ctx.report_context(), &node, report).await;
+        assert_eq!(ctx.live.orphans(&node).len(), 1, "the worker was not heard");
+        assert_eq!(refused, Some(Report { health: Some(health), ..Report::default() }));
+    }
+}

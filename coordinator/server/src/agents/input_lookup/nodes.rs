@@ -1,0 +1,235 @@
+//! Whose word counts: that of any node that could run the stage where it reads from a file server or a registry, and that
+//! of all of them where each has disks of its own. On which it will run is not known yet.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use runyard_leader::scheduling::placement::{cluster, emptied};
+use runyard_proto::agent::{SurveyReport, SurveyRequest, to_agent};
+use runyard_scheduler::{Cluster, Demand, Limits, schedule};
+use runyard_state::State;
+use runyard_types::{Arch, Digest, NodeName};
+use tokio::time::Instant;
+
+use super::{Found, Question, Subject};
+use crate::agents::context::InputLookupContext;
+
+/// An agent that looks says so every two seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// A node that can't tell what a mount holds is followed by another one within this time only: where the file server
+/// is dead, all would wait for it.
+const OTHER_NODES_TIMEOUT: Duration = Duration::from_secs(20);
+/// A registry that can't be reached, or has had enough of us for now, is asked for so long, by all nodes in turn: a run is
+/// not to end by it after hours of work.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(300);
+/// Between two of these rounds.
+const ROUND_AFTER: Duration = Duration::from_secs(10);
+/// Between looks for an agent that is about to connect.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Between looks for a node that runs containers, without which no stage with an image can begin.
+const NODE_AWAITED: Duration = Duration::from_secs(2);
+/// Nodes that are asked about one subject.
+const NODES_MAX: usize = 64;
+
+/// How the agent of a node can be asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Link {
+    Open,
+    /// Its node is thought to be well, and it is about to connect.
+    Awaited,
+    /// It is of a version that can't look into mounts.
+    Earlier,
+}
+
+/// What a node found.
+#[derive(Debug, Clone, Copy)]
+struct Finding {
+    digest: Digest,
+    /// On a file server or in a registry, where the others find the same.
+    shared: bool,
+}
+
+/// Why a node could not tell.
+#[derive(Debug, Clone)]
+struct Refusal {
+    /// In words for users.
+    why: String,
+    /// It may be over soon.
+    passing: bool,
+}
+
+/// The digest of a subject wherever the stages could run that ask; else why that is not known, in words for users.
+pub(super) async fn find_out(
+    ctx: &InputLookupContext,
+    question: &Question,
+) -> Result<Found, String> {
+    let begun = Instant::now();
+    let is_image = matches!(question.subject, Subject::Image(_));
+    let others_within = if is_image { REGISTRY_TIMEOUT } else { OTHER_NODES_TIMEOUT };
+    let mut asked = BTreeSet::new();
+    let mut refused: Option<Refusal> = None;
+    let (first, found) = loop {
+        let nodes = candidates(ctx, &question.demand);
+        let mut open = nodes.iter().filter(|(_, link)| **link == Link::Open);
+        let next = open.find(|(node, _)| asked.len() < NODES_MAX && !asked.contains(*node));
+        let is_time_left = begun.elapsed() < others_within;
+        match next {
+            Some((node, _)) if asked.is_empty() || is_time_left => {
+                match ask(ctx, &question.subject, node).await {
+                    Ok(found) => break (node.clone(), found),
+                    Err(why) => {
+                        // What a registry has said counts for more than that it can't be reached from elsewhere.
+                        if !why.passing || refused.as_ref().is_none_or(|one| one.passing) {
+                            refused = Some(why);
+                        }
+                    }
+                }
+                asked.insert(node.clone());
+            }
+            None if is_image && is_time_left && refused.as_ref().is_some_and(|one| one.passing) => {
+                tokio::time::sleep(ROUND_AFTER).await;
+                asked.clear();
+            }
+            None if asked.is_empty() && nodes.values().any(|link| *link == Link::Awaited) => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            None if nodes.is_empty() && is_image => {
+                tokio::time::sleep(NODE_AWAITED).await;
+            }
+            Some(_) | None => {
+                return Err(refused.map_or_else(|| nobody(&nodes), |refused| refused.why));
+            }
+        }
+    };
+    let digest = match refused {
+        _ if found.shared => found.digest,
+        Some(refused) if !refused.passing => return Err(refused.why),
+        // Who refused in passing is asked again there.
+        _ => on_all(ctx, question, &first, found.digest).await?,
+    };
+    let view = ctx.replicated.local_view();
+    let arch = view.state.nodes.get(&first).and_then(|node| Arch::of_platform(&node.platform));
+    Ok(Found { digest, arch })
+}
+
+/// The same digest, if all other nodes find it too on their own disks.
+async fn on_all(
+    ctx: &InputLookupContext,
+    question: &Question,
+    first: &NodeName,
+    digest: Digest,
+) -> Result<Digest, String> {
+    let nodes = loop {
+        let nodes = candidates(ctx, &question.demand);
+        if nodes.len() > NODES_MAX {
+            let count = nodes.len();
+            return Err(format!("{count} nodes have disks of their own there, too many to ask"));
+        }
+        if nodes.values().any(|link| *link == Link::Earlier) {
+            return Err(nobody(&nodes));
+        }
+        // Liveness soon says that one is unreachable, if it is.
+        if nodes.values().all(|link| *link == Link::Open) {
+            break nodes;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let others = nodes.keys().filter(|node| *node != first);
+    let answer = |node| async move { (node, ask(ctx, &question.subject, node).await) };
+    let mut answers: FuturesUnordered<_> = others.map(answer).collect();
+    while let Some((node, answer)) = answers.next().await {
+        if answer.map_err(|refused| refused.why)?.digest == digest {
+            continue;
+        }
+        let is = match question.subject {
+            Subject::Mount { .. } => "it holds something else",
+            Subject::Image(_) => "it is another one",
+        };
+        let mut why = format!("{is} on node {node} than on node {first}");
+        if matches!(question.subject, Subject::Mount { content: false, .. }) {
+            why.push_str(
+                " (copies that differ by their times alone are equal with `digest: true`)",
+            );
+        }
+        return Err(why);
+    }
+    Ok(digest)
+}
+
+/// Why none of these nodes can tell.
+fn nobody(nodes: &BTreeMap<NodeName, Link>) -> String {
+    let earlier = nodes.iter().find(|(_, link)| **link == Link::Earlier);
+    match earlier {
+        None => "no node that gives it and could run the stage takes work now".to_owned(),
+        Some((name, _)) => format!(
+            "the agent of node {name} is of an earlier version that can't look into it; upgrade it"
+        ),
+    }
+}
+
+/// The nodes that could run the stage, and whether they can be asked.
+fn candidates(ctx: &InputLookupContext, demand: &Demand) -> BTreeMap<NodeName, Link> {
+    let link = |node: &NodeName| {
+        let session = ctx.live.session(node).filter(|session| !session.send.is_closed());
+        match session {
+            Some(session) if session.capabilities.survey => Link::Open,
+            Some(_) => Link::Earlier,
+            None => Link::Awaited,
+        }
+    };
+    let nodes = could_run(&ctx.replicated.local_view().state, demand);
+    let linked = nodes.into_iter().map(|node| {
+        let link = link(&node);
+        (node, link)
+    });
+    linked.collect()
+}
+
+/// The nodes on which the scheduler would put such a task if nothing else ran there.
+fn could_run(state: &State, demand: &Demand) -> Vec<NodeName> {
+    // Of a gang, too, each reads what its own node has.
+    let demand = Demand { nodes: 1, ..demand.clone() };
+    let limits = Limits { reasons: false, ..Limits::default() };
+    let takes_it = |alone: &Cluster| {
+        !schedule(alone, std::slice::from_ref(&demand), &limits).placements.is_empty()
+    };
+    let nodes = emptied(cluster(state)).nodes.into_iter();
+    let alone = nodes.map(|node| Cluster { nodes: BTreeMap::from([node]), ..Cluster::default() });
+    alone.filter(takes_it).flat_map(|alone| alone.nodes.into_keys()).collect()
+}
+
+async fn ask(
+    ctx: &InputLookupContext,
+    subject: &Subject,
+    node: &NodeName,
+) -> Result<Finding, Refusal> {
+    let refusal = |why, passing| Refusal { why, passing };
+    let away = || refusal(format!("the agent of node {node} went away while it looked"), true);
+    let mut wanted = SurveyRequest::default();
+    match subject {
+        Subject::Mount { project, path, content } => {
+            wanted.project = project.to_string();
+            (wanted.path, wanted.content) = (path.clone(), *content);
+        }
+        Subject::Image(image) => wanted.image = image.to_string(),
+    }
+    let request = |ticket| to_agent::Message::Survey(SurveyRequest { ticket, ..wanted });
+    let mut ticket = ctx.surveys.tickets.ask(&ctx.live, node, request).await.ok_or_else(away)?;
+    loop {
+        let report = match tokio::time::timeout(SILENCE_MAX, ticket.parts.recv()).await {
+            Ok(Some(report)) => report,
+            Ok(None) | Err(_) => return Err(away()),
+        };
+        let SurveyReport { digest, refused, files, bytes, shared, passing, .. } = report;
+        if !refused.is_empty() {
+            return Err(refusal(format!("on node {node}: {refused}"), passing));
+        }
+        if !digest.is_empty() {
+            let digest = Digest::parse(&digest);
+            let digest = digest.map_err(|error| refusal(format!("on node {node}: {error}"), false));
+            return digest.map(|digest| Finding { digest, shared });
+        }
+        tracing::debug!(%node, %subject, files, bytes, "the agent still looks");
+    }
+}

@@ -1,0 +1,413 @@
+//! A coordinator whose reconcilers run, with agents that the test plays.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_leader::soft_state::Abilities;
+use runyard_proto::agent::{
+    Exit, Phase, Result as WorkerResult, SurveyReport, SurveyRequest, ToAgent, WorkerReport,
+    to_agent,
+};
+use runyard_proto::v1::runs_server::Runs as _;
+use runyard_proto::v1::{PlanResponse, SubmitRequest, WhyRequest};
+use runyard_state::entity::{ResolvedSource, Task, TaskState};
+use runyard_state::{Command, STATE_VERSION, SetVersion};
+use runyard_test_state::{node, submission};
+use runyard_transport::task;
+use runyard_types::{CpuMilli, Digest, NodeName, Uid};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::agents::ingest::ingest_workers;
+use crate::api::runs::RunsService;
+use crate::controllers;
+use crate::testing::Stage;
+
+const LONG: Duration = Duration::from_secs(60);
+
+const READS: &str =
+    "version: 1\nname: read\nstages:\n  a: { run: 'true', inputs: { data: 'mount:/data/rows' } }\n";
+const READS_BYTES: &str = "version: 1\nname: read\nstages:\n  a: { run: 'true', inputs: { data: { from: 'mount:/data/rows', digest: true } } }\n";
+
+const IN_IMAGE: &str =
+    "version: 1\nname: read\nstages:\n  a: { run: 'true', image: 'python:3.12' }\n";
+
+/// A coordinator that leads.
+struct Scene {
+    stage: Stage,
+    stop: CancellationToken,
+    runs: u64,
+}
+
+/// What the coordinator says to the agent of a node.
+type Told = mpsc::Receiver<Box<ToAgent>>;
+
+impl Scene {
+    async fn new() -> Self {
+        let (stage, stop) = (Stage::new().await, CancellationToken::new());
+        controllers::start(&stage.ctx.controller_context(), &TaskTracker::new(), &stop);
+        Self { stage, stop, runs: 0 }
+    }
+
+    /// A node that gives `/data`, with an open session; `surveys`: its agent can look into it.
+    async fn node(&self, name: &str, surveys: bool) -> Told {
+        self.node_with(name, surveys, 8).await
+    }
+
+    /// The same with so many CPUs.
+    async fn node_with(&self, name: &str, surveys: bool, cpus: u64) -> Told {
+        for mut command in node(name, &["/data"]) {
+            if let Command::NodeHello(hello) = &mut command {
+                hello.cpu = CpuMilli(1_000 * cpus);
+            }
+            self.stage.propose(command).await;
+        }
+        let (send, told) = mpsc::channel(64);
+        let (ctx, name) = (self.stage.ctx.clone(), name.parse().expect("a name"));
+        let can = Abilities { survey: surveys, ..Abilities::default() };
+        let session = ctx.live.open_session(&name, send, can);
+        let stop = self.stop.clone();
+        // Who is silent for ten seconds is not asked.
+        drop(task::spawn("heartbeat", async move {
+            while !stop.is_cancelled() && ctx.live.record_heartbeat(&name, session) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }));
+        told
+    }
+
+    /// From now on these nodes run containers.
+    async fn containers(&self, names: &[&str]) {
+        let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };
+        self.stage.propose(Command::SetVersion(raise)).await;
+        for name in names {
+            let [_, _, mut hello] = node(name, &["/data"]);
+            if let Command::NodeHello(hello) = &mut hello {
+                hello.containers = "podman 5.0".into();
+            }
+            self.stage.propose(hello).await;
+        }
+    }
+
+    /// Submits a run; the key of its task.
+    async fn submit(&mut self, pipeline: &str) -> String {
+        self.runs += 1;
+        self.stage.propose(submission(pipeline, Uid(ulid::Ulid::generate()))).await;
+        format!("read-{}/a", self.runs)
+    }
+
+    async fn until(&self, key: &str, is: impl Fn(&Task) -> bool) -> Arc<Task> {
+        let mut changes = self.stage.ctx.replicated.watch();
+        loop {
+            changes.mark_unchanged();
+            let found = self
+                .stage
+                .ctx
+                .replicated
+                .local_view()
+                .state
+                .tasks
+                .get(&runyard_test_state::task(key))
+                .cloned();
+            if let Some(found) = found.as_ref().filter(|found| is(found)) {
+                return Arc::clone(found);
+            }
+            let waited = tokio::time::timeout(LONG, changes.changed()).await;
+            waited.unwrap_or_else(|_| panic!("waited in vain: {found:?}")).expect("it lives");
+        }
+    }
+
+    /// Once it is known whether it runs.
+    async fn resolved(&self, key: &str) -> Arc<Task> {
+        self.until(key, |task| task.state != TaskState::Waiting).await
+    }
+
+    /// Answers for data on a file server.
+    async fn answer(&self, request: SurveyRequest, holds: &str) {
+        self.tell(SurveyReport { shared: true, ..found(request, holds) }).await;
+    }
+
+    async fn tell(&self, report: SurveyReport) {
+        let ticket = report.ticket.clone();
+        assert!(self.stage.ctx.surveys.tickets.deliver(&ticket, report).await, "nobody waits");
+    }
+
+    /// Lets a task run on its node, and end well.
+    async fn work(&self, key: &str, mounts_held: bool) {
+        let placed = self.until(key, |task| !task.attempts.is_empty()).await;
+        let node: NodeName = placed.attempts[0].workers[0].node.clone();
+        let report = WorkerReport {
+            project: "default".into(),
+            key: format!("{key}.1:0"),
+            phase: Phase::Released.into(),
+            exit: Some(Exit { code: Some(0), ..Exit::default() }),
+            result: Some(WorkerResult { succeeded: true, ..WorkerResult::default() }),
+            mounts_held,
+            mounts_unsure: if mounts_held { Vec::new() } else { vec!["data".into()] },
+            ..WorkerReport::default()
+        };
+        ingest_workers(&self.stage.ctx.report_context(), &node, vec![report])
+            .await
+            .expect("taken in");
+        let over = self.until(key, |task| task.state.is_final()).await;
+        assert_eq!((over.state, over.cached), (TaskState::Succeeded, false));
+        assert_eq!(over.result.mounts_unsure.is_empty(), mounts_held);
+    }
+
+    async fn plan(&self, pipeline: &str) -> PlanResponse {
+        let request = SubmitRequest { pipeline: pipeline.into(), ..SubmitRequest::default() };
+        let service = RunsService::new(self.stage.ctx.clone());
+        service.plan(self.stage.request(request)).await.expect("a plan").into_inner()
+    }
+}
+
+impl Drop for Scene {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}
+
+/// What an agent says that finds this on its node's own disk.
+fn found(request: SurveyRequest, holds: &str) -> SurveyReport {
+    let digest = Digest::of(holds.as_bytes()).to_string();
+    SurveyReport { ticket: request.ticket, digest, ..SurveyReport::default() }
+}
+
+/// The next survey that an agent is asked for.
+async fn asked(told: &mut Told) -> SurveyRequest {
+    loop {
+        let next = tokio::time::timeout(LONG, told.recv()).await.expect("it is asked");
+        let message = next.expect("the session lives").message;
+        if let Some(to_agent::Message::Survey(request)) = message {
+            return request;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stage_that_reads_a_mount_is_cached_as_long_as_that_holds_the_same() {
+    let mut scene = Scene::new().await;
+    let mut told = scene.node("n1", true).await;
+    let plan = scene.plan(READS).await;
+    assert_eq!(plan.stages[0].reason, "it has not run before");
+
+    // It waits for the answer, and says so.
+    let first = scene.submit(READS).await;
+    let request = asked(&mut told).await;
+    assert_eq!((request.path.as_str(), request.content), ("/data/rows", false));
+    assert_eq!(request.project, "default", "it is read as its stages do");
+    let looking = SurveyReport { ticket: request.ticket.clone(), files: 7, ..Default::default() };
+    scene.tell(looking).await;
+    let service = RunsService::new(scene.stage.ctx.clone());
+    let question = WhyRequest { project: String::new(), target: first.clone() };
+    let why = service.why(scene.stage.request(question)).await.expect("an answer").into_inner();
+    assert_eq!(why.state, "waiting");
+    assert!(why.sentence.contains("whether mount:/data/rows holds what it held"), "{why:?}");
+    scene.answer(request, "rows").await;
+    assert_eq!(scene.resolved(&first).await.cache_reason, "it has not run before");
+    scene.work(&first, true).await;
+    let plan = scene.plan(READS).await;
+    let reason = "restored if mount:/data/rows still holds what it held for read-1/a.1, else run";
+    assert_eq!((plan.stages[0].cached, plan.stages[0].reason.as_str()), (false, reason));
+
+    // Each run has it looked into anew.
+    let same = scene.submit(READS).await;
+    scene.answer(asked(&mut told).await, "rows").await;
+    let same = scene.resolved(&same).await;
+    assert!(same.cached && same.state == TaskState::Succeeded, "{same:?}");
+
+    let changed = scene.submit(READS).await;
+    scene.answer(asked(&mut told).await, "other rows").await;
+    assert_eq!(scene.resolved(&changed).await.cache_reason, "changed: input data");
+    // On the node where it ran there was something else again: that is nobody else's.
+    scene.work(&changed, false).await;
+    let again = scene.submit(READS).await;
+    scene.answer(asked(&mut told).await, "other rows").await;
+    let again = scene.resolved(&again).await;
+    assert!(!again.cached, "{again:?}");
+
+    let read = scene.submit(READS_BYTES).await;
+    let request = asked(&mut told).await;
+    assert!(request.content);
+    scene.answer(request, "rows").await;
+    assert_eq!(scene.resolved(&read).await.cache_reason, "changed: input data");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_nobody_can_tell_is_no_failure_and_says_why() {
+    let mut scene = Scene::new().await;
+    let alone = scene.submit(READS).await;
+    let unknown = |why: &str| format!("whether `mount:/data/rows` has changed is not known: {why}");
+    let task = scene.resolved(&alone).await;
+    let nobody = "no node that gives it and could run the stage takes work now";
+    assert_eq!(task.cache_reason, unknown(nobody));
+    assert_eq!((task.state, task.content_key), (TaskState::Queued, None));
+
+    let _old = scene.node("n1", false).await;
+    let task = scene.submit(READS).await;
+    let reason = scene.resolved(&task).await.cache_reason.clone();
+    assert!(reason.starts_with(&unknown("the agent of node n1 is of an earlier")), "{reason}");
+
+    // One that refuses is followed by another one.
+    let mut second = scene.node("n2", true).await;
+    let mut third = scene.node("n3", true).await;
+    let refuse = |request: SurveyRequest, refused: &str| SurveyReport {
+        ticket: request.ticket,
+        refused: refused.into(),
+        ..SurveyReport::default()
+    };
+    let task = scene.submit(READS).await;
+    scene.tell(refuse(asked(&mut second).await, "No such file")).await;
+    scene.tell(refuse(asked(&mut third).await, "Permission denied")).await;
+    let reason = scene.resolved(&task).await.cache_reason.clone();
+    assert_eq!(reason, unknown("on node n3: Permission denied"));
+    let task = scene.submit(READS).await;
+    scene.tell(refuse(asked(&mut second).await, "No such file")).await;
+    scene.answer(asked(&mut third).await, "rows").await;
+    let task = scene.resolved(&task).await;
+    assert_eq!(task.cache_reason, "changed: input data (what it held was not known)");
+    assert!(task.content_key.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_matrix_shares_one_survey_and_a_cancelled_run_wants_none() {
+    let mut scene = Scene::new().await;
+    let mut told = scene.node("n1", true).await;
+    let many = READS.replace("run: 'true'", "run: 'true', matrix: { axes: { n: [1, 2, 3] } }");
+    scene.submit(&many).await;
+    scene.answer(asked(&mut told).await, "rows").await;
+    for index in 0..3 {
+        let task = scene.resolved(&format!("read-1/a[{index}]")).await;
+        assert_eq!(task.cache_reason, "it has not run before");
+    }
+    scene.submit(READS).await;
+    // The next that is asked for is the second run's.
+    let request = asked(&mut told).await;
+    let cancel = runyard_state::CancelRun {
+        project: runyard_types::ProjectName::default_project(),
+        run: "read-2".parse().expect("a run"),
+        reason: "enough".into(),
+        principal: "ann".into(),
+    };
+    scene.stage.propose(Command::CancelRun(cancel)).await;
+    scene.until("read-2/a", |task| task.state == TaskState::Cancelled).await;
+    let unwanted = async {
+        let report = SurveyReport { ticket: request.ticket.clone(), ..SurveyReport::default() };
+        let ticket = report.ticket.clone();
+        while scene.stage.ctx.surveys.tickets.deliver(&ticket, report.clone()).await {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(LONG, unwanted).await.expect("the agent is told that nobody waits");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stages_that_come_while_one_looks_share_the_next_look() {
+    let mut scene = Scene::new().await;
+    let mut told = scene.node("n1", true).await;
+    let first = scene.submit(READS).await;
+    let request = asked(&mut told).await;
+    let mut others = Vec::new();
+    for _ in 0..3 {
+        others.push(scene.submit(READS).await);
+    }
+    let all_ask = async {
+        while scene.stage.ctx.surveys.with(|asked| asked.len()) < 4 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(LONG, all_ask).await.expect("each wants to know");
+    scene.answer(request, "rows").await;
+    scene.resolved(&first).await;
+    scene.answer(asked(&mut told).await, "rows").await;
+    for other in &others {
+        assert!(scene.resolved(other).await.content_key.is_some());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_could_not_run_the_stage_says_nothing_of_its_data() {
+    let mut scene = Scene::new().await;
+    let _small = scene.node_with("n1", true, 1).await;
+    let mut large = scene.node_with("n2", true, 8).await;
+    let large_stage = READS.replace("run: 'true'", "run: 'true', resources: { cpu: 4 }");
+    let task = scene.submit(&large_stage).await;
+    // On its own disk; that the other one has something else there is no matter.
+    scene.tell(found(asked(&mut large).await, "rows")).await;
+    assert!(scene.resolved(&task).await.content_key.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_with_disks_of_their_own_must_hold_the_same() {
+    let mut scene = Scene::new().await;
+    let mut first = scene.node("n1", true).await;
+    let mut second = scene.node("n2", true).await;
+    let differs = "whether `mount:/data/rows` has changed is not known: it holds something else on node n2 than on node n1";
+    for (other, reason) in [("rows", "it has not run before"), ("new rows", differs)] {
+        let task = scene.submit(READS).await;
+        scene.tell(found(asked(&mut first).await, "rows")).await;
+        scene.tell(found(asked(&mut second).await, other)).await;
+        let task = scene.resolved(&task).await;
+        assert!(task.cache_reason.starts_with(reason), "{}", task.cache_reason);
+        assert_eq!(task.content_key.is_some(), other == "rows");
+        scene.work(&task.key.to_string(), true).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_that_one_node_can_not_reach_is_asked_by_another() {
+    let mut scene = Scene::new().await;
+    let mut first = scene.node("n1", true).await;
+    let mut second = scene.node("n2", true).await;
+    scene.containers(&["n1", "n2"]).await;
+    let task = scene.submit(IN_IMAGE).await;
+    let request = asked(&mut first).await;
+    assert_eq!(request.image, "docker.io/library/python:3.12");
+    scene.tell(refused_in_passing(request)).await;
+    scene.answer(asked(&mut second).await, "the image").await;
+    let task = scene.resolved(&task).await;
+    assert!(knows_its_image(&task), "{task:?}");
+}
+
+fn refused_in_passing(request: SurveyRequest) -> SurveyReport {
+    SurveyReport {
+        ticket: request.ticket,
+        refused: "429 too many requests".into(),
+        passing: true,
+        ..SurveyReport::default()
+    }
+}
+
+fn knows_its_image(task: &Task) -> bool {
+    let is_found = |source: &ResolvedSource| matches!(source, ResolvedSource::Image(image) if image.digest().is_some());
+    task.inputs.iter().any(|input| is_found(&input.source))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_could_not_tell_for_a_moment_is_asked_again_for_its_own_image() {
+    let mut scene = Scene::new().await;
+    let mut first = scene.node("n1", true).await;
+    let mut second = scene.node("n2", true).await;
+    scene.containers(&["n1", "n2"]).await;
+    let task = scene.submit(&IN_IMAGE.replace("python:3.12", "localhost/own")).await;
+    scene.tell(refused_in_passing(asked(&mut first).await)).await;
+    scene.tell(found(asked(&mut second).await, "a build")).await;
+    scene.tell(found(asked(&mut first).await, "a build")).await;
+    let task = scene.resolved(&task).await;
+    assert!(knows_its_image(&task), "{task:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_that_was_built_on_nodes_must_be_the_same_on_all() {
+    let mut scene = Scene::new().await;
+    let mut first = scene.node("n1", true).await;
+    let mut second = scene.node("n2", true).await;
+    scene.containers(&["n1", "n2"]).await;
+    let task = scene.submit(&IN_IMAGE.replace("python:3.12", "localhost/own")).await;
+    scene.tell(found(asked(&mut first).await, "a build")).await;
+    scene.tell(found(asked(&mut second).await, "another build")).await;
+    let task = scene.resolved(&task).await;
+    let why = "it is another one on node n2 than on node n1";
+    assert!(task.reason.contains(why), "{task:?}");
+}

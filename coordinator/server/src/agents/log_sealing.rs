@@ -1,0 +1,167 @@
+//! Sealing parts of workers' logs and metrics.
+
+use std::ops::ControlFlow;
+
+use runyard_blobs::segment::{Manifest, SegmentRef};
+use runyard_leader::logs::sealed;
+use runyard_leader::reports::convert;
+use runyard_proto::agent::{Channel, SealRequest, SealResponse};
+use runyard_state::{Command, Reply, Seal, SealChannel};
+use runyard_support::wall_ms;
+use runyard_types::{Digest, NodeName};
+use tonic::Status;
+
+use super::context::ReportContext;
+use crate::grpc_status::{self, status};
+
+pub(super) async fn seal(
+    ctx: &ReportContext,
+    node: NodeName,
+    request: SealRequest,
+) -> Result<SealResponse, Status> {
+    let worker = convert::worker_key(&request.project, &request.worker)?;
+    let channel = match Channel::try_from(request.channel) {
+        Ok(Channel::Log) => SealChannel::Log,
+        Ok(Channel::Metrics) => SealChannel::Metrics,
+        _ => return Err(Status::invalid_argument("an unknown channel")),
+    };
+    let view = ctx.replicated.local_view();
+    let sealed = match sealed(&view.state, &node, &worker, channel, &request)? {
+        ControlFlow::Continue(sealed) => sealed.clone(),
+        ControlFlow::Break(sealed_to) => return Ok(SealResponse { sealed_to }),
+    };
+    let chains_lists = view.state.chains_lists();
+    // The folder of the blobs may take any time.
+    drop(view);
+    let project = worker.attempt.task.project.clone();
+    let manifest = if request.to > request.from {
+        let segment = Digest::from_slice(&request.segment)
+            .map_err(|e| Status::invalid_argument(e.to_string()))?;
+        if !ctx.store.find_missing(&project, &[segment]).is_empty() {
+            return Err(Status::failed_precondition(format!(
+                "segment {} is not in the store",
+                segment.short()
+            )));
+        }
+        let mut manifest = match sealed.manifest {
+            Some(digest) => {
+                let bytes = ctx.store.get_blob(&project, &digest).map_err(grpc_status::store)?;
+                Manifest::decode(&bytes).map_err(|e| Status::data_loss(e.to_string()))?
+            }
+            None => Manifest::default(),
+        };
+        let segment = SegmentRef {
+            from: request.from,
+            to: request.to,
+            digest: segment,
+            lines: request.lines,
+            last_at_ms: wall_ms(),
+        };
+        let pushed = match sealed.manifest.filter(|_| chains_lists) {
+            Some(stored) => manifest.push_behind(stored, segment, request.last),
+            None => manifest.push(segment, request.last),
+        };
+        pushed.map_err(|e| Status::failed_precondition(e.to_string()))?;
+        let bytes = manifest.encode();
+        let store = ctx.store.clone();
+        let digest = tokio::task::spawn_blocking(move || store.put_blob(&project, bytes))
+            .await
+            .map_err(|_| Status::internal("storing the manifest was cut off"))?
+            .map_err(grpc_status::shared_store)?;
+        Some(digest)
+    } else {
+        None
+    };
+    let command = Seal {
+        node,
+        worker,
+        channel,
+        from: request.from,
+        to: request.to,
+        manifest,
+        complete: request.last,
+    };
+    let reply = ctx.replicated.propose(Command::Seal(command)).await.map_err(status)?;
+    if channel == SealChannel::Log {
+        ctx.counters.timings.sealed(request.to.saturating_sub(request.from), request.cut_bytes);
+    }
+    match reply {
+        Reply::Sealed(to) => Ok(SealResponse { sealed_to: to }),
+        _ => Ok(SealResponse { sealed_to: request.to }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use runyard_blobs::segment::{Record, SegmentWriter};
+    use runyard_state::STATE_VERSION;
+    use runyard_test_state::Env;
+    use runyard_types::WorkerKey;
+
+    use super::*;
+    use crate::agents::logs::reader::{LogPlan, follow};
+    use crate::testing::Stage;
+
+    /// More than one list of segments takes.
+    const LINES: u64 = 70;
+    const LINE_BYTES: u64 = 8;
+
+    fn line(number: u64) -> String {
+        format!("line {number:02}\n")
+    }
+
+    #[tokio::test]
+    async fn a_log_of_many_seals_is_read_from_its_beginning_its_middle_and_its_end() {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: long\nstages: { a: { run: x } }\n");
+        env.queue("long-1/a", Vec::new());
+        let worker = WorkerKey { attempt: env.place("long-1/a", &["n1"]), rank: 0 };
+        let dir = tempfile::tempdir().expect("a folder");
+        let stage = Stage::going_on(env.state, dir).await;
+        let ctx = &stage.ctx;
+        let project = worker.attempt.task.project.clone();
+        for number in 0..LINES {
+            let from = number * LINE_BYTES;
+            let mut writer = SegmentWriter::new(from).expect("a writer");
+            let data = Bytes::from(line(number));
+            let record = Record { offset: from, at_ms: 7, stderr: false, data, cut_bytes: 0 };
+            writer.push(&record).expect("a record");
+            let bytes = writer.finish().expect("a segment");
+            let segment = ctx.store.put_blob(&project, bytes).expect("written");
+            let request = SealRequest {
+                project: project.to_string(),
+                worker: worker.to_string(),
+                channel: Channel::Log as i32,
+                from,
+                to: from + LINE_BYTES,
+                segment: Bytes::copy_from_slice(segment.as_bytes()),
+                lines: 1,
+                last: number + 1 == LINES,
+                cut_bytes: 0,
+            };
+            seal(&ctx.report_context(), "n1".parse().expect("a name"), request)
+                .await
+                .expect("sealed");
+        }
+        let view = ctx.replicated.local_view();
+        let sealed = &view.state.worker(&worker).expect("it is there").1.log;
+        let newest = ctx.store.get_blob(&project, &sealed.manifest.expect("a list"));
+        let newest = Manifest::decode(&newest.expect("it reads")).expect("a list");
+        assert!(newest.before.is_some(), "one list has all {} segments", newest.segments.len());
+        for first in [0, 30, LINES - 2] {
+            let from = first * LINE_BYTES;
+            let plan = LogPlan { worker: worker.clone(), from, since_ms: 0, follow: false };
+            let (send, mut receive) = tokio::sync::mpsc::channel(2 * LINES as usize);
+            assert!(follow(&ctx.log_reader_context(), &plan, &send).await.expect("it reads"));
+            drop(send);
+            let mut text = String::new();
+            while let Some(record) = receive.recv().await {
+                text += std::str::from_utf8(&record.expect("a record").data).expect("text");
+            }
+            assert_eq!(text, (first..LINES).map(line).collect::<String>(), "from line {first}");
+        }
+    }
+}

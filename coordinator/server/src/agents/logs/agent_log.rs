@@ -1,0 +1,45 @@
+//! The agents' own logs: each agent keeps its last lines, and sends them when asked.
+
+use runyard_proto::agent::TailRequest;
+use runyard_types::NodeName;
+use tonic::Status;
+
+use super::reader::{RETRY, Reading, Sink, read_live};
+use crate::agents::context::LogReaderContext;
+
+/// Sends what the agent of a node has of its own log; with `follow` also what it will write, across its
+/// restarts. Returns false when the reader has left.
+pub(crate) async fn follow_agent(
+    ctx: &LogReaderContext,
+    node: &NodeName,
+    since_ms: u64,
+    follow: bool,
+    sink: &Sink,
+) -> Result<bool, Status> {
+    let mut reading = Reading { log: node.to_string(), since_ms, at: 0, sink };
+    loop {
+        match ctx.live.session(node).filter(|session| !session.send.is_closed()) {
+            Some(session) => {
+                let ask = TailRequest { system: true, follow, ..Default::default() };
+                if !read_live(ctx, &session.send, ask, &mut reading, || false).await {
+                    return Ok(false);
+                }
+                if !follow {
+                    return Ok(true);
+                }
+            }
+            None if !follow => {
+                return Err(Status::failed_precondition(format!(
+                    "the agent of node {node} is not connected, and only it has its log; \
+                     on that host `journalctl -u runyard-agent` shows it, or what it wrote to stderr"
+                )));
+            }
+            None => {}
+        }
+        tokio::select! {
+            // Cancel-safe: a clock and a closed channel.
+            () = tokio::time::sleep(RETRY) => {}
+            () = sink.closed() => return Ok(false),
+        }
+    }
+}

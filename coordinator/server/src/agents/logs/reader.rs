@@ -1,0 +1,323 @@
+//! Reading a worker's log from an offset to its end, wherever its bytes are.
+
+use std::time::Duration;
+
+use runyard_blobs::segment::{Record, Segment, segments_from};
+use runyard_leader::soft_state::ToSession;
+use runyard_proto::agent::{TailRequest, ToAgent, to_agent};
+use runyard_proto::v1::LogRecord;
+use runyard_state::entity::{Liveness, Sealed};
+use runyard_types::WorkerKey;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use crate::agents::context::LogReaderContext;
+use crate::grpc_status;
+
+/// What a reader wants of one worker's log.
+#[derive(Debug, Clone)]
+pub(crate) struct LogPlan {
+    pub(crate) worker: WorkerKey,
+    pub(crate) from: u64,
+    pub(crate) since_ms: u64,
+    /// Wait for what is still to be written.
+    pub(crate) follow: bool,
+}
+
+/// Where records go.
+pub(crate) type Sink = mpsc::Sender<Result<LogRecord, Status>>;
+
+/// How long a reader that cannot reach the agent waits before it looks again.
+pub(super) const RETRY: Duration = Duration::from_millis(500);
+/// How long a live tail may be silent before it is asked whether it still is one.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2_000 });
+/// After so many of them an agent that has not come is asked anew.
+const SILENCES_MAX: u32 = 15;
+
+/// How far the reader of one log has come.
+pub(super) struct Reading<'a> {
+    /// What the log is called in its records.
+    pub(super) log: String,
+    pub(super) since_ms: u64,
+    pub(super) at: u64,
+    pub(super) sink: &'a Sink,
+}
+
+/// Sends a worker's records in order, without gap or duplicate, then `end` once the log is complete.
+///
+/// Returns false when the reader has left.
+pub(crate) async fn follow(
+    ctx: &LogReaderContext,
+    plan: &LogPlan,
+    sink: &Sink,
+) -> Result<bool, Status> {
+    let (log, from) = (plan.worker.to_string(), plan.from);
+    let mut reading = Reading { log, since_ms: plan.since_ms, at: from, sink };
+    let mut changes = ctx.replicated.watch();
+    loop {
+        changes.mark_unchanged();
+        let view = ctx.replicated.local_view();
+        let Some((attempt, worker)) = view.state.worker(&plan.worker) else {
+            return Err(Status::not_found(format!("there is no worker {}", plan.worker)));
+        };
+        let sealed = worker.log.clone();
+        let (node, ended) = (worker.node.clone(), attempt.outcome.is_some());
+        // Of a node that was removed, the leader ends the log: that is waited for.
+        let liveness = view.state.nodes.get(&node).map(|node| node.liveness);
+        let lost = liveness == Some(Liveness::Lost);
+        drop(view);
+        if !read_sealed(ctx, plan, &sealed, &mut reading).await? {
+            return Ok(false);
+        }
+        if sealed.complete {
+            let (worker, offset) = (reading.log, reading.at);
+            let end = LogRecord { worker, offset, end: true, ..Default::default() };
+            return Ok(sink.send(Ok(end)).await.is_ok());
+        }
+        // After a failover, who follows goes on as soon as the agent is here.
+        let session = match plan.follow && liveness.is_some() && !lost {
+            true => ctx.live.wait_for_session(&node).await,
+            false => ctx.live.session(&node),
+        };
+        match session {
+            Some(session) => {
+                let ask = TailRequest {
+                    project: plan.worker.attempt.task.project.to_string(),
+                    worker: plan.worker.to_string(),
+                    follow: plan.follow,
+                    ..Default::default()
+                };
+                let complete = || {
+                    let view = ctx.replicated.local_view();
+                    view.state.worker(&plan.worker).is_none_or(|(_, worker)| worker.log.complete)
+                };
+                if !read_live(ctx, &session.send, ask, &mut reading, complete).await {
+                    return Ok(false);
+                }
+                // Not "until nothing new came": of a stage that keeps writing, that is never.
+                if !plan.follow && (ended || reading.at >= sealed_to(ctx, plan)) {
+                    return Ok(true);
+                }
+            }
+            // What a lost node did not seal may never come.
+            None if !plan.follow || ended && lost => return Ok(true),
+            None => {}
+        }
+        tokio::select! {
+            // Cancel-safe: it observes a value, a clock and a closed channel.
+            changed = changes.changed() => if changed.is_err() { return Ok(false) },
+            () = tokio::time::sleep(RETRY) => {}
+            () = sink.closed() => return Ok(false),
+        }
+    }
+}
+
+/// How far the log is sealed now: what lies before it may have gone from the agent's spool.
+fn sealed_to(ctx: &LogReaderContext, plan: &LogPlan) -> u64 {
+    ctx.replicated.local_view().state.worker(&plan.worker).map_or(0, |(_, worker)| worker.log.to)
+}
+
+async fn read_sealed(
+    ctx: &LogReaderContext,
+    plan: &LogPlan,
+    sealed: &Sealed,
+    reading: &mut Reading<'_>,
+) -> Result<bool, Status> {
+    if reading.at >= sealed.to {
+        return Ok(true);
+    }
+    let project = plan.worker.attempt.task.project.clone();
+    let segments = segments_from(&ctx.store, &project, sealed.manifest, reading.at);
+    for reference in segments.map_err(grpc_status::list)? {
+        let store = ctx.store.clone();
+        let (project, digest) = (project.clone(), reference.digest);
+        let bytes = tokio::task::spawn_blocking(move || store.get_blob(&project, &digest))
+            .await
+            .map_err(|_| Status::internal("reading a log segment was cut off"))?
+            .map_err(grpc_status::store)?;
+        let segment = Segment::open(bytes).map_err(|error| Status::data_loss(error.to_string()))?;
+        for record in segment.records_from(reading.at) {
+            let record = record.map_err(|error| Status::data_loss(error.to_string()))?;
+            if !reading.send(record).await {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Reads the end of a log that only its agent has; `ask` says which. Returns false when the reader has left.
+pub(super) async fn read_live(
+    ctx: &LogReaderContext,
+    session: &ToSession,
+    ask: TailRequest,
+    reading: &mut Reading<'_>,
+    complete: impl Fn() -> bool,
+) -> bool {
+    // The call by which the agent comes may be lost on its way.
+    let mut patience = SILENCES_MAX;
+    loop {
+        let mut tail = ctx.tails.open();
+        let request = TailRequest { ticket: tail.name.clone(), from: reading.at, ..ask.clone() };
+        let message = ToAgent { message: Some(to_agent::Message::Tail(request)) };
+        if session.send(Box::new(message)).await.is_err() {
+            return true;
+        }
+        let mut silences = 0;
+        while silences < patience || tail.is_claimed() {
+            tokio::select! {
+                // Cancel-safe: a part that was not received stays in the channel.
+                part = tail.parts.recv() => {
+                    let Some(part) = part else { return true };
+                    let record = Record {
+                        offset: part.offset,
+                        at_ms: part.at_ms,
+                        stderr: part.stderr,
+                        data: part.data,
+                        cut_bytes: part.cut_bytes,
+                    };
+                    if !reading.send(record).await {
+                        return false;
+                    }
+                }
+                () = reading.sink.closed() => return false,
+                // An agent that never dialled, or died while it did, must not hold the reader for ever.
+                () = tokio::time::sleep(IDLE_TIMEOUT) => {
+                    silences += 1;
+                    if complete() || session.is_closed() {
+                        return true;
+                    }
+                }
+            }
+        }
+        // Or it waits behind what others leave unread, and each further one would wait there, too.
+        patience = patience.saturating_mul(2);
+    }
+}
+
+impl Reading<'_> {
+    /// Sends what of a record lies at or behind the place reached, which moves to its end.
+    async fn send(&mut self, mut record: Record) -> bool {
+        let (at, end) = (self.at, record.end());
+        self.at = at.max(end);
+        if record.at_ms < self.since_ms || end <= at && record.cut_bytes == 0 {
+            return !self.sink.is_closed();
+        }
+        if record.offset < at && record.cut_bytes == 0 {
+            let skip = usize::try_from(at - record.offset).unwrap_or(usize::MAX);
+            record.data = record.data.slice(skip.min(record.data.len())..);
+            record.offset = at;
+        }
+        let record = LogRecord {
+            worker: self.log.clone(),
+            offset: record.offset,
+            at_ms: record.at_ms,
+            stderr: record.stderr,
+            data: record.data,
+            cut_bytes: record.cut_bytes,
+            end: false,
+        };
+        self.sink.send(Ok(record)).await.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+
+    use futures::poll;
+    use runyard_leader::soft_state::Live;
+    use runyard_state::entity::TaskResult;
+    use runyard_state::{Command, FinishAttempt, RemoveNode, STATE_VERSION, SetLiveness};
+    use runyard_test_state::Env;
+    use runyard_types::{NodeName, Outcome};
+
+    use super::*;
+    use crate::testing::Stage;
+
+    /// A leader that stays new, and so would wait for a node for ever; the plan to follow a log that this node has yet to seal.
+    async fn new_leader(then: impl FnOnce(&mut Env, NodeName)) -> (Stage, LogPlan) {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: one\nstages: { a: { run: x } }\n");
+        env.queue("one-1/a", Vec::new());
+        let attempt = env.place("one-1/a", &["n1"]);
+        env.ok(Command::FinishAttempt(Box::new(FinishAttempt {
+            attempt: attempt.clone(),
+            outcome: Outcome::Succeeded,
+            exit: None,
+            decisive: None,
+            result: TaskResult::default(),
+            log_ends: vec![350],
+            used: Vec::new(),
+        })));
+        then(&mut env, "n1".parse().expect("a name"));
+        let mut stage = Stage::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+        stage.ctx.live = Arc::new(Live::by(|| 0));
+        let worker = WorkerKey { attempt, rank: 0 };
+        (stage, LogPlan { worker, from: 0, since_ms: 0, follow: true })
+    }
+
+    #[tokio::test]
+    async fn a_new_leader_does_not_wait_for_a_lost_node_to_end_a_log() {
+        let (stage, plan) = new_leader(|env, node| {
+            for liveness in [Liveness::Unreachable, Liveness::Lost] {
+                env.ok(Command::SetLiveness(SetLiveness { node: node.clone(), liveness }));
+                env.pass(120_000);
+            }
+        })
+        .await;
+        let (sink, reader) = mpsc::channel(4);
+        let followed = poll!(pin!(follow(&stage.ctx.log_reader_context(), &plan, &sink)));
+        assert!(matches!(followed, std::task::Poll::Ready(Ok(true))), "{followed:?}");
+        assert!(reader.is_empty(), "it is not said to be complete");
+    }
+
+    #[tokio::test]
+    async fn a_new_leader_does_not_wait_for_a_removed_node_on_behalf_of_a_reader_that_left() {
+        let (stage, plan) = new_leader(|env, node| {
+            env.ok(Command::RemoveNode(RemoveNode { node, force: true, principal: "ops".into() }));
+        })
+        .await;
+        let (sink, reader) = mpsc::channel(4);
+        let ctx = stage.ctx.log_reader_context();
+        let mut following = pin!(follow(&ctx, &plan, &sink));
+        assert!(poll!(&mut following).is_pending(), "the log's end is still to come");
+        drop(reader);
+        let followed = tokio::time::timeout(Duration::from_secs(20), following).await;
+        assert!(matches!(followed, Ok(Ok(false))), "{followed:?}");
+    }
+
+    #[tokio::test]
+    async fn f17_an_agent_whose_call_was_lost_is_asked_anew_and_one_that_came_is_not() {
+        let ctx = Stage::new().await.ctx;
+        let (session, mut agent) = mpsc::channel::<Box<ToAgent>>(4);
+        let (sink, _reader) = mpsc::channel(4);
+        let mut reading = Reading { log: "w-1/a.1:0".into(), since_ms: 0, at: 7, sink: &sink };
+        let mut asked = async || {
+            let message = agent.recv().await.expect("the reader is there").message;
+            let Some(to_agent::Message::Tail(request)) = message else { panic!("{message:?}") };
+            assert_eq!(request.from, 7);
+            request.ticket
+        };
+        let come = async {
+            let lost = asked().await;
+            let next = tokio::time::timeout(Duration::from_secs(60), asked()).await;
+            let next = next.expect("nobody asks again");
+            assert!(ctx.tails.claim(&lost).is_none(), "it would tell all twice");
+            let _way = ctx.tails.claim(&next).expect("somebody reads");
+            // A stage may have nothing to say for long.
+            let again = tokio::time::timeout(IDLE_TIMEOUT * SILENCES_MAX * 3, asked()).await;
+            assert!(again.is_err(), "it was there");
+        };
+        let reader = ctx.log_reader_context();
+        tokio::select! {
+            _ = read_live(&reader, &session, TailRequest::default(), &mut reading, || false) => {
+                panic!("the log goes on")
+            }
+            () = come => {}
+        }
+    }
+}

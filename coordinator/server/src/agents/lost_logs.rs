@@ -1,0 +1,174 @@
+//! Logs whose agent no longer has them, or is gone for good: sealed as they are, with the cut in them.
+//!
+//! A hello names every worker of which the agent has anything. A worker that ended, whose log is not whole
+//! in the store and that the hello does not name, is on no disk any more (its folder was wiped, or kept in
+//! vain for a day): without this its log would be `sealing` for ever.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use runyard_blobs::segment::{Manifest, Record, SegmentWriter};
+use runyard_leader::logs::{closable, open_logs};
+use runyard_leader::soft_state::ToSession;
+use runyard_proto::agent::{Channel, SealRequest};
+use runyard_state::State;
+use runyard_state::entity::{Attempt, Worker};
+use runyard_types::{NodeName, WorkerKey};
+use tonic::Status;
+
+use super::context::ReportContext;
+use super::log_sealing;
+use crate::grpc_status;
+
+/// A session must have lasted so long before what it does not name is taken for lost: a copy of the
+/// agent's directory, whose hello names less, has the session for one heartbeat at most.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Seals the logs of workers whose node was removed: nobody is left who could send more of them.
+pub(crate) async fn close_removed(ctx: &ReportContext, state: &State) {
+    for (key, attempt, worker) in open_logs(state) {
+        if state.nodes.contains_key(&worker.node) || attempt.outcome.is_none() {
+            continue;
+        }
+        let why = format!("node {} was removed", worker.node);
+        if let Err(error) = close(ctx, &worker.node, &key, attempt, worker, &why).await {
+            tracing::warn!(worker = %key, %error, "the log of a removed node stays open for now");
+        }
+    }
+}
+
+/// Seals the logs of `lost` as they are, each once its attempt has its result, while the session lasts.
+pub(super) async fn settle(
+    ctx: ReportContext,
+    node: NodeName,
+    mut lost: BTreeSet<WorkerKey>,
+    session: u64,
+    open: ToSession,
+) {
+    let mut changes = ctx.replicated.watch();
+    tokio::select! {
+        // Cancel-safe: a clock and a closed channel.
+        () = tokio::time::sleep(TIMEOUT) => {}
+        () = open.closed() => return,
+    }
+    while !lost.is_empty() {
+        changes.mark_unchanged();
+        let view = ctx.replicated.local_view();
+        if ctx.live.session(&node).is_none_or(|newest| newest.id != session) {
+            return;
+        }
+        for key in closable(&view.state, &mut lost) {
+            let Some((attempt, worker)) = view.state.worker(&key) else { continue };
+            let why = format!("node {node} no longer has it");
+            match close(&ctx, &node, &key, attempt, worker, &why).await {
+                Ok(end) => tracing::warn!(
+                    %node, worker = %key, sealed_to = worker.log.to, end,
+                    "the agent no longer has the rest of this log; it is closed with a cut"
+                ),
+                // Somebody sealed meanwhile, or there is no leader: the next look tells.
+                Err(error) => tracing::warn!(%node, worker = %key, %error, "a lost log stays open"),
+            }
+        }
+        tokio::select! {
+            // Cancel-safe: both only observe.
+            changed = changes.changed() => if changed.is_err() { return },
+            () = open.closed() => return,
+        }
+    }
+}
+
+/// Ends a log with what is lost of it; the answer is where it ends.
+async fn close(
+    ctx: &ReportContext,
+    node: &NodeName,
+    key: &WorkerKey,
+    attempt: &Attempt,
+    worker: &Worker,
+    why: &str,
+) -> Result<u64, Status> {
+    let from = worker.log.to;
+    let request = SealRequest {
+        project: key.attempt.task.project.to_string(),
+        worker: key.to_string(),
+        channel: Channel::Log as i32,
+        from,
+        to: from,
+        last: true,
+        ..SealRequest::default()
+    };
+    // All of it was there before its attempt's end said that nobody knows how long it is.
+    let known_end = if is_whole(ctx, key, worker) { Some(from) } else { end(ctx, key, attempt) };
+    let at_ms = attempt.ended_at.map_or(0, |at| at.0);
+    let Some(record) = record(why, from, known_end, at_ms) else {
+        log_sealing::seal(ctx, node.clone(), request).await?;
+        return Ok(from);
+    };
+    let to = record.end();
+    let internal =
+        |error: runyard_blobs::segment::SegmentError| Status::internal(error.to_string());
+    let mut writer = SegmentWriter::new(from).map_err(internal)?;
+    writer.push(&record).map_err(internal)?;
+    let lines = writer.lines();
+    let bytes = writer.finish().map_err(internal)?;
+    let (store, project) = (ctx.store.clone(), key.attempt.task.project.clone());
+    let digest = tokio::task::spawn_blocking(move || store.put_blob(&project, bytes))
+        .await
+        .map_err(|_| Status::internal("storing the cut was cut off"))?
+        .map_err(grpc_status::shared_store)?;
+    let segment = Bytes::copy_from_slice(digest.as_bytes());
+    let cut_bytes = record.cut_bytes;
+    log_sealing::seal(ctx, node.clone(), SealRequest { to, segment, lines, cut_bytes, ..request })
+        .await?;
+    Ok(to)
+}
+
+/// Whether the list of a log's parts has its last one.
+fn is_whole(ctx: &ReportContext, key: &WorkerKey, worker: &Worker) -> bool {
+    let list = |digest| ctx.store.get_blob(&key.attempt.task.project, &digest).ok();
+    let list = worker.log.manifest.and_then(list).and_then(|bytes| Manifest::decode(&bytes).ok());
+    list.is_some_and(|list| list.last)
+}
+
+/// Where the log ended, if anybody knows: the exit of an attempt of one worker says it, the worker's own
+/// report as long as this leader remembers it.
+fn end(ctx: &ReportContext, key: &WorkerKey, attempt: &Attempt) -> Option<u64> {
+    let alone = attempt.workers.len() == 1;
+    let exit = attempt.exit.as_ref().filter(|_| alone).map(|exit| exit.log_end);
+    let told = ctx.live.worker(key).filter(|report| report.exit.is_some());
+    exit.or_else(|| told.map(|report| report.log_end))
+}
+
+/// What stands for the lost part: a cut of its length where that is known, else a line that says so.
+/// `None`: nothing is lost.
+fn record(why: &str, from: u64, end: Option<u64>, at_ms: u64) -> Option<Record> {
+    let cut = Record { offset: from, at_ms, stderr: true, data: Bytes::new(), cut_bytes: 0 };
+    match end {
+        Some(end) if end > from => Some(Record { cut_bytes: end - from, ..cut }),
+        Some(_) => None,
+        None => {
+            let text =
+                format!("runyard: what this worker wrote from byte {from} on is lost; {why}\n");
+            Some(Record { data: Bytes::from(text), ..cut })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_part_has_its_length_or_a_line_that_says_so() {
+        let why = "node gpu-7 no longer has it";
+        let known = record(why, 100, Some(350), 9).expect("a cut");
+        assert_eq!((known.offset, known.cut_bytes, known.end()), (100, 250, 350));
+        assert!(known.data.is_empty());
+        assert_eq!(record(why, 100, Some(100), 9), None, "all of it is there");
+        let unknown = record(why, 100, None, 9).expect("a line");
+        assert_eq!((unknown.offset, unknown.cut_bytes), (100, 0));
+        let text = String::from_utf8(unknown.data.to_vec()).expect("text");
+        assert!(text.contains("byte 100") && text.contains("gpu-7"), "{text}");
+        assert!(text.ends_with('\n'));
+    }
+}

@@ -1,0 +1,66 @@
+//! Proposes changes to a node's list of orphaned workers.
+
+use runyard_leader::reports::orphans::news;
+use runyard_types::NodeName;
+use tonic::Status;
+
+use super::context::ReportContext;
+use crate::grpc_status::status;
+
+/// Puts the list into the state where it is another than what is there.
+pub(super) async fn propose_changes(ctx: &ReportContext, node: &NodeName) -> Result<(), Status> {
+    if let Some(command) = news(&ctx.live, &ctx.replicated.local_view().state, node) {
+        ctx.replicated.propose(command).await.map_err(status)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use runyard_proto::agent::{Phase, WorkerReport};
+    use runyard_state::{Command, Placement, Resolution, ResolveTasks, WorkerPlacement};
+    use runyard_types::{ProjectName, TaskKey, Uid};
+
+    use super::*;
+    use crate::agents::ingest::ingest_workers;
+    use crate::testing::Stage;
+
+    const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: 'true' }\n";
+
+    #[tokio::test]
+    async fn a44_what_a_restored_group_has_placed_elsewhere_is_an_orphan_where_it_runs() {
+        let stage = Stage::new().await;
+        for command in ["n1", "n2"].iter().flat_map(|name| runyard_test_state::node(name, &[])) {
+            stage.propose(command).await;
+        }
+        let uid = Uid(ulid::Ulid::generate());
+        stage.propose(runyard_test_state::submission(PIPELINE, uid)).await;
+        let project = ProjectName::default_project();
+        let task = TaskKey::parse(&project, "one-1/a").expect("a key");
+        let (inputs, env) = (Vec::new(), BTreeMap::new());
+        let queue = Resolution::Queue { content_key: None, inputs, env, reason: String::new() };
+        let items = vec![(task.clone(), queue)];
+        stage.propose(Command::ResolveTasks(ResolveTasks { items })).await;
+        let [n1, n2] = ["n1", "n2"].map(|name| name.parse::<NodeName>().expect("a name"));
+        let workers = vec![WorkerPlacement { node: n1, devices: Vec::new() }];
+        stage.propose(Command::Place(vec![Placement { task, workers, after: None }])).await;
+
+        // The group that was lost had placed the same attempt there.
+        let key = "one-1/a.1:0".to_owned();
+        let phase = Phase::Running as i32;
+        let report = WorkerReport {
+            project: project.to_string(),
+            key: key.clone(),
+            phase,
+            ..WorkerReport::default()
+        };
+        ingest_workers(&stage.ctx.report_context(), &n2, vec![report]).await.expect("it is heard");
+        propose_changes(&stage.ctx.report_context(), &n2).await.expect("it is listed");
+        let view = stage.ctx.replicated.local_view();
+        let node = view.state.nodes.get(&n2).expect("a node");
+        let listed: Vec<String> = node.orphans.keys().map(ToString::to_string).collect();
+        assert_eq!(listed, [key]);
+    }
+}

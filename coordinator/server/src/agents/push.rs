@@ -1,0 +1,41 @@
+//! Sending a node its desired set, whenever that changes.
+
+use std::time::Duration;
+
+use runyard_leader::push::Pushed;
+use runyard_leader::soft_state::ToSession;
+use runyard_proto::agent::{ToAgent, to_agent};
+use runyard_types::NodeName;
+
+use super::context::SessionContext;
+
+/// Sends the node its full desired set whenever it changes; what changes while the connection is busy is sent
+/// together.
+pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, send: ToSession) {
+    let mut changes = ctx.replicated.watch();
+    let mut pushed = Pushed::default();
+    loop {
+        let Ok(place) = send.reserve().await else { return };
+        changes.mark_unchanged();
+        let now_ms = ctx.live.age_ms();
+        if let Some(set) =
+            pushed.next(&ctx.replicated.local_view(), ctx.group.generation, &node, now_ms)
+        {
+            place.send(Box::new(ToAgent { message: Some(to_agent::Message::Desired(set)) }));
+        }
+        let wait = pushed.held_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ms)));
+        tokio::select! {
+            // Cancel-safe: all only observe.
+            changed = changes.changed() => if changed.is_err() { return },
+            () = sleep(wait) => {}
+            () = send.closed() => return,
+        }
+    }
+}
+
+async fn sleep(wait: Option<Duration>) {
+    match wait {
+        Some(wait) => tokio::time::sleep(wait).await,
+        None => std::future::pending().await,
+    }
+}

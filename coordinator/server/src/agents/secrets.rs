@@ -1,0 +1,54 @@
+//! The secrets of a worker, for the node that is about to start it.
+
+use std::net::IpAddr;
+
+use runyard_leader::reports::convert;
+use runyard_leader::secrets::delivery::secrets_for;
+use runyard_proto::agent::{SecretsRequest, SecretsResponse};
+use runyard_support::{error_chain, wall_ms};
+use runyard_types::NodeName;
+use tonic::Status;
+
+use super::context::SessionContext;
+use crate::audit::Record;
+use crate::grpc_status::status;
+
+/// Answers with the values that the worker's stage names, and notes who got them.
+pub(super) async fn give(
+    ctx: &SessionContext,
+    node: NodeName,
+    address: Option<IpAddr>,
+    request: &SecretsRequest,
+) -> Result<SecretsResponse, Status> {
+    let worker = convert::worker_key(&request.project, &request.worker)?;
+    // Whose the attempt is now, only a leader knows that still is one.
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let key = || {
+        let key = ctx.group.sealing_key_of(&view.state);
+        key.map_err(|error| Status::internal(error_chain(&error)))
+    };
+    let answer = secrets_for(&view.state, &node, &worker, key);
+    let (result, message) = match &answer {
+        Ok(secrets) => {
+            let names: Vec<&str> = secrets.iter().map(|secret| secret.name.as_str()).collect();
+            ("ok", names.join(", "))
+        }
+        // The door notes it.
+        Err(status) if status.code() == tonic::Code::PermissionDenied => return Err(status.clone()),
+        Err(status) => ("failed", status.message().to_owned()),
+    };
+    ctx.audit.note(Record {
+        at_ms: wall_ms(),
+        user: format!("node {node}"),
+        address: address.map(|ip| ip.to_canonical().to_string()).unwrap_or_default(),
+        call: "Agent/Secrets".to_owned(),
+        project: worker.attempt.task.project.to_string(),
+        subject: worker.to_string(),
+        result: result.to_owned(),
+        message,
+        request: ulid::Ulid::generate().to_string(),
+        times: 1,
+        ..Record::default()
+    });
+    Ok(SecretsResponse { secrets: answer? })
+}

@@ -1,0 +1,473 @@
+//! The gRPC service that agents call.
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use prost::Message as _;
+use runyard_leader::logs;
+use runyard_leader::node_timeouts::HEARTBEAT_MS;
+use runyard_leader::reports::convert;
+use runyard_leader::session::admit;
+use runyard_leader::soft_state::{Abilities, SessionHandle, ToSession};
+use runyard_pki::identity::Group;
+use runyard_proto::agent::agent_server::Agent;
+use runyard_proto::agent::{
+    CacheDone, CacheReport, CheckDone, CheckReport, EnterOutput, FromAgent, HeartbeatRequest,
+    HeartbeatResponse, JoinResponse, MeasureRequest, MeasureResponse, RenewRequest, Report,
+    SealRequest, SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport,
+    TailChunk, TailDone, ToAgent, Welcome, WorkerReport, from_agent, to_agent,
+};
+use runyard_proto::v1::WorkerInput;
+use runyard_replication::Truth;
+use runyard_state::{Command, NodeHello};
+use runyard_support::wall_ms;
+use runyard_transport::{ConnectInfo, Identity, task};
+use runyard_types::{NodeName, WorkerKey};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::clone_detection::{self, Clones, Process};
+use super::context::SessionContext;
+use super::exec_tunnel::Arrival;
+use super::{enrol, ingest, log_sealing, lost_logs, push, secrets, takeover};
+use crate::auth::authentication;
+use crate::auth::revocation::Caller;
+use crate::grpc_status::status;
+
+/// Reports that are taken in together; the commands that they become have to fit an entry.
+const REPORTS_BYTES_MAX: usize = 256 << 10;
+/// Between two times that a node's reports are taken in: what ends meanwhile ends in one entry.
+const REPORT_BATCH_INTERVAL: Duration = Duration::from_millis(3);
+/// The same where others of their stage wait on the node for the rooms: nobody waits for the news.
+const PREFETCHED_BATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a report that only tells of begun work waits for more.
+const BEGUN_HELD: Duration = Duration::from_millis(15);
+/// How long what was refused of a report waits for the next one, with which it is tried again.
+const REFUSED_HELD: Duration = Duration::from_secs(1);
+/// Messages of a user on their way to an agent.
+const INPUT_MAX: usize = 4;
+/// What an agent that measures its way here is given at a time.
+const MEASURE_BYTES_MAX: u32 = 1 << 20;
+
+/// Sessions, heartbeats, seals and tails.
+#[derive(Debug, Clone)]
+pub(crate) struct AgentService {
+    ctx: SessionContext,
+    clones: Arc<Mutex<Clones>>,
+    /// The clock by which sessions alternate.
+    begun: Instant,
+}
+
+impl AgentService {
+    pub(crate) fn new(ctx: SessionContext) -> Self {
+        Self { ctx, clones: Arc::default(), begun: Instant::now() }
+    }
+
+    /// The node at the other end, known and with a certificate for the key that it joined with.
+    fn node<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
+        let node = self.known(request)?;
+        let info = ConnectInfo::of(request);
+        match info.filter(|info| !info.is_over(wall_ms())) {
+            Some(ConnectInfo { identity: Identity::Agent { .. }, .. }) => Ok(node),
+            _ => Err(authentication::certificate_over(&node)),
+        }
+    }
+
+    /// The node at the other end, known by its key, though its certificate may be over: with such a one
+    /// nothing can be done but to renew it.
+    fn known<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
+        let identity = ConnectInfo::of(request).map(|info| &info.identity);
+        let Some(
+            Identity::Agent { node, fingerprint } | Identity::ExpiredAgent { node, fingerprint },
+        ) = identity
+        else {
+            return Err(Status::unauthenticated(
+                "this call needs an agent's certificate; join the group first",
+            ));
+        };
+        let view = self.ctx.replicated.local_view();
+        match view.state.nodes.get(node) {
+            Some(known) if known.fingerprint == *fingerprint => Ok(node.clone()),
+            Some(_) => {
+                Err(Status::permission_denied(format!("node {node} joined with another key")))
+            }
+            None => Err(Status::permission_denied(format!(
+                "node {node} is not part of this group; join it first"
+            ))),
+        }
+    }
+}
+
+type ToAgents = Pin<Box<dyn Stream<Item = Result<ToAgent, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl Agent for AgentService {
+    type SessionStream = ToAgents;
+    type EnterStream = ReceiverStream<Result<WorkerInput, Status>>;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<FromAgent>>,
+    ) -> Result<Response<ToAgents>, Status> {
+        let node = self.node(&request)?;
+        let seen_at = ConnectInfo::of(&request).map(|info| info.peer_addr.ip().to_canonical());
+        let caller = Caller::of_connection(request.extensions())
+            .ok_or_else(|| authentication::certificate_over(&node))?;
+        let mut incoming = request.into_inner();
+        let first = incoming
+            .next()
+            .await
+            .ok_or_else(|| Status::invalid_argument("the session ended before its hello"))??;
+        let Some(from_agent::Message::Hello(hello)) = first.message else {
+            return Err(Status::invalid_argument("a session begins with a hello"));
+        };
+        if hello.protocol == 0 {
+            return Err(Status::failed_precondition(
+                "the hello names no protocol version; upgrade the agent",
+            ));
+        }
+        admit(&node, &hello, self.ctx.group.generation, self.ctx.replicated.local_view().index)?;
+        let command: NodeHello =
+            convert::hello(&self.ctx.replicated.local_view().state, node.clone(), &hello, seen_at)?;
+        let has: BTreeSet<WorkerKey> = command.workers.iter().cloned().collect();
+        self.ctx.live.record_hello(&node);
+        self.ctx.replicated.propose(Command::NodeHello(Box::new(command))).await.map_err(status)?;
+        let address = seen_at.as_ref().map_or_else(String::new, ToString::to_string);
+        let process =
+            Process { nonce: hello.process_nonce, address, boot_id: hello.boot_id.clone() };
+        self.look_for_clones(&node, process).await;
+        let nonce = hello.process_nonce;
+        let rival = self.rival(&node, nonce);
+        let (send, receive) = mpsc::channel(32);
+        let can = Abilities {
+            survey: hello.surveys,
+            enter: hello.enters,
+            upgrade: hello.upgrades,
+            meet: hello.meets,
+        };
+        let session = self.ctx.live.open_session(&node, send.clone(), can);
+        self.ctx.live.set_health(&node, hello.health.unwrap_or_default());
+        if let Caller::Agent { not_after_ms: Some(until_ms), .. } = &caller {
+            self.ctx.live.note_certificate(&node, *until_ms, hello.authorities);
+        }
+        if send
+            .send(Box::new(welcome(&self.ctx.replicated, &self.ctx.group, session)))
+            .await
+            .is_err()
+        {
+            self.ctx.live.close_session(&node, session);
+            return Err(Status::cancelled("the agent left"));
+        }
+        tracing::info!(%node, session, version = hello.version, "session opened");
+        let opened = Opened { node, session, nonce, caller, has, send, incoming };
+        match rival {
+            None => self.begin(opened, hello.workers).await,
+            Some(before) => {
+                let (service, workers) = (self.clone(), hello.workers);
+                drop(task::spawn("session-probation", async move {
+                    tracing::info!(node = %opened.node, session, "another process had this session; it waits");
+                    if takeover::pass(&service.ctx, &opened.node, session, &before).await {
+                        service.begin(opened, workers).await;
+                    }
+                }));
+            }
+        }
+        Ok(Response::new(Box::pin(ReceiverStream::new(receive).map(|message| Ok(*message)))))
+    }
+
+    async fn heartbeat(
+        &self,
+        request: Request<HeartbeatRequest>,
+    ) -> Result<Response<HeartbeatResponse>, Status> {
+        let node = self.node(&request)?;
+        let request = request.into_inner();
+        // Confirmed only by a leader that still is one.
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let is_known = |session| self.ctx.live.confirms(&view.state, &node, session);
+        let known = request.session.parse().is_ok_and(is_known);
+        if known {
+            self.ctx.live.set_clock(&node, request.clock_ahead_ms);
+        }
+        let (sent_boottime_ms, now_ms) = (request.sent_boottime_ms, wall_ms());
+        Ok(Response::new(HeartbeatResponse { sent_boottime_ms, known, now_ms }))
+    }
+
+    async fn seal(&self, request: Request<SealRequest>) -> Result<Response<SealResponse>, Status> {
+        let node = self.node(&request)?;
+        log_sealing::seal(&self.ctx.report_context(), node, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn secrets(
+        &self,
+        request: Request<SecretsRequest>,
+    ) -> Result<Response<SecretsResponse>, Status> {
+        let node = self.node(&request)?;
+        let address = ConnectInfo::of(&request).map(|info| info.peer_addr.ip());
+        secrets::give(&self.ctx, node, address, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn tail(
+        &self,
+        request: Request<Streaming<TailChunk>>,
+    ) -> Result<Response<TailDone>, Status> {
+        self.node(&request)?;
+        let mut chunks = request.into_inner();
+        // A broken tail is the reader's to open again.
+        let Some(Ok(first)) = chunks.next().await else { return Ok(Response::new(TailDone {})) };
+        if let Some(reader) = self.ctx.tails.claim(&first.ticket) {
+            let mut part = first.part;
+            loop {
+                if let Some(part) = part.take()
+                    && reader.send(part).await.is_err()
+                {
+                    break;
+                }
+                // Cancel-safe: a chunk that was not taken stays in the stream; the other observes a closed channel.
+                part = tokio::select! {
+                    chunk = chunks.next() => match chunk {
+                        Some(Ok(chunk)) => chunk.part,
+                        Some(Err(_)) | None => break,
+                    },
+                    // The agent learns by the end of this call that the reader has left.
+                    () = reader.closed() => break,
+                };
+            }
+        }
+        Ok(Response::new(TailDone {}))
+    }
+
+    async fn checked(&self, request: Request<CheckReport>) -> Result<Response<CheckDone>, Status> {
+        self.node(&request)?;
+        let report = request.into_inner();
+        let ticket = report.ticket.clone();
+        // Who asked may have left; then nobody wants to know.
+        self.ctx.checkups.deliver(&ticket, report).await;
+        Ok(Response::new(CheckDone {}))
+    }
+
+    async fn measure(
+        &self,
+        request: Request<MeasureRequest>,
+    ) -> Result<Response<MeasureResponse>, Status> {
+        self.node(&request)?;
+        let bytes = request.get_ref().answer_bytes.min(MEASURE_BYTES_MAX) as usize;
+        Ok(Response::new(MeasureResponse { payload: vec![0; bytes].into() }))
+    }
+
+    async fn cached(&self, request: Request<CacheReport>) -> Result<Response<CacheDone>, Status> {
+        self.node(&request)?;
+        let report = request.into_inner();
+        let ticket = report.ticket.clone();
+        self.ctx.caches.deliver(&ticket, report).await;
+        Ok(Response::new(CacheDone {}))
+    }
+
+    async fn surveyed(
+        &self,
+        request: Request<SurveyReport>,
+    ) -> Result<Response<SurveyDone>, Status> {
+        self.node(&request)?;
+        let report = request.into_inner();
+        let ticket = report.ticket.clone();
+        let unwanted = !self.ctx.surveys.tickets.deliver(&ticket, report).await;
+        Ok(Response::new(SurveyDone { unwanted }))
+    }
+
+    async fn enter(
+        &self,
+        request: Request<Streaming<EnterOutput>>,
+    ) -> Result<Response<Self::EnterStream>, Status> {
+        self.node(&request)?;
+        let mut output = request.into_inner();
+        let first = output.message().await?;
+        let first = first.ok_or_else(|| Status::invalid_argument("no ticket was shown"))?;
+        let (input, receive) = mpsc::channel(INPUT_MAX);
+        let ticket = first.ticket.clone();
+        match self.ctx.exec_tunnels.deliver(&ticket, Arrival { first, output, input }).await {
+            true => Ok(Response::new(ReceiverStream::new(receive))),
+            false => Err(Status::cancelled("whoever asked for it has left")),
+        }
+    }
+
+    async fn renew(
+        &self,
+        request: Request<RenewRequest>,
+    ) -> Result<Response<JoinResponse>, Status> {
+        let node = self.known(&request)?;
+        let csr_der = request.into_inner().csr_der;
+        let renewed = enrol::certificate(&self.ctx, node.clone(), &csr_der)?;
+        tracing::info!(%node, "certificate renewed");
+        Ok(Response::new(renewed))
+    }
+}
+
+/// What an agent is told when its session is open, and again when the group has moved.
+pub(crate) fn welcome(replicated: &Truth, group: &Group, session: u64) -> ToAgent {
+    let welcome = Welcome {
+        generation: group.generation,
+        now_ms: wall_ms(),
+        session: session.to_string(),
+        heartbeat_ms: HEARTBEAT_MS,
+        addresses: group.cluster_addresses(&replicated.local_view().state),
+    };
+    ToAgent { message: Some(to_agent::Message::Welcome(welcome)) }
+}
+
+/// A session whose hello was accepted.
+struct Opened {
+    node: NodeName,
+    session: u64,
+    nonce: u64,
+    caller: Caller,
+    /// The workers of which the agent has anything.
+    has: BTreeSet<WorkerKey>,
+    send: ToSession,
+    incoming: Streaming<FromAgent>,
+}
+
+impl AgentService {
+    /// The open session of another process that the node is taken for.
+    fn rival(&self, node: &NodeName, nonce: u64) -> Option<SessionHandle> {
+        let before = self.ctx.live.session(node).filter(|open| !open.send.is_closed())?;
+        self.clones().is_other(node, nonce).then_some(before)
+    }
+
+    fn clones(&self) -> MutexGuard<'_, Clones> {
+        self.clones.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes in what the hello said of workers, and lets reports and desired sets flow.
+    async fn begin(&self, opened: Opened, workers: Vec<WorkerReport>) {
+        let Opened { node, session, nonce, caller, has, send, incoming } = opened;
+        self.clones().believe(&node, nonce);
+        if let Err(error) = ingest::ingest_hello(&self.ctx.report_context(), &node, workers).await {
+            // They are taken in again by the liveness monitor.
+            tracing::warn!(%node, %error, "the hello's workers could not be taken in");
+        }
+        let lost = logs::missing(&self.ctx.replicated.local_view().state, &node, &has);
+        if !lost.is_empty() {
+            let settle = lost_logs::settle(
+                self.ctx.report_context(),
+                node.clone(),
+                lost,
+                session,
+                send.clone(),
+            );
+            drop(task::spawn("session-lost-logs", settle));
+        }
+        drop(task::spawn(
+            "session-desired",
+            push::push_desired(self.ctx.clone(), node.clone(), send),
+        ));
+        drop(task::spawn(
+            "session-reports",
+            take_reports(self.ctx.clone(), node, session, caller, incoming),
+        ));
+    }
+
+    /// Names two agents that answer as one node, and keeps new work from both; what runs, runs on.
+    async fn look_for_clones(&self, node: &NodeName, process: Process) {
+        let now_ms = self.begun.elapsed().as_millis() as u64;
+        let noted = self.clones().note(node, now_ms, process);
+        if let Some((one, other)) = noted {
+            clone_detection::cordon(&self.ctx, node, &one, &other).await;
+        }
+    }
+}
+
+/// The length of a message, and its report. There is a task for each agent that waits for the next one: it needs no room for a hello,
+/// which is much larger.
+fn told(message: Result<FromAgent, Status>) -> Result<(usize, Option<Report>), Status> {
+    let message = message?;
+    let bytes = message.encoded_len();
+    match message.message {
+        Some(from_agent::Message::Report(report)) => Ok((bytes, Some(report))),
+        Some(from_agent::Message::Hello(_)) | None => Ok((bytes, None)),
+    }
+}
+
+/// Takes in a node's reports until its session ends.
+async fn take_reports(
+    ctx: SessionContext,
+    node: NodeName,
+    session: u64,
+    caller: Caller,
+    incoming: Streaming<FromAgent>,
+) {
+    let mut incoming = incoming.map(told);
+    let mut waiting: Vec<Report> = Vec::new();
+    let mut taken_in: Option<tokio::time::Instant> = None;
+    'session: loop {
+        let mut bytes = 0;
+        let mut next = match waiting.is_empty() {
+            true => Some(incoming.next().await),
+            // Something was refused. Cancel-safe: the stream keeps a message that is not whole.
+            false => tokio::time::timeout(REFUSED_HELD, incoming.next()).await.ok(),
+        };
+        let is_silent = next.is_none();
+        let first = tokio::time::Instant::now();
+        while let Some(message) = next.take() {
+            match message {
+                Some(Ok((length, report))) => {
+                    bytes += length;
+                    waiting.extend(report);
+                }
+                Some(Err(error)) => {
+                    tracing::info!(%node, session, %error, "session broke");
+                    break 'session;
+                }
+                None => {
+                    tracing::info!(%node, session, "session closed");
+                    break 'session;
+                }
+            }
+            // What comes meanwhile shares an entry; who only began may soon have ended.
+            let until = match waiting.iter().all(ingest::only_begins) {
+                true => first + BEGUN_HELD,
+                false => taken_in.map_or(first, |at| at + between(&ctx, &node)),
+            };
+            if bytes < REPORTS_BYTES_MAX {
+                // Cancel-safe: the stream keeps a message that is not whole. What is there already is taken
+                // though the time is over.
+                next = tokio::time::timeout_at(until, incoming.next()).await.ok();
+            }
+        }
+        // A later session of the node has taken over: what this one still says is old.
+        let is_newest = match is_silent {
+            true => ctx.live.session(&node).is_some_and(|open| open.id == session),
+            false => ctx.live.record_heartbeat(&node, session),
+        };
+        if !is_newest {
+            break;
+        }
+        // Its answers ended with its certificate or its node; so does what it sends.
+        if caller.check(&ctx.replicated, wall_ms()).is_err() {
+            waiting.clear();
+            break;
+        }
+        let report = ingest::merge_reports(waiting.drain(..));
+        // In a box: sessions rest for most of the time, and there are many.
+        waiting.extend(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
+        taken_in = Some(tokio::time::Instant::now());
+    }
+    // What came just before the end still counts.
+    if ctx.live.record_heartbeat(&node, session) && !waiting.is_empty() {
+        let report = ingest::merge_reports(waiting);
+        drop(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
+    }
+    ctx.live.close_session(&node, session);
+    ctx.live.notify();
+}
+
+/// How long what a node tells may wait for more.
+fn between(ctx: &SessionContext, node: &NodeName) -> Duration {
+    let view = ctx.replicated.local_view();
+    let chained = view.state.nodes.get(node).is_some_and(|node| !node.next.is_empty());
+    if chained { PREFETCHED_BATCH_INTERVAL } else { REPORT_BATCH_INTERVAL }
+}

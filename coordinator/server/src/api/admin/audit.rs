@@ -1,0 +1,190 @@
+//! What coordinators have noted of calls: this one, or all of the group.
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::time::Duration;
+
+use futures::future::{join_all, ready};
+use futures::stream::once;
+use futures::{Stream, StreamExt as _};
+use runyard_proto::v1::{AuditEntry, AuditRequest};
+use runyard_transport::task;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::audit::shared_copies::beside_blobs;
+use crate::audit::stream::{Entries, WAITING_MAX, of_folder};
+use crate::cluster::raft_transport::Links;
+use crate::context::Core;
+
+/// How long another coordinator may take to answer. To read on in its files it may take as long as it needs: where it is
+/// gone, the connection ends.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Source = Pin<Box<dyn Stream<Item = Result<AuditEntry, Status>> + Send>>;
+
+pub(crate) fn serve(ctx: &Core, request: AuditRequest) -> Result<Entries, Status> {
+    let own = of_folder(ctx.audit.dir(), ctx.group.peer, &request)?;
+    let Some(links) = ctx.links.as_ref().filter(|_| request.group) else { return Ok(own) };
+    let others: Vec<(u64, bool)> = {
+        let view = ctx.replicated.local_view();
+        let others = view.state.peers.iter().filter(|(id, _)| **id != ctx.group.peer);
+        others.map(|(id, peer)| (*id, peer.removed)).collect()
+    };
+    let (send, receive) = mpsc::channel(WAITING_MAX);
+    let (links, peer, store) = (links.clone(), ctx.group.peer, ctx.store.dir().to_owned());
+    drop(task::spawn("audit-of-all", async move {
+        let limit = request.limit as usize;
+        let asked = others.into_iter().map(|(other, is_removed)| {
+            let (links, copy) = (&links, beside_blobs(&store, other));
+            let request = AuditRequest { group: false, ..request.clone() };
+            async move {
+                let silent = match is_removed {
+                    true => None,
+                    false => match ask(links, other, request.clone()).await {
+                        Ok(entries) => return (other, entries),
+                        Err(status) => Some(status),
+                    },
+                };
+                (other, left(copy, other, &request, silent).await)
+            }
+        });
+        let mut sources: Vec<(u64, Source)> = join_all(asked).await;
+        sources.push((peer, Box::pin(ReceiverStream::new(own))));
+        merge(sources, limit, &send).await;
+    }));
+    Ok(receive)
+}
+
+/// The notes of another coordinator, as it has them itself.
+async fn ask(links: &Links, peer: u64, request: AuditRequest) -> Result<Source, Status> {
+    let call = async { Ok(links.client(peer)?.audit(request).await?.into_inner()) };
+    let silent =
+        |_| Status::deadline_exceeded(format!("it did not answer within {RESPONSE_TIMEOUT:?}"));
+    let entries = timeout(RESPONSE_TIMEOUT, call).await.map_err(silent).flatten()?;
+    Ok(Box::pin(entries))
+}
+
+/// What another coordinator has left in the folder `copy`. Of one that is only `silent` the last ones may be missing, which is
+/// said at the end; an error if there are none.
+async fn left(copy: PathBuf, peer: u64, request: &AuditRequest, silent: Option<Status>) -> Source {
+    // The file server may not answer either.
+    let looked = copy.clone();
+    let is_there =
+        timeout(RESPONSE_TIMEOUT, tokio::task::spawn_blocking(move || looked.is_dir())).await;
+    let entries = match is_there {
+        Ok(Ok(true)) => of_folder(&copy, peer, request),
+        _ => Err(Status::not_found(format!("it has left none in {}", copy.display()))),
+    };
+    let end = |status| once(ready(Err(status)));
+    match (entries, silent) {
+        (Ok(entries), None) => Box::pin(ReceiverStream::new(entries)),
+        (Ok(entries), Some(silent)) => {
+            let told = format!(
+                "it does not answer, and what it has copied beside the blobs may lack the last ones: {}",
+                silent.message()
+            );
+            Box::pin(ReceiverStream::new(entries).chain(end(Status::unavailable(told))))
+        }
+        // Why it does not answer tells more.
+        (Err(missing), silent) => Box::pin(end(silent.unwrap_or(missing))),
+    }
+}
+
+/// Gives the entries of all sources in the order of time, of which each keeps its own; only the newest if there is a
+/// `limit`. A source that fails is named, and the others go on.
+async fn merge(
+    mut sources: Vec<(u64, Source)>,
+    limit: usize,
+    send: &mpsc::Sender<Result<AuditEntry, Status>>,
+) {
+    let mut heads: Vec<Option<AuditEntry>> = Vec::with_capacity(sources.len());
+    for (peer, source) in &mut sources {
+        heads.push(next(*peer, source, send).await);
+    }
+    let mut newest = VecDeque::new();
+    loop {
+        let waiting = heads.iter().enumerate().filter_map(|(n, head)| Some((head.as_ref()?, n)));
+        let Some((_, first)) = waiting.min_by_key(|(head, _)| head.at_ms) else { break };
+        let (peer, source) = &mut sources[first];
+        let following = next(*peer, source, send).await;
+        let Some(entry) = std::mem::replace(&mut heads[first], following) else { break };
+        if limit > 0 {
+            newest.push_back(entry);
+            if newest.len() > limit {
+                newest.pop_front();
+            }
+        } else if send.send(Ok(entry)).await.is_err() {
+            return;
+        }
+    }
+    for entry in newest {
+        if send.send(Ok(entry)).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The next entry of a source; where it fails, its reader is told instead.
+async fn next(
+    peer: u64,
+    source: &mut Source,
+    send: &mpsc::Sender<Result<AuditEntry, Status>>,
+) -> Option<AuditEntry> {
+    let failure = match source.next().await? {
+        Ok(entry) => return Some(entry),
+        Err(status) => status,
+    };
+    let missing = AuditEntry {
+        peer: format!("{peer:016x}"),
+        missing: true,
+        message: failure.message().to_owned(),
+        ..AuditEntry::default()
+    };
+    // Nobody may be there any more to be told.
+    let _ = send.send(Ok(missing)).await;
+    *source = Box::pin(futures::stream::empty());
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(times: &[u64], end: Option<Status>) -> Source {
+        let entry = |at_ms: &u64| Ok(AuditEntry { at_ms: *at_ms, ..AuditEntry::default() });
+        let entries: Vec<_> = times.iter().map(entry).chain(end.map(Err)).collect();
+        Box::pin(futures::stream::iter(entries))
+    }
+
+    async fn merged(sources: Vec<(u64, Source)>, limit: usize) -> (Vec<u64>, Vec<String>) {
+        let (send, receive) = mpsc::channel(WAITING_MAX);
+        merge(sources, limit, &send).await;
+        drop(send);
+        let all: Vec<_> =
+            ReceiverStream::new(receive).map(|entry| entry.expect("one")).collect().await;
+        let (missing, found): (Vec<_>, Vec<_>) = all.into_iter().partition(|entry| entry.missing);
+        let named = missing.into_iter().map(|entry| format!("{} {}", entry.peer, entry.message));
+        (found.iter().map(|entry| entry.at_ms).collect(), named.collect())
+    }
+
+    #[tokio::test]
+    async fn notes_of_all_come_in_order_of_time_and_who_fails_is_named() {
+        let all = || {
+            let gone = Some(Status::unavailable("gone"));
+            vec![
+                (1, source(&[1, 5, 9], None)),
+                (2, source(&[2, 3], gone)),
+                (3, source(&[], None)),
+                (4, source(&[4], None)),
+            ]
+        };
+        let (times, missing) = merged(all(), 0).await;
+        assert_eq!(times, [1, 2, 3, 4, 5, 9]);
+        assert_eq!(missing, ["0000000000000002 gone"]);
+        assert_eq!(merged(all(), 2).await.0, [5, 9]);
+    }
+}

@@ -1,0 +1,101 @@
+//! Writing a backup to whoever asks for it, while the group works on.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_backup::write;
+use runyard_proto::v1::BackupChunk;
+use runyard_replication::View;
+use runyard_support::error_chain;
+use runyard_transport::task;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::error::SendTimeoutError;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tonic::Status;
+
+use crate::context::Core;
+
+/// Parts on their way that the caller has not taken: he sets the pace.
+const PARTS_MAX: usize = 2;
+/// How long he may take none: he has one of few places, and a state that gets old stays in memory for him.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 300 });
+
+/// Where the parts go.
+struct ToCaller(mpsc::Sender<Result<BackupChunk, Status>>);
+
+impl io::Write for ToCaller {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = BackupChunk { data: bytes.to_vec().into() };
+        match Handle::current().block_on(self.0.send_timeout(Ok(chunk), IDLE_TIMEOUT)) {
+            Ok(()) => Ok(bytes.len()),
+            Err(SendTimeoutError::Closed(_)) => Err(io::ErrorKind::BrokenPipe.into()),
+            Err(SendTimeoutError::Timeout(_)) => Err(io::Error::other(format!(
+                "nothing of the backup was taken for {} s; save it anew, to where it can be written",
+                IDLE_TIMEOUT.as_secs()
+            ))),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The bytes of a backup of this view, which is `age_ms` old at most. A view never changes, so all of it is of one
+/// moment, however slowly it is taken; no more of it is in memory than a few parts. `place` is given back at its end.
+pub(crate) fn save(
+    ctx: Core,
+    view: Arc<View>,
+    age_ms: u64,
+    place: OwnedSemaphorePermit,
+) -> mpsc::Receiver<Result<BackupChunk, Status>> {
+    let (send, receive) = mpsc::channel(PARTS_MAX);
+    let (index, caller) = (view.index, ToCaller(send.clone()));
+    let written = tokio::task::spawn_blocking(move || {
+        let _place = place;
+        write(&ctx.store, &ctx.group, &view, age_ms, caller)
+    });
+    drop(task::spawn("backup", async move {
+        match written.await.unwrap_or_else(|lost| Err(io::Error::other(lost))) {
+            Ok(()) => tracing::info!(index, "a backup was taken"),
+            Err(error) => {
+                tracing::warn!(index, %error, "a backup broke off");
+                // Nobody hears it if the caller left.
+                let _ = send.send(Err(Status::internal(error_chain(&error)))).await;
+            }
+        }
+    }));
+    receive
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::Token;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::testing::Stage;
+
+    #[tokio::test]
+    async fn a_caller_who_takes_nothing_gives_up_his_place_and_is_told_why() {
+        let (stage, places) = (Stage::new().await, Arc::new(Semaphore::new(1)));
+        // So long that it stands still in the middle of the state.
+        let name = "n".repeat(1 << 20);
+        let mut state = runyard_state::State::clone(&stage.ctx.replicated.local_view().state);
+        let (id, token) = state.tokens.iter().next().expect("the stage's token");
+        let (id, token) = (id.clone(), Token { name, ..token.clone() });
+        state.tokens.insert_mut(id, token);
+        let view = Arc::new(View { index: 1, state: Arc::new(state) });
+        let place = Arc::clone(&places).try_acquire_owned().expect("it is free");
+        let mut parts = save(stage.ctx.clone(), view, 0, place);
+        let free = tokio::time::timeout(Duration::from_secs(60), places.acquire()).await;
+        drop(free.expect("the next one can have it"));
+        let mut last = None;
+        while let Some(part) = parts.recv().await {
+            last = Some(part);
+        }
+        let told = last.expect("parts").expect_err("it is not whole");
+        assert!(told.message().starts_with("nothing of the backup was taken for "), "{told}");
+    }
+}

@@ -1,0 +1,97 @@
+//! Backups that the group makes by itself: when, and what is there.
+
+use std::sync::Arc;
+
+use runyard_proto::v1::{
+    BackupChunk, BackupFile, BackupRequest, BackupSchedule, ListBackupsResponse,
+    ScheduleBackupsRequest,
+};
+use runyard_state::{Command, SetSettings, State, entity};
+use runyard_types::DurationMs;
+use tokio::sync::Semaphore;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status};
+
+use super::backup_stream;
+use crate::auth::authentication::{self, Principal};
+use crate::cluster::follower_reads::STALE;
+use crate::context::Core;
+use crate::grpc_status::status;
+use crate::proposals::propose_idempotent;
+
+/// The schedule, and what came of it last.
+pub(super) fn schedule(state: &State) -> BackupSchedule {
+    let entity::BackupSchedule { every, keep } = state.settings.backups;
+    let entity::Backups { made, trouble } = &state.backups;
+    let too_old = "it begins when `runyard cluster finalize` has ended the upgrade";
+    BackupSchedule {
+        every_ms: every.map(DurationMs::get),
+        keep,
+        saved_ms: made.as_ref().map_or(0, |made| made.saved.0),
+        trouble: match state.saves_itself() {
+            true => trouble.clone().unwrap_or_default(),
+            false => too_old.to_owned(),
+        },
+    }
+}
+
+pub(crate) async fn list(ctx: &Core) -> Result<ListBackupsResponse, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let store = ctx.store.dir().to_owned();
+    let found = tokio::task::spawn_blocking(move || runyard_backup::list_in_store(&store)).await;
+    let found = found.map_err(|_| Status::aborted("looking for backups was cut off"))?;
+    let found = found.map_err(|error| Status::internal(error.to_string()))?;
+    Ok(ListBackupsResponse {
+        index: view.index,
+        items: found.into_iter().map(BackupFile::from).collect(),
+        schedule: Some(schedule(&view.state)),
+    })
+}
+
+pub(crate) async fn set(
+    ctx: &Core,
+    principal: Principal,
+    request: ScheduleBackupsRequest,
+) -> Result<BackupSchedule, Status> {
+    let ScheduleBackupsRequest { every_ms, keep, off } = request;
+    let settings = ctx.replicated.linearizable_view().await.map_err(status)?.state.settings;
+    let every = every_ms.map(DurationMs).or(settings.backups.every);
+    let backups = entity::BackupSchedule {
+        every: every.filter(|_| !off),
+        keep: keep.unwrap_or(settings.backups.keep),
+    };
+    let expected_revision = settings.revision;
+    let command = SetSettings {
+        backups,
+        oldest_agent: settings.oldest_agent,
+        allows_two: settings.allows_two,
+        expected_revision,
+        principal: principal.name,
+    };
+    propose_idempotent(&ctx.replicated, principal.key, Command::SetSettings(command)).await?;
+    Ok(schedule(&ctx.replicated.local_view().state))
+}
+
+/// Backups that are taken at once: each keeps a thread for as long as its caller takes.
+pub(crate) const BACKUPS_MAX: usize = 4;
+
+/// Streams a backup of the current state. `permits` limits how many are taken at once.
+pub(crate) async fn save(
+    ctx: &Core,
+    permits: &Arc<Semaphore>,
+    request: Request<BackupRequest>,
+) -> Result<ReceiverStream<Result<BackupChunk, Status>>, Status> {
+    let principal = authentication::user(&ctx.replicated, &request)?;
+    let place = Arc::clone(permits).try_acquire_owned().map_err(|_| {
+        Status::resource_exhausted(format!(
+            "{BACKUPS_MAX} backups are being taken here already; try again when one is done"
+        ))
+    })?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    // Else this peer has asked the leader how far it must have come.
+    let is_old = request.metadata().contains_key(STALE.as_str());
+    let age_ms = if is_old { ctx.replicated.age_ms() } else { 0 };
+    tracing::info!(principal = principal.name, index = view.index, "a backup begins");
+    let parts = backup_stream::save(ctx.clone(), view, age_ms, place);
+    Ok(ReceiverStream::new(parts))
+}

@@ -1,0 +1,285 @@
+//! The group's certificates, and another authority in the place of its own.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use runyard_pki::authority::Authorities;
+use runyard_proto::agent::{RenewNow, ToAgent, to_agent};
+use runyard_proto::v1::{
+    Certificate, ListCertificatesResponse, RotateAuthorityRequest, RotateAuthorityResponse,
+    RotateCertificateRequest, RotateCertificateResponse,
+};
+use runyard_state::{Command, SetAuthorities, State, entity};
+use runyard_support::{error_chain, instant, wall_ms};
+use runyard_transport::Validity;
+use runyard_transport::ca::Ca;
+use runyard_types::TimestampMs;
+use tonic::{Request, Status};
+
+use crate::api::nodes::{no_node, node_name, view};
+use crate::cluster::admin;
+use crate::cluster::certificates::{Showing, certificates};
+use crate::context::Core;
+use crate::grpc_status::status;
+use crate::proposals::propose_idempotent;
+
+/// How long coordinators may take to show certificates of another authority.
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Of those that are behind, so many are named.
+const NAMED_MAX: usize = 5;
+
+/// Those of the authority, the coordinators and the nodes.
+pub(crate) async fn list(ctx: &Core) -> Result<ListCertificatesResponse, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let authorities = authorities(ctx, &view.state)?;
+    let mut items: Vec<Certificate> = authorities.all().map(authority).collect();
+    for Showing { id, address, peer_address, shown } in certificates(&ctx.cluster_context()).await {
+        let name = |kind: &str| if kind == "peer" { &peer_address } else { &address }.clone();
+        match shown {
+            Ok(shown) => items.extend(shown.items.into_iter().map(|one| Certificate {
+                name: name(&one.kind),
+                peer: id.clone(),
+                ..one
+            })),
+            Err(trouble) => {
+                let (kind, name, peer) = ("coordinator".to_owned(), address, id);
+                items.push(Certificate { kind, name, peer, trouble, ..Certificate::default() });
+            }
+        }
+    }
+    let newest = authorities.newest().pin().to_string();
+    items.extend(view.state.nodes.values().map(|node| {
+        // Who knows the newest has its certificate from it.
+        let known = ctx.live.authorities(&node.name).unwrap_or_default();
+        Certificate {
+            kind: "node".to_owned(),
+            name: node.name.to_string(),
+            fingerprint: node.fingerprint.to_string(),
+            until_ms: ctx.live.certificate_until_ms(&node.name),
+            authority: if known.contains(&newest) { newest.clone() } else { String::new() },
+            ..Certificate::default()
+        }
+    }));
+    Ok(ListCertificatesResponse { index: view.index, items })
+}
+
+fn authorities(ctx: &Core, state: &State) -> Result<Arc<Authorities>, Status> {
+    ctx.group.authorities_of(state).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn authority(ca: &Ca) -> Certificate {
+    Certificate {
+        kind: "authority".to_owned(),
+        name: ca.name(),
+        fingerprint: ca.pin().to_string(),
+        until_ms: Validity::of(ca.certificate()).map_or(0, |validity| validity.not_after_ms),
+        ..Certificate::default()
+    }
+}
+
+/// Puts another authority beside the group's, or, to finish, in its place. Asked again, it goes on from where it is.
+pub(crate) async fn rotate(
+    ctx: &Core,
+    principal: String,
+    request: RotateAuthorityRequest,
+) -> Result<RotateAuthorityResponse, Status> {
+    let rotation = Rotation { ctx, principal };
+    match request.finish {
+        true => rotation.finish(request.force).await?,
+        false => rotation.begin(&request).await?,
+    }
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let now = authorities(ctx, &view.state)?;
+    let fingerprint = now.newest().pin().to_string();
+    Ok(RotateAuthorityResponse { fingerprint, is_alone: now.all().count() == 1 })
+}
+
+/// One authority follows another.
+struct Rotation<'a> {
+    ctx: &'a Core,
+    principal: String,
+}
+
+impl Rotation<'_> {
+    /// From here on both are trusted.
+    async fn begin(&self, request: &RotateAuthorityRequest) -> Result<(), Status> {
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let now = authorities(self.ctx, &view.state)?;
+        let given = match request.certificates_pem.as_str() {
+            "" => None,
+            certificates => {
+                let given = Ca::given(certificates, &request.key_pem, SystemTime::now());
+                Some(given.map_err(|error| Status::invalid_argument(error_chain(&error)))?)
+            }
+        };
+        if now.last.is_some() {
+            return Err(Status::failed_precondition(
+                "the authority before is not gone yet: `runyard cert rotate --authority --finish` first",
+            ));
+        }
+        if let Some(next) = &now.next {
+            return match given.is_none_or(|given| given.pin() == next.pin()) {
+                true => Ok(()),
+                false => Err(Status::failed_precondition(format!(
+                    "{} is to follow already: `runyard cert rotate --authority --finish` first",
+                    next.name()
+                ))),
+            };
+        }
+        let new = match given {
+            Some(given) => given,
+            None => self.create()?,
+        };
+        let (state, revision) = (&view.state, revision(&view.state));
+        if new.pin() != now.shown.pin() {
+            let (shown, next) = (self.seal(state, &now.shown)?, Some(self.seal(state, &new)?));
+            let both = entity::Authorities { revision, shown, next, last: None };
+            return self.set(state, both).await;
+        }
+        // Its certificate was renewed: whoever trusted it does so still.
+        if new.name() != now.shown.name() {
+            return Err(Status::invalid_argument(format!(
+                "this is the key of the group's authority under another name, `{}` instead of `{}`: nobody would know it; take another key, or the same name",
+                new.name(),
+                now.shown.name()
+            )));
+        }
+        let shown = self.seal(state, &new)?;
+        self.set(state, entity::Authorities { revision, shown, next: None, last: None }).await
+    }
+
+    /// Coordinators show certificates of the new one, and then nobody trusts the one before.
+    async fn finish(&self, force: bool) -> Result<(), Status> {
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let now = authorities(self.ctx, &view.state)?;
+        if let Some(next) = &now.next {
+            let state = &view.state;
+            self.check_known(state, &next.pin().to_string(), force).await?;
+            let (shown, last) = (self.seal(state, next)?, Some(self.seal(state, &now.shown)?));
+            let revision = revision(state);
+            self.set(state, entity::Authorities { revision, shown, next: None, last }).await?;
+        } else if now.last.is_none() {
+            return Ok(());
+        }
+        let state = self.ctx.replicated.local_view().state.clone();
+        let new = authorities(self.ctx, &state)?;
+        self.wait_shown(&new.shown.pin().to_string()).await?;
+        let (revision, shown) = (revision(&state), self.seal(&state, &new.shown)?);
+        self.set(&state, entity::Authorities { revision, shown, next: None, last: None }).await
+    }
+
+    fn create(&self) -> Result<Ca, Status> {
+        let now = SystemTime::now();
+        let since = instant(TimestampMs(wall_ms()));
+        let made = Ca::create(&format!("{} since {since}", self.ctx.group.id), now);
+        made.map_err(|error| Status::internal(error_chain(&error)))
+    }
+
+    fn seal(&self, state: &State, ca: &Ca) -> Result<entity::Authority, Status> {
+        self.ctx.group.seal(state, ca)
+    }
+
+    /// Sets what was sealed for `state`.
+    async fn set(&self, state: &State, authorities: entity::Authorities) -> Result<(), Status> {
+        let (key, principal) = (state.sealing_key(), self.principal.clone());
+        let command = SetAuthorities { authorities, key, principal };
+        propose_idempotent(&self.ctx.replicated, None, Command::SetAuthorities(Box::new(command)))
+            .await
+            .map(drop)
+    }
+
+    /// Fails with the names of those who would not know the group any more.
+    async fn check_known(&self, state: &State, new: &str, force: bool) -> Result<(), Status> {
+        let coordinators: Vec<String> = certificates(&self.ctx.cluster_context())
+            .await
+            .into_iter()
+            .filter_map(|one| match one.shown {
+                Ok(shown) if shown.authorities.iter().any(|known| known == new) => None,
+                Ok(_) => Some(format!("{} (it is behind)", one.id)),
+                Err(trouble) => Some(format!("{} ({trouble})", one.id)),
+            })
+            .collect();
+        if !coordinators.is_empty() {
+            return Err(Status::failed_precondition(format!(
+                "these coordinators know only the authority before: {}; start them, or take them out with `runyard cluster replace` or `remove`",
+                listed(&coordinators)
+            )));
+        }
+        let behind = |node: &entity::Node| match self.ctx.live.authorities(&node.name) {
+            None => Some("not connected"),
+            Some(known) if known.is_empty() => Some("its agent has an older version: upgrade it"),
+            Some(known) if !known.iter().any(|known| known == new) => Some("about to renew"),
+            Some(_) => None,
+        };
+        let nodes = state.nodes.values();
+        let nodes = nodes.filter_map(|node| Some(format!("{} ({})", node.name, behind(node)?)));
+        let nodes: Vec<String> = nodes.collect();
+        if nodes.is_empty() || force {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "these nodes may know only the authority before: {}; wait for them (`runyard cert rotate NODE` asks one again), or leave them behind with --force: they would have to join anew",
+            listed(&nodes)
+        )))
+    }
+
+    async fn wait_shown(&self, new: &str) -> Result<(), Status> {
+        let give_up = tokio::time::Instant::now() + ROLLOUT_TIMEOUT;
+        loop {
+            let is_new = |one: &Showing| {
+                one.shown.as_ref().is_ok_and(|shown| {
+                    let mut items = shown.items.iter();
+                    !shown.items.is_empty() && items.all(|item| item.authority == new)
+                })
+            };
+            let all = certificates(&self.ctx.cluster_context()).await;
+            let Some(one) = all.iter().find(|one| !is_new(one)) else { return Ok(()) };
+            if tokio::time::Instant::now() >= give_up {
+                return Err(Status::failed_precondition(format!(
+                    "coordinator {} does not show a certificate of the new authority yet, so the one before stays; say it again when `runyard cluster status` finds nothing wrong with it",
+                    one.id
+                )));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// That of the next change.
+fn revision(state: &State) -> u64 {
+    state.authorities.as_ref().map_or(0, |known| known.revision) + 1
+}
+
+fn listed(names: &[String]) -> String {
+    let named = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+/// Renews the certificate of a node, or those of a coordinator.
+pub(crate) async fn renew(
+    ctx: &Core,
+    request: Request<RotateCertificateRequest>,
+) -> Result<RotateCertificateResponse, Status> {
+    let RotateCertificateRequest { name, peer } = request.get_ref();
+    if !peer.is_empty() {
+        let until_ms = admin::renew_certificates(&ctx.cluster_context(), peer).await?;
+        return Ok(RotateCertificateResponse { until_ms });
+    }
+    let name = node_name(name)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    let until_ms = view::node(ctx, &view.state, node).certificate_until_ms;
+    let message = ToAgent { message: Some(to_agent::Message::Renew(RenewNow {})) };
+    let session = ctx.live.wait_for_session(&name).await;
+    let is_told = session.is_some_and(|session| session.send.try_send(Box::new(message)).is_ok());
+    if !is_told {
+        return Err(Status::failed_precondition(format!(
+            "node {name} is not connected, or too busy to listen; its agent renews its certificate by itself in time, also one that is over"
+        )));
+    }
+    Ok(RotateCertificateResponse { until_ms })
+}

@@ -1,0 +1,103 @@
+//! Cluster status, removing a coordinator, transferring leadership and finalizing an upgrade.
+
+use runyard_proto::v1::{
+    FinalizeRequest, RemovePeerRequest, StatusRequest, StatusResponse, TransferLeaderRequest,
+};
+use runyard_support::{VERSION, wall_ms};
+use tonic::{Request, Status};
+
+use super::{backups, invitations};
+use crate::admission::disks;
+use crate::api::users;
+use crate::auth::authentication;
+use crate::build_info::COMMIT;
+use crate::cluster::{admin, expiry, versions};
+use crate::context::Core;
+
+/// Returns the status of the cluster as this coordinator sees it.
+pub(crate) async fn cluster_status(
+    ctx: &Core,
+    request: Request<StatusRequest>,
+) -> Result<StatusResponse, Status> {
+    let principal = authentication::user(&ctx.replicated, &request)?;
+    let consensus = ctx.replicated.status();
+    let view = ctx.replicated.local_view();
+    let group = &ctx.group;
+    Ok(StatusResponse {
+        version: VERSION.to_owned(),
+        commit: COMMIT.to_owned(),
+        group: group.id.clone(),
+        generation: group.generation,
+        peer: group.peer,
+        role: format!("{:?}", consensus.role).to_lowercase(),
+        term: consensus.term,
+        commit_index: consensus.commit,
+        applied_index: consensus.applied,
+        state_version: view.state.version,
+        now_ms: wall_ms(),
+        principal: principal.name,
+        page: group.page.clone(),
+        disk: disks::state_label(consensus.disk).to_owned(),
+        started_ms: group.started_ms,
+        peers: admin::views(&ctx.cluster_context()),
+        age_ms: ctx.replicated.age_ms(),
+        known_state_version: versions::known(&view.state).0,
+        grants: users::grants(&principal.grants),
+        log_disk: ctx.disks.log(consensus.disk),
+        blobs_disk: ctx.disks.blobs(),
+        awaited: invitations::awaited(&view.state),
+        oldest_agent: view
+            .state
+            .settings
+            .oldest_agent
+            .map_or_else(String::new, |oldest| oldest.to_string()),
+        ending: expiry::ending(
+            &ctx.replicated,
+            &ctx.live,
+            &ctx.group,
+            &principal.grants,
+            wall_ms(),
+        ),
+        backups: Some(backups::schedule(&view.state)),
+        trouble: admin::no_majority(&ctx.replicated).unwrap_or_default(),
+        authorities_der: group
+            .authorities()
+            .certificates()
+            .iter()
+            .map(|one| one.to_vec().into())
+            .collect(),
+    })
+}
+
+/// Removes a coordinator from the cluster.
+pub(crate) async fn remove_peer(
+    ctx: &Core,
+    request: Request<RemovePeerRequest>,
+) -> Result<StatusResponse, Status> {
+    let principal = authentication::user(&ctx.replicated, &request)?;
+    let RemovePeerRequest { id, two } = request.get_ref();
+    admin::remove(&ctx.cluster_context(), id, *two, principal.name).await?;
+    cluster_status(ctx, request.map(|_| StatusRequest {})).await
+}
+
+/// Raises the state version after an upgrade.
+pub(crate) async fn finalize(
+    ctx: &Core,
+    request: Request<FinalizeRequest>,
+) -> Result<StatusResponse, Status> {
+    let principal = authentication::user(&ctx.replicated, &request)?;
+    let oldest_agent = request.get_ref().oldest_agent.as_deref();
+    versions::finalize(&ctx.replicated, &ctx.group, principal.name, oldest_agent).await?;
+    cluster_status(ctx, request.map(|_| StatusRequest {})).await
+}
+
+/// Asks the leader to hand over to another coordinator.
+pub(crate) async fn transfer_leader(
+    ctx: &Core,
+    request: Request<TransferLeaderRequest>,
+) -> Result<StatusResponse, Status> {
+    authentication::user(&ctx.replicated, &request)?;
+    let TransferLeaderRequest { from, to } = request.get_ref();
+    admin::transfer(&ctx.cluster_context(), from, to)?;
+    cluster_status(ctx, request.map(|_| StatusRequest {})).await
+}

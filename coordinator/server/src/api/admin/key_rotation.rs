@@ -1,0 +1,170 @@
+//! Another sealing key in the place of the group's.
+//!
+//! The state hands it on, sealed with the one before, so that each coordinator has it as soon as it comes as far. What the one
+//! before has sealed is then sealed anew: here, or by whoever leads next.
+
+use runyard_encryption::reencrypt;
+use runyard_proto::v1::RotateSealingKeyResponse;
+use runyard_state::entity::Sealing;
+use runyard_state::{Command, SetSealingKey};
+use tonic::Status;
+
+use crate::auth::authentication::Principal;
+use crate::context::Core;
+use crate::controllers::reencrypt::reencrypt_all;
+use crate::grpc_status::{internal, status};
+use crate::proposals::propose_idempotent;
+
+pub(crate) async fn rotate(
+    ctx: &Core,
+    principal: Principal,
+) -> Result<RotateSealingKeyResponse, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let group = &ctx.group;
+    let now = group.sealing_key_of(&view.state).map_err(|error| internal(&error))?;
+    let (next, handed_on) = now.replaced(&group.id).map_err(|error| internal(&error))?;
+    let known = view.state.authorities.as_deref();
+    let authorities = known.map(|known| reencrypt(known, &group.id, &now, &next)).transpose()?;
+    let command = SetSealingKey {
+        number: view.state.sealing_key() + 1,
+        handed_on: Sealing(handed_on),
+        authorities,
+        principal: principal.name,
+    };
+    propose_idempotent(&ctx.replicated, principal.key, Command::SetSealingKey(Box::new(command)))
+        .await?;
+    // Who asked for it makes a backup next, in which the key before is to open nothing.
+    while reencrypt_all(&ctx.controller_context()).await? {}
+    // It is that of the first answer, where this one is asked for again. With that it is on this coordinator's disk.
+    let key = group
+        .sealing_key_of(&ctx.replicated.local_view().state)
+        .map_err(|error| internal(&error))?;
+    Ok(RotateSealingKeyResponse { key: key.id() })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt as _;
+    use runyard_encryption::{SealingKey, open_secret};
+    use runyard_leader::requeue::Pass;
+    use runyard_proto::v1::fleet_server::Fleet as _;
+    use runyard_proto::v1::{BackupRequest, RotateSealingKeyRequest, SetSecretRequest};
+    use runyard_state::entity::Authorities;
+    use runyard_state::{STATE_VERSION, SetAuthorities, SetVersion};
+
+    use super::*;
+    use crate::api::fleet::FleetService;
+    use crate::controllers::reencrypt::{AT_ONCE, pass};
+    use crate::testing::Stage;
+
+    async fn stage() -> (Stage, FleetService) {
+        let stage = Stage::new().await;
+        let principal = "ada".to_owned();
+        stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
+        let service = FleetService::new(stage.ctx.clone());
+        (stage, service)
+    }
+
+    async fn set(stage: &Stage, service: &FleetService, name: &str, value: &str) {
+        let value = value.as_bytes().to_vec().into();
+        let request = SetSecretRequest { name: name.into(), value, ..Default::default() };
+        service.set_secret(stage.request(request)).await.expect("set");
+    }
+
+    /// The values that a key opens, of all secrets that there are.
+    fn opened(stage: &Stage, key: &SealingKey) -> Vec<Option<String>> {
+        let view = stage.ctx.replicated.local_view();
+        let open = view.state.secrets.iter().map(|((project, name), secret)| {
+            let value = open_secret(key, project, name, &secret.sealed)?;
+            String::from_utf8(value).ok()
+        });
+        open.collect()
+    }
+
+    #[tokio::test]
+    async fn whoever_has_the_key_before_opens_nothing_that_is_in_a_later_backup() {
+        let (stage, service) = stage().await;
+        let group = &stage.ctx.group;
+        let key =
+            || group.sealing_key_of(&stage.ctx.replicated.local_view().state).expect("it has it");
+        // More than are sealed anew at one time.
+        let count = AT_ONCE + 3;
+        for number in 0..count {
+            set(&stage, &service, &format!("K{number}"), &format!("the value {number}")).await;
+        }
+        let shown =
+            group.seal(&stage.ctx.replicated.local_view().state, &group.authorities().shown);
+        let shown = shown.expect("sealed");
+        let authorities = Authorities { revision: 1, shown, next: None, last: None };
+        let command = SetAuthorities { authorities, key: 0, principal: "ada".into() };
+        stage.propose(Command::SetAuthorities(Box::new(command))).await;
+        let old = key();
+        let values = opened(&stage, &old);
+        assert!(values.len() == count && values.iter().all(Option::is_some), "{values:?}");
+
+        let rotate = || service.rotate_sealing_key(stage.request(RotateSealingKeyRequest {}));
+        let answer = rotate().await.expect("it has another one").into_inner();
+        let new = key();
+        assert!(answer.key == new.id() && answer.key != old.id());
+        assert_eq!(opened(&stage, &new), values);
+        assert!(opened(&stage, &old).iter().all(Option::is_none));
+        let state = stage.ctx.replicated.local_view().state.clone();
+        let known = state.authorities.as_deref().expect("they are there");
+        assert_eq!(old.open(&group.id, &known.shown.key.0), None);
+        let held = group.authorities_of(&state).expect("they open");
+        assert_eq!(held.shown.pin(), group.authorities().shown.pin());
+
+        // What leads from the old one to the new one is in the state, and in no backup.
+        let handed_on = &state.sealing.as_ref().expect("there is another").handed_on[0].0;
+        let parts = service.backup(stage.request(BackupRequest {})).await.expect("it is given");
+        let parts: Vec<_> = parts.into_inner().collect().await;
+        let bytes: Vec<u8> =
+            parts.into_iter().flat_map(|part| part.expect("a part").data).collect();
+        let has = |wanted: &[u8]| bytes.windows(wanted.len()).any(|part| part == wanted);
+        assert!(has(&known.shown.key.0) && !has(handed_on));
+        assert!(has(new.id().as_bytes()), "it says which key opens it");
+
+        // It goes on from there.
+        set(&stage, &service, "K0", "another value").await;
+        rotate().await.expect("another one");
+        assert!(opened(&stage, &new).iter().all(Option::is_none));
+        assert_eq!(opened(&stage, &key())[0].as_deref(), Some("another value"));
+    }
+
+    #[tokio::test]
+    async fn a_secret_that_is_set_while_another_key_comes_is_sealed_with_that_one() {
+        let (stage, service) = stage().await;
+        let group = &stage.ctx.group;
+        for number in 1..=8 {
+            let old =
+                group.sealing_key_of(&stage.ctx.replicated.local_view().state).expect("it has it");
+            let (_, handed_on) = old.replaced(&group.id).expect("made");
+            let (handed_on, principal) = (Sealing(handed_on), "ada".to_owned());
+            let command = SetSealingKey { number, handed_on, authorities: None, principal };
+            // It is on its way when the secret is sealed.
+            let replaced = stage.propose(Command::SetSealingKey(Box::new(command)));
+            tokio::join!(replaced, set(&stage, &service, "KEY", "hunter22"));
+            assert_eq!(stage.ctx.replicated.local_view().state.sealed_before().count(), 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn what_a_leader_before_has_not_sealed_anew_the_next_one_does() {
+        let (stage, service) = stage().await;
+        set(&stage, &service, "KEY", "hunter22").await;
+        assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Pass::OnChange);
+        let old = stage
+            .ctx
+            .group
+            .sealing_key_of(&stage.ctx.replicated.local_view().state)
+            .expect("it has it");
+        let (new, handed_on) = old.replaced(&stage.ctx.group.id).expect("made");
+        let (handed_on, principal) = (Sealing(handed_on), "ada".to_owned());
+        let command = SetSealingKey { number: 1, handed_on, authorities: None, principal };
+        stage.propose(Command::SetSealingKey(Box::new(command))).await;
+        assert_eq!(opened(&stage, &old), [Some("hunter22".to_owned())]);
+        assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Pass::OnChange);
+        assert_eq!(opened(&stage, &old), [None]);
+        assert_eq!(opened(&stage, &new), [Some("hunter22".to_owned())]);
+    }
+}

@@ -1,0 +1,12 @@
+//! The gRPC services for users, by subject. A `view` module converts the state's entities to response messages.
+
+mod admin;
+pub(crate) mod fleet;
+pub(crate) mod models;
+mod names;
+mod nodes;
+mod quotas;
+pub(crate) mod runs;
+mod secrets;
+mod users;
+pub(crate) mod workers;

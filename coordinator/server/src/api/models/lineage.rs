@@ -1,0 +1,246 @@
+//! How a model version came to be and what became of it, from the state and its events.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use runyard_evaluation::gate::DecisionRecord;
+use runyard_history::lookup::run_events;
+use runyard_proto::v1::{DataInput, Git, LineageRequest, LineageResponse};
+use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
+use runyard_state::{Event, EventKind, EventNumber, State};
+use runyard_types::{AliasName, ProjectName};
+use tonic::Status;
+
+use crate::api::names;
+use crate::api::runs::event_view;
+use crate::context::Core;
+
+/// Events of one subject that the state has let go of, at most.
+const OLDER_EVENTS_MAX: usize = 10_000;
+
+pub(crate) fn lineage(
+    ctx: &Core,
+    state: &State,
+    request: &LineageRequest,
+) -> Result<LineageResponse, Status> {
+    let project = names::project(&request.project)?;
+    let name = names::model(&request.model)?;
+    let model = state.model(&project, &name).ok_or_else(|| {
+        Status::not_found(format!("there is no model `{name}`; `runyard models ls` lists them"))
+    })?;
+    let number = match request.selector.parse::<u64>() {
+        Ok(number) => number,
+        Err(_) => {
+            let alias = AliasName::new(&request.selector)
+                .map_err(|e| Status::invalid_argument(e.to_string()))?;
+            let missing = || Status::not_found(format!("model `{name}` has no alias `{alias}`"));
+            model.aliases.get(&alias).ok_or_else(missing)?.version
+        }
+    };
+    let version = model
+        .version(number)
+        .ok_or_else(|| Status::not_found(format!("model `{name}` has no version {number}")))?;
+    let mut answer = LineageResponse {
+        model: name.to_string(),
+        version: number,
+        aliases: model
+            .aliases
+            .iter()
+            .filter(|(_, alias)| alias.version == number)
+            .map(|(alias, _)| alias.to_string())
+            .collect(),
+        approver: version.approver.clone().unwrap_or_default(),
+        status: version.status.as_str().to_owned(),
+        gate_task: version.gate.as_ref().map(ToString::to_string).unwrap_or_default(),
+        gate_record: version.gate_record.map(|record| record.to_string()).unwrap_or_default(),
+        ..Default::default()
+    };
+    if let Some(run) = version.task.run().and_then(|run| state.run(&project, run)) {
+        fill_run(state, run, version, &mut answer);
+    }
+    if let Some(record) = version.gate_record
+        && let Ok(bytes) = ctx.store.get_blob(&project, &record)
+    {
+        answer.gate_json = String::from_utf8_lossy(&bytes).into_owned();
+        if let Ok(record) = DecisionRecord::from_bytes(&bytes) {
+            answer.evaluation_rows = record.candidate.examples.unwrap_or(0);
+            answer.evaluation_root.clone_from(&record.candidate.results_digest);
+        }
+    }
+    // Deployments of this version, so that their later moves are found by revision.
+    let revisions: Vec<_> = state
+        .deployments
+        .values()
+        .filter(|deployment| deployment.project == project)
+        .flat_map(|deployment| {
+            deployment.revisions.iter().map(move |revision| (deployment, revision))
+        })
+        .filter(|(_, revision)| {
+            revision.spec.model == name && revision.spec.model_version == number
+        })
+        .map(|(deployment, revision)| (deployment.name.clone(), revision.number))
+        .collect();
+    let subjects = revisions.iter().map(|(deployment, _)| deployment.to_string());
+    let subjects: BTreeSet<String> = subjects
+        .chain([name.to_string()])
+        .chain(version.task.run().map(ToString::to_string))
+        .collect();
+    let mut events = older_events(ctx, state, &project, &subjects);
+    events.extend(state.events.iter().map(|(number, event)| (*number, Arc::clone(event))));
+    answer.events = events
+        .values()
+        .filter(|event| event.project.as_ref() == Some(&project))
+        .filter(|event| match &event.kind {
+            EventKind::VersionRegistered { model, version, .. } => {
+                *model == name && *version == number
+            }
+            EventKind::AliasMoved { model, from, to, .. } => {
+                *model == name && (*from == Some(number) || *to == Some(number))
+            }
+            EventKind::RevisionCreated { deployment, revision, .. }
+            | EventKind::RevisionMoved { deployment, revision, .. } => {
+                revisions.contains(&(deployment.clone(), *revision))
+            }
+            // Of what took over again it tells why, and how many requests the other one had failed.
+            EventKind::RolledBack { deployment, from, to, .. } => [Some(*from), *to]
+                .into_iter()
+                .flatten()
+                .any(|revision| revisions.contains(&(deployment.clone(), revision))),
+            EventKind::GateDecided { task, .. } | EventKind::GateApproved { task, .. } => {
+                Some(task) == version.gate.as_ref()
+            }
+            _ => false,
+        })
+        .map(|event| event_view::event(event))
+        .collect();
+    Ok(answer)
+}
+
+/// What the state has let go of, from the read model and the archive; what can't be read now is not told.
+fn older_events(
+    ctx: &Core,
+    state: &State,
+    project: &ProjectName,
+    subjects: &BTreeSet<String>,
+) -> BTreeMap<EventNumber, Arc<Event>> {
+    if state.events_floor == (0, 0) {
+        return BTreeMap::new();
+    }
+    let found = subjects.iter().filter_map(|subject| {
+        let past = run_events(&ctx.history_context(), project, subject);
+        past.unwrap_or_else(|| ctx.read_model.newest(project, subject, OLDER_EVENTS_MAX)).ok()
+    });
+    found.flatten().map(|event| (event.number, Arc::new(event))).collect()
+}
+
+fn fill_run(
+    state: &State,
+    run: &Run,
+    version: &runyard_state::entity::ModelVersion,
+    answer: &mut LineageResponse,
+) {
+    let git = &run.git;
+    answer.run = run.name.to_string();
+    answer.principal.clone_from(&run.principal);
+    answer.params.clone_from(&run.params);
+    answer.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
+    answer.git = Some(Git {
+        commit: git.commit.clone(),
+        branch: git.branch.clone(),
+        author: git.author.clone(),
+        subject: git.subject.clone(),
+        dirty: git.dirty,
+        remote: git.remote.clone(),
+        tag: git.tag.clone(),
+    });
+    // The data that went in, through all stages that the version's task stands on.
+    let mut stages = vec![version.task.clone()];
+    let mut seen = BTreeSet::new();
+    while let Some(key) = stages.pop() {
+        if !seen.insert(key.clone()) {
+            continue;
+        }
+        let Some(task) = state.tasks.get(&key) else { continue };
+        answer.data.extend(task.inputs.iter().map(|input| data(task, input)));
+        let Some(stage) = task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()))
+        else {
+            continue;
+        };
+        for input in stage.inputs.values() {
+            if let runyard_pipeline::Source::Output { stage, .. } = &input.source {
+                stages.extend(
+                    state.stage_tasks(&run.project, &run.name, stage).map(|task| task.key.clone()),
+                );
+            }
+        }
+    }
+}
+
+/// What went into a task by one of its inputs; without a digest where that is not known.
+fn data(task: &Task, input: &ResolvedInput) -> DataInput {
+    let unsure = task.result.mounts_unsure.contains(&input.name);
+    let root = match &input.source {
+        ResolvedSource::Tree(root) => Some(*root),
+        ResolvedSource::Mount { found, .. } => found.filter(|_| !unsure),
+        ResolvedSource::Image(image) => image.digest(),
+    };
+    let source = match unsure {
+        true => format!("{} (perhaps changed, or other data on its node)", input.from),
+        false => input.from.clone(),
+    };
+    DataInput {
+        stage: task.stage.as_ref().map(ToString::to_string).unwrap_or_default(),
+        name: input.name.clone(),
+        source,
+        root: root.map(|root| root.to_string()).unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::TaskResult;
+    use runyard_test_state::Env;
+    use runyard_types::{Digest, Outcome};
+
+    use super::*;
+
+    #[test]
+    fn data_that_was_perhaps_not_read_is_not_named_by_its_digest() {
+        let mut env = Env::new();
+        env.node("n1", &["/data"]);
+        env.submit(
+            "version: 1\nname: digits\nstages:\n  train: { run: 'true', inputs: { rows: 'mount:/data/rows', words: 'mount:/data/words' } }\n",
+        );
+        let mount = |name: &str| ResolvedInput {
+            name: name.into(),
+            from: format!("mount:/data/{name}"),
+            source: ResolvedSource::Mount {
+                path: format!("/data/{name}"),
+                digest: false,
+                found: Some(Digest::of(name.as_bytes())),
+            },
+            at: None,
+            folder: None,
+            arch: None,
+        };
+        env.queue("digits-1/train", vec![mount("rows"), mount("words")]);
+        let attempt = env.place("digits-1/train", &["n1"]);
+        let result = TaskResult { mounts_unsure: ["rows".into()].into(), ..TaskResult::default() };
+        env.finish(attempt, Outcome::Succeeded, 0, result);
+        env.model();
+
+        let project = ProjectName::default_project();
+        let run = env.state.run(&project, &"digits-1".parse().expect("a run")).expect("a run");
+        let model = env.state.model(&project, &"digits".parse().expect("a name")).expect("a model");
+        let mut answer = LineageResponse::default();
+        fill_run(&env.state, run, model.version(1).expect("a version"), &mut answer);
+        let told = answer.data.iter().map(|data| (data.source.as_str(), data.root.clone()));
+        assert_eq!(
+            told.collect::<Vec<_>>(),
+            [
+                ("mount:/data/rows (perhaps changed, or other data on its node)", String::new()),
+                ("mount:/data/words", Digest::of(b"words").to_string()),
+            ]
+        );
+    }
+}

@@ -1,0 +1,35 @@
+//! What a node keeps so that the next stages begin sooner.
+
+use std::time::Duration;
+
+use runyard_proto::agent::{CacheRequest, to_agent};
+use runyard_proto::v1::{CachePrune, NodeCacheResponse};
+use runyard_types::NodeName;
+use tonic::Status;
+
+use crate::context::Core;
+
+/// Measuring many environments takes a while on a slow disk. Less than what users' calls wait for an answer.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What is there, and what of it goes.
+pub(super) async fn ask(
+    ctx: &Core,
+    node: &NodeName,
+    prune: Option<CachePrune>,
+) -> Result<NodeCacheResponse, Status> {
+    let away = || {
+        Status::failed_precondition(format!(
+            "the agent of node {node} is not connected, so nobody can look at its cache"
+        ))
+    };
+    let request = |ticket| to_agent::Message::Cache(CacheRequest { ticket, prune });
+    let mut ticket = ctx.caches.ask(&ctx.live, node, request).await.ok_or_else(away)?;
+    match tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await {
+        Ok(Some(report)) if report.refused.is_empty() => Ok(report.found.unwrap_or_default()),
+        Ok(Some(report)) => Err(Status::internal(format!("node {node}: {}", report.refused))),
+        Ok(None) | Err(_) => Err(Status::failed_precondition(format!(
+            "the agent of node {node} did not say within {TIMEOUT:?} what it keeps; it may be older than this coordinator"
+        ))),
+    }
+}

@@ -1,0 +1,47 @@
+//! Having an agent look at its host.
+
+use std::time::Duration;
+
+use runyard_proto::agent::{CheckRequest, to_agent};
+use runyard_proto::v1::HostCheck;
+use runyard_support::wall_ms;
+use runyard_types::NodeName;
+use tonic::Status;
+
+use super::view::CLOCK_MS_MAX;
+use crate::context::Core;
+
+/// An agent that looks needs a second or two; a driver that hangs would take for ever. Less than what users'
+/// calls wait for an answer.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What the agent of a node finds on its host now.
+pub(super) async fn ask(ctx: &Core, node: &NodeName) -> Result<Vec<HostCheck>, Status> {
+    let away = || {
+        Status::failed_precondition(format!(
+            "the agent of node {node} is not connected, so nobody can look at its host"
+        ))
+    };
+    let request = |ticket| to_agent::Message::Check(CheckRequest { ticket, way: None });
+    let mut ticket = ctx.checkups.ask(&ctx.live, node, request).await.ok_or_else(away)?;
+    let report = match tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await {
+        Ok(Some(report)) => report,
+        Ok(None) | Err(_) => {
+            return Err(Status::failed_precondition(format!(
+                "the agent of node {node} did not say within {TIMEOUT:?} what it finds; \
+                 it may be older than this coordinator"
+            )));
+        }
+    };
+    let mut checks = report.checks;
+    checks.push(clock(report.now_ms, wall_ms()));
+    Ok(checks)
+}
+
+fn clock(theirs_ms: u64, ours_ms: u64) -> HostCheck {
+    let off = format!("{} ms off the coordinator's", theirs_ms.abs_diff(ours_ms));
+    match theirs_ms.abs_diff(ours_ms) > CLOCK_MS_MAX {
+        true => HostCheck::warn("clock", off, "let NTP or chrony set both clocks"),
+        false => HostCheck::ok("clock", off),
+    }
+}

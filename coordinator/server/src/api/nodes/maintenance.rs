@@ -1,0 +1,89 @@
+//! When nodes will be away.
+
+use runyard_proto::v1::{self, ListMaintenanceResponse, PlanMaintenanceRequest};
+use runyard_state::entity::{Maintenance, Whom};
+use runyard_state::{CancelMaintenance, Command, PlanMaintenance, Reply, State};
+use runyard_types::{DurationMs, NodeName, TimestampMs};
+use tonic::Status;
+
+use crate::auth::authentication::Principal;
+use crate::context::Core;
+use crate::grpc_status::status;
+use crate::proposals::propose_idempotent;
+
+pub(crate) async fn list(ctx: &Core) -> Result<ListMaintenanceResponse, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let all = view.state.maintenance.iter();
+    let items = all.map(|(number, planned)| shown(&view.state, *number, planned)).collect();
+    Ok(ListMaintenanceResponse { index: view.index, items })
+}
+
+pub(crate) async fn plan(
+    ctx: &Core,
+    principal: Principal,
+    request: PlanMaintenanceRequest,
+) -> Result<v1::Maintenance, Status> {
+    let PlanMaintenanceRequest { node, label, from_ms, lasts_ms, lead_ms, reason, every_ms } =
+        request;
+    let whom = match (node.as_str(), label.split_once('=')) {
+        ("", Some((key, value))) => Whom::Label(key.to_owned(), value.to_owned()),
+        (name, None) if label.is_empty() => Whom::Node(
+            NodeName::new(name).map_err(|error| Status::invalid_argument(error.to_string()))?,
+        ),
+        _ => {
+            return Err(Status::invalid_argument(
+                "name a node, or a label as KEY=VALUE for all that have it, and not both",
+            ));
+        }
+    };
+    let command = Command::PlanMaintenance(PlanMaintenance {
+        whom,
+        from: TimestampMs(from_ms),
+        lasts: DurationMs(lasts_ms),
+        lead: DurationMs(lead_ms),
+        reason,
+        principal: principal.name,
+        every: (every_ms > 0).then_some(DurationMs(every_ms)),
+    });
+    let Reply::Maintenance(number) =
+        propose_idempotent(&ctx.replicated, principal.key, command).await?
+    else {
+        return Err(Status::internal("the plan was answered oddly"));
+    };
+    let view = ctx.replicated.local_view();
+    let planned = view.state.maintenance.get(&number);
+    let planned = planned.ok_or_else(|| Status::aborted("somebody has cancelled it already"))?;
+    Ok(shown(&view.state, number, planned))
+}
+
+pub(crate) async fn cancel(ctx: &Core, principal: Principal, number: u64) -> Result<(), Status> {
+    let command = CancelMaintenance { number, principal: principal.name };
+    propose_idempotent(&ctx.replicated, principal.key, Command::CancelMaintenance(command))
+        .await
+        .map(drop)
+}
+
+fn shown(state: &State, number: u64, planned: &Maintenance) -> v1::Maintenance {
+    let (node, label) = match &planned.whom {
+        Whom::Node(name) => (name.to_string(), String::new()),
+        label @ Whom::Label(..) => (String::new(), label.to_string()),
+    };
+    let word = match planned.closed {
+        None => "planned",
+        Some(_) if state.clock.wall < planned.from => "draining",
+        Some(_) => "away",
+    };
+    v1::Maintenance {
+        number,
+        node,
+        label,
+        from_ms: planned.from.0,
+        until_ms: planned.until.0,
+        lead_ms: planned.lead.0,
+        reason: planned.reason.clone(),
+        principal: planned.principal.clone(),
+        closed: planned.closed.iter().flatten().map(ToString::to_string).collect(),
+        state: word.to_owned(),
+        every_ms: planned.every.map_or(0, |every| every.0),
+    }
+}

@@ -1,0 +1,206 @@
+//! The node RPCs of the `Fleet` service.
+
+mod cache;
+mod diagnostics;
+pub(super) mod maintenance;
+pub(super) mod upgrades;
+pub(super) mod view;
+
+use runyard_proto::v1::{
+    CheckNodeRequest, CheckNodeResponse, GetNodeRequest, LabelNodeRequest, ListNodesRequest,
+    ListNodesResponse, Node, NodeCacheRequest, NodeCacheResponse, RemoveNodeRequest,
+    RemoveNodeResponse, SetEligibilityRequest, StopOrphanRequest, TaintNodeRequest,
+};
+use runyard_state::entity::{self, Eligibility, Grants};
+use runyard_state::{
+    Command, DrainNode, LabelNode, RemoveNode, SetEligibility, State, StopOrphan, TaintNode,
+};
+use runyard_types::{DurationMs, NodeName, WorkerKey};
+use tonic::{Request, Status};
+
+use super::names;
+use crate::auth::authentication::{self, Principal};
+use crate::context::Core;
+use crate::grpc_status::status;
+use crate::proposals::{already_applied, propose_idempotent};
+
+pub(super) fn node_name(text: &str) -> Result<NodeName, Status> {
+    NodeName::new(text).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+pub(super) fn no_node(name: &NodeName) -> Status {
+    Status::not_found(format!("there is no node `{name}`; `runyard nodes ls` lists them"))
+}
+
+/// A node as somebody sees it who may not read all projects: that it works for others, and not on what.
+fn seen(ctx: &Core, state: &State, node: &entity::Node, grants: &Grants) -> Node {
+    let mut shown = view::node(ctx, state, node);
+    let is_seen = |key: &WorkerKey| grants.role_in(Some(&key.attempt.task.project)).is_some();
+    let workers = node.workers.iter().filter(|key| is_seen(key));
+    shown.workers = workers.map(view::worker_name).collect();
+    shown.awaited.retain(|awaited| shown.workers.contains(&awaited.key));
+    shown.wedged.retain(|wedged| shown.workers.contains(&wedged.key));
+    if grants.everywhere.is_none() {
+        shown.orphans.clear();
+        shown.health = view::health(node, "", &shown.wedged);
+    }
+    for device in &mut shown.devices {
+        if node.used.devices.get(&device.uuid).is_some_and(|key| !is_seen(key)) {
+            "another project".clone_into(&mut device.held_by);
+        }
+    }
+    shown
+}
+
+/// Lists the nodes, without the work of projects that the caller may not read.
+pub(super) async fn list(
+    ctx: &Core,
+    request: Request<ListNodesRequest>,
+) -> Result<ListNodesResponse, Status> {
+    let grants = authentication::user(&ctx.replicated, &request)?.grants;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let state = &view.state;
+    let items = state.nodes.values().map(|node| seen(ctx, state, node, &grants)).collect();
+    Ok(ListNodesResponse { index: view.index, items })
+}
+
+/// Returns one node, without the work of projects that the caller may not read.
+pub(super) async fn get(ctx: &Core, request: Request<GetNodeRequest>) -> Result<Node, Status> {
+    let grants = authentication::user(&ctx.replicated, &request)?.grants;
+    let name = node_name(&request.get_ref().name)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    Ok(seen(ctx, &view.state, node, &grants))
+}
+
+/// Opens, cordons or drains a node.
+pub(super) async fn set_eligibility(
+    ctx: &Core,
+    request: Request<SetEligibilityRequest>,
+) -> Result<Node, Status> {
+    let principal = authentication::user(&ctx.replicated, &request)?;
+    let request = request.into_inner();
+    let name = node_name(&request.name)?;
+    let eligibility = match request.eligibility.as_str() {
+        "open" => Eligibility::Open,
+        "cordoned" => Eligibility::Cordoned,
+        "draining" => Eligibility::Draining,
+        other => {
+            return Err(Status::invalid_argument(format!(
+                "`{other}` is no eligibility; say open, cordoned or draining"
+            )));
+        }
+    };
+    let (node, key) = (name.clone(), principal.key);
+    let (reason, principal) = (request.reason, principal.name);
+    let patience = request.patience_ms.map(DurationMs);
+    let command = match eligibility {
+        Eligibility::Draining => {
+            Command::DrainNode(DrainNode { node, patience, reason, principal })
+        }
+        Eligibility::Open | Eligibility::Cordoned => {
+            Command::SetEligibility(SetEligibility { node, eligibility, reason, principal })
+        }
+    };
+    propose_idempotent(&ctx.replicated, key, command).await?;
+    let view = ctx.replicated.local_view();
+    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    Ok(view::node(ctx, &view.state, node))
+}
+
+/// Adds and removes taints of a node.
+pub(super) async fn taint(ctx: &Core, request: Request<TaintNodeRequest>) -> Result<Node, Status> {
+    let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
+    let TaintNodeRequest { name, add, remove } = request.into_inner();
+    let name = node_name(&name)?;
+    let (add, remove) = (names::taints(&add)?, remove.into_iter().collect());
+    let command = TaintNode { node: name.clone(), add, remove, principal };
+    propose_idempotent(&ctx.replicated, key, Command::TaintNode(command)).await?;
+    let view = ctx.replicated.local_view();
+    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    Ok(view::node(ctx, &view.state, node))
+}
+
+/// Adds and removes labels of a node.
+pub(super) async fn label(ctx: &Core, request: Request<LabelNodeRequest>) -> Result<Node, Status> {
+    let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
+    let LabelNodeRequest { name, add, remove } = request.into_inner();
+    let name = node_name(&name)?;
+    let (add, remove) = (names::labels(&add)?, remove.into_iter().collect());
+    let command = LabelNode { node: name.clone(), add, remove, principal };
+    propose_idempotent(&ctx.replicated, key, Command::LabelNode(command)).await?;
+    let view = ctx.replicated.local_view();
+    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    Ok(view::node(ctx, &view.state, node))
+}
+
+/// Removes a node from the cluster.
+pub(super) async fn remove(
+    ctx: &Core,
+    request: Request<RemoveNodeRequest>,
+) -> Result<RemoveNodeResponse, Status> {
+    let principal = authentication::user(&ctx.replicated, &request)?;
+    let request = request.into_inner();
+    let node = node_name(&request.name)?;
+    let command =
+        RemoveNode { node: node.clone(), force: request.force, principal: principal.name };
+    propose_idempotent(&ctx.replicated, principal.key, Command::RemoveNode(command)).await?;
+    ctx.live.forget(&node);
+    Ok(RemoveNodeResponse {})
+}
+
+/// Stops a worker that runs on a node but is unknown to the state.
+pub(super) async fn stop_orphan(
+    ctx: &Core,
+    request: Request<StopOrphanRequest>,
+) -> Result<Node, Status> {
+    let principal = authentication::user(&ctx.replicated, &request)?;
+    let request = request.into_inner();
+    let name = node_name(&request.node)?;
+    if !already_applied(&ctx.replicated, principal.key).await? {
+        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+        let listed = node.orphans.keys().find(|key| view::worker_name(key) == request.worker);
+        let worker = listed.cloned().ok_or_else(|| {
+            Status::not_found(format!(
+                "node `{name}` has no orphan `{}`; `runyard nodes get {name}` lists them",
+                request.worker
+            ))
+        })?;
+        let (node, reason) = (name.clone(), request.reason);
+        let command = StopOrphan { node, worker, reason, principal: principal.name };
+        propose_idempotent(&ctx.replicated, principal.key, Command::StopOrphan(command)).await?;
+    }
+    let view = ctx.replicated.local_view();
+    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    Ok(view::node(ctx, &view.state, node))
+}
+
+/// Has a node's agent run its host checks.
+pub(super) async fn check(
+    ctx: &Core,
+    request: Request<CheckNodeRequest>,
+) -> Result<CheckNodeResponse, Status> {
+    authentication::user(&ctx.replicated, &request)?;
+    let name = node_name(&request.get_ref().name)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    if !view.state.nodes.contains_key(&name) {
+        return Err(no_node(&name));
+    }
+    let items = diagnostics::ask(ctx, &name).await?;
+    Ok(CheckNodeResponse { items })
+}
+
+/// Lists or prunes a node's cache.
+pub(super) async fn cache(
+    ctx: &Core,
+    request: Request<NodeCacheRequest>,
+) -> Result<NodeCacheResponse, Status> {
+    let request = request.into_inner();
+    let name = node_name(&request.name)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    if !view.state.nodes.contains_key(&name) {
+        return Err(no_node(&name));
+    }
+    cache::ask(ctx, &name, request.prune).await
+}

@@ -1,0 +1,185 @@
+//! Another program for the agents, as an operator wants it.
+
+use std::collections::BTreeMap;
+
+use runyard_proto::PROGRAMS_PROJECT;
+use runyard_proto::v1::{
+    AgentProgram, NodeUpgrade, NodesUpgrade, SteerUpgradeRequest, UpgradeNodesRequest,
+};
+use runyard_state::entity::{Node, Program};
+use runyard_state::{BeginUpgrade, Command, State, SteerUpgrade, UpgradeWish};
+use runyard_types::{Digest, DurationMs, NodeName, ProjectName};
+use tonic::Status;
+
+use super::{no_node, node_name};
+use crate::auth::authentication::Principal;
+use crate::context::Core;
+use crate::grpc_status::status;
+use crate::proposals::propose_idempotent;
+
+/// Of the nodes that are upgraded, so many go at one time unless somebody says otherwise.
+const PERCENT: u32 = 10;
+/// How long a node is to be well before the next ones are asked, unless somebody says otherwise.
+const SETTLE_MS: u64 = 30_000;
+/// How long a new program may take to be where the old one was, unless somebody says otherwise.
+const DEFAULT_TIMEOUT_MS: u64 = 60_000;
+/// No time that is said may be longer.
+const WAIT_MS_MAX: u64 = 7 * 86_400_000;
+
+pub(crate) async fn begin(
+    ctx: &Core,
+    principal: Principal,
+    request: UpgradeNodesRequest,
+) -> Result<NodesUpgrade, Status> {
+    let version = request.version.trim();
+    if version.is_empty() || version.len() > 100 {
+        return Err(Status::invalid_argument("name the version of the program in up to 100 bytes"));
+    }
+    let settle = DurationMs(request.settle_ms.unwrap_or(SETTLE_MS));
+    let within = DurationMs(request.within_ms.unwrap_or(DEFAULT_TIMEOUT_MS));
+    if settle.max(within).0 > WAIT_MS_MAX || within.0 < 1_000 {
+        return Err(Status::invalid_argument(
+            "a node can't be waited for over 7 days, and a program needs a second to start",
+        ));
+    }
+    let programs = programs(ctx, request.programs.clone()).await?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let nodes = select(&view.state, &request)?;
+    let batch = match (request.max_unavailable, request.max_unavailable_percent) {
+        (0, 0) => part(nodes.len(), PERCENT),
+        (0, percent) => part(nodes.len(), percent),
+        (count, _) => count,
+    };
+    let (key, version, principal) = (principal.key, version.to_owned(), principal.name);
+    let command = BeginUpgrade { version, programs, nodes, batch, settle, within, principal };
+    propose_idempotent(&ctx.replicated, key, Command::BeginUpgrade(command)).await?;
+    ctx.live.notify();
+    get(ctx).await
+}
+
+/// So many percent of the nodes, rounded down; one at least.
+fn part(nodes: usize, percent: u32) -> u32 {
+    let nodes = u64::try_from(nodes).unwrap_or(u64::MAX);
+    let part = nodes.saturating_mul(u64::from(percent.min(100))) / 100;
+    u32::try_from(part).unwrap_or(u32::MAX).max(1)
+}
+
+/// The programs, each of which is in the store as one file.
+async fn programs(
+    ctx: &Core,
+    given: Vec<AgentProgram>,
+) -> Result<BTreeMap<String, Program>, Status> {
+    let store = ctx.store.clone();
+    let project = ProjectName::new(PROGRAMS_PROJECT).expect("the name is one");
+    let look = move || {
+        let mut programs = BTreeMap::new();
+        for AgentProgram { platform, root, bytes } in given {
+            let is_name = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
+            if platform.is_empty() || platform.len() > 63 || !platform.bytes().all(is_name) {
+                return Err(Status::invalid_argument(format!(
+                    "`{}` is no platform; say linux-x86_64 or linux-aarch64",
+                    platform.escape_default()
+                )));
+            }
+            let root = Digest::parse(&root).map_err(|e| Status::invalid_argument(e.to_string()))?;
+            let tree = store.tree(&project, root).map_err(|error| {
+                Status::failed_precondition(format!(
+                    "the program for {platform} is not in the store: {error}; send it again"
+                ))
+            })?;
+            if tree.files.len() != 1 || !store.has_tree(&project, root).unwrap_or(false) {
+                return Err(Status::failed_precondition(format!(
+                    "the program for {platform} is not whole in the store, or not one file; send it again"
+                )));
+            }
+            programs.insert(platform, Program { root, bytes });
+        }
+        Ok(programs)
+    };
+    tokio::task::spawn_blocking(look)
+        .await
+        .map_err(|_| Status::internal("looking for the programs was cut off"))?
+}
+
+/// The nodes that are meant.
+fn select(state: &State, request: &UpgradeNodesRequest) -> Result<Vec<NodeName>, Status> {
+    let named = request.nodes.iter().map(|name| {
+        let name = node_name(name)?;
+        state.nodes.get(&name).ok_or_else(|| no_node(&name))
+    });
+    let all = match request.nodes.is_empty() {
+        true => state.nodes.values().collect::<Vec<_>>(),
+        false => named.collect::<Result<_, Status>>()?,
+    };
+    let has_labels =
+        |node: &Node| request.labels.iter().all(|(name, value)| node.label(name) == Some(value));
+    let meant = all.into_iter().filter(|node| has_labels(node)).map(|node| node.name.clone());
+    let meant: Vec<NodeName> = meant.collect();
+    match meant.is_empty() {
+        true => Err(Status::failed_precondition(
+            "no node is meant by that; `runyard nodes ls -o wide` lists them with their labels",
+        )),
+        false => Ok(meant),
+    }
+}
+
+pub(crate) async fn steer(
+    ctx: &Core,
+    principal: Principal,
+    request: SteerUpgradeRequest,
+) -> Result<NodesUpgrade, Status> {
+    let to = match request.to.as_str() {
+        "pause" => UpgradeWish::Pause,
+        "resume" => UpgradeWish::Resume,
+        "cancel" => UpgradeWish::Cancel,
+        other => {
+            return Err(Status::invalid_argument(format!(
+                "`{other}` can't be done with an upgrade; say pause, resume or cancel"
+            )));
+        }
+    };
+    let command = SteerUpgrade { to, reason: request.reason, principal: principal.name };
+    propose_idempotent(&ctx.replicated, principal.key, Command::SteerUpgrade(command)).await?;
+    ctx.live.notify();
+    get(ctx).await
+}
+
+pub(crate) async fn get(ctx: &Core) -> Result<NodesUpgrade, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let state = &view.state;
+    let upgrade = state.upgrade.as_deref().ok_or_else(|| {
+        Status::not_found("no upgrade of nodes was begun yet; `runyard nodes upgrade` begins one")
+    })?;
+    let version = |name| state.nodes.get(name).map(|node| node.version.clone());
+    let items = upgrade.nodes.iter().map(|(name, node)| NodeUpgrade {
+        name: name.to_string(),
+        state: node.as_str().to_owned(),
+        reason: node.reason().to_owned(),
+        version: version(name).unwrap_or_default(),
+    });
+    Ok(NodesUpgrade {
+        version: upgrade.version.clone(),
+        state: upgrade.state.as_str().to_owned(),
+        reason: upgrade.reason.clone(),
+        principal: upgrade.principal.clone(),
+        begun_ms: upgrade.begun_at.0,
+        max_unavailable: upgrade.batch,
+        settle_ms: upgrade.settle.0,
+        within_ms: upgrade.within.0,
+        items: items.collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_of_the_nodes_is_one_at_least_and_never_more_than_was_said() {
+        for (nodes, percent, wanted) in
+            [(3, 10, 1), (0, 10, 1), (19, 10, 1), (20, 10, 2), (7, 999, 7)]
+        {
+            assert_eq!(part(nodes, percent), wanted, "{percent} % of {nodes}");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! What projects may hold at one time, and what they hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_proto::v1::{ListQuotasResponse, Quota, SetQuotaRequest};
+use runyard_state::entity::{self, Grants};
+use runyard_state::{Command, SetQuota, State};
+use runyard_types::{ByteSize, ProjectName};
+use tonic::Status;
+
+use super::names;
+use crate::auth::authentication::Principal;
+use crate::context::Core;
+use crate::grpc_status::status;
+use crate::proposals::propose_idempotent;
+
+/// `gpus_held`: by all projects.
+fn shown(
+    ctx: &Core,
+    state: &State,
+    gpus_held: &BTreeMap<&ProjectName, u32>,
+    project: &ProjectName,
+) -> Quota {
+    let quota = state.quotas.get(project).copied().unwrap_or_default();
+    let entity::Quota { runs, tasks, stored, gpus } = quota;
+    let (runs_used, tasks_used) = state.held_by(project);
+    Quota {
+        name: project.to_string(),
+        runs,
+        tasks,
+        runs_used,
+        tasks_used,
+        stored_bytes: stored.map(ByteSize::get),
+        stored_bytes_used: ctx.store.stored_bytes(project),
+        gpus,
+        gpus_used: gpus_held.get(project).copied().unwrap_or(0),
+        is_new: false,
+    }
+}
+
+/// Those of the projects that the caller may read, and that have a quota or hold something.
+pub(super) async fn list(ctx: &Core, grants: &Grants) -> Result<ListQuotasResponse, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let held = view.state.holders();
+    let all: BTreeSet<&ProjectName> = view.state.quotas.keys().chain(held).collect();
+    let seen = all.into_iter().filter(|project| grants.role_in(Some(project)).is_some());
+    let gpus_held = view.state.gpus_held();
+    let items = seen.map(|project| shown(ctx, &view.state, &gpus_held, project)).collect();
+    Ok(ListQuotasResponse { index: view.index, items })
+}
+
+pub(super) async fn set(
+    ctx: &Core,
+    principal: Principal,
+    request: SetQuotaRequest,
+) -> Result<Quota, Status> {
+    if request.name.is_empty() {
+        return Err(Status::invalid_argument("say of which project the quota is"));
+    }
+    let project = names::project(&request.name)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let before = view.state.quotas.get(&project).copied().unwrap_or_default();
+    let quota = entity::Quota {
+        runs: if request.unlimited_runs { None } else { request.runs.or(before.runs) },
+        tasks: if request.unlimited_tasks { None } else { request.tasks.or(before.tasks) },
+        stored: match request.unlimited_stored {
+            true => None,
+            false => request.stored_bytes.map(ByteSize).or(before.stored),
+        },
+        gpus: if request.unlimited_gpus { None } else { request.gpus.or(before.gpus) },
+    };
+    let command = SetQuota { project: project.clone(), quota, principal: principal.name };
+    propose_idempotent(&ctx.replicated, principal.key, Command::SetQuota(command)).await?;
+    let view = ctx.replicated.local_view();
+    // Quotas may be set before anybody comes; so it is told, and not refused.
+    let is_new = !view.state.knows_project(&project) && ctx.store.chunk_count(&project) == 0;
+    Ok(Quota { is_new, ..shown(ctx, &view.state, &view.state.gpus_held(), &project) })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_proto::v1::fleet_server::Fleet as _;
+    use runyard_state::{STATE_VERSION, SetVersion};
+
+    use super::*;
+    use crate::api::fleet::FleetService;
+    use crate::testing::Stage;
+
+    #[tokio::test]
+    async fn a_quota_may_come_before_its_project_and_is_told_to_perhaps_be_a_slip() {
+        let stage = Stage::new().await;
+        let principal = "ada".to_owned();
+        stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
+        let service = FleetService::new(stage.ctx.clone());
+        let set = async |name: &str| {
+            let request =
+                SetQuotaRequest { name: name.into(), runs: Some(3), ..Default::default() };
+            service.set_quota(stage.request(request)).await.expect("set").into_inner()
+        };
+        let slip = set("visoin").await;
+        assert!(slip.is_new && slip.runs == Some(3), "{slip:?}");
+        assert!(set("visoin").await.is_new, "a quota is nothing that it has");
+        assert!(!set("default").await.is_new);
+        let vision = "vision".parse().expect("a name");
+        stage.ctx.store.put_blob(&vision, "code").expect("written");
+        assert!(!set("vision").await.is_new);
+    }
+}

@@ -1,0 +1,36 @@
+//! What is said of an exclusive stage of which something may live that nobody can ask.
+
+use runyard_leader::liveness::replaceable_at;
+use runyard_leader::node_timeouts::NodeTimeouts;
+use runyard_state::State;
+use runyard_state::entity::{Task, WorkerPhase};
+use runyard_support::instant;
+use runyard_types::{AttemptKey, TimestampMs, WorkerKey};
+
+/// Where its attempt is and when another may begin, if its node is not heard and that is still waited for.
+pub(crate) fn unheard(state: &State, timeouts: NodeTimeouts, task: &Task) -> Option<String> {
+    let lease = state.lease_of(&task.key)?;
+    let attempt = task.attempts.last().filter(|attempt| !attempt.lease_over)?;
+    let node = state.nodes.get(&attempt.workers.first()?.node)?;
+    let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
+    let (since, until) = replaceable_at(state, timeouts, node, &WorkerKey { attempt, rank: 0 })?;
+    Some(format!(
+        "it is on {}, which is {} since {}; the stage is exclusive: it stops by itself within its lease of {lease}, and another attempt may begin at {} unless the node returns before",
+        node.name,
+        node.liveness.as_str(),
+        instant(TimestampMs(since)),
+        instant(TimestampMs(until)),
+    ))
+}
+
+/// Which earlier attempt keeps the next one from beginning, though it has ended.
+pub(crate) fn held_up(state: &State, task: &Task) -> Option<String> {
+    let lease = state.lease_of(&task.key)?;
+    let attempt = state.holding(task)?;
+    let worker = attempt.workers.iter().find(|worker| worker.phase != WorkerPhase::Released)?;
+    let why = worker.wedged.as_ref().map(|wedged| format!(": {wedged}")).unwrap_or_default();
+    Some(format!(
+        "something of its attempt {} may live on {}{why}; the stage is exclusive, so another begins when that is gone, or when the node is lost and the lease of {lease} is over",
+        attempt.number, worker.node
+    ))
+}

@@ -1,0 +1,79 @@
+//! Pages of a project's runs, whether the state has them or let them go.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_history::run_summary;
+use runyard_proto::v1::{ListRunsRequest, ListRunsResponse, Run};
+use runyard_replication::View;
+use runyard_types::{ProjectName, Uid};
+use tonic::Status;
+
+use crate::context::Core;
+
+/// Runs in one page of a list.
+const PAGE: usize = 1_000;
+
+/// By what runs are ordered: when they were created, and their uid.
+type Order = (u64, Uid);
+
+/// The newest first.
+pub(super) async fn page(
+    ctx: &Core,
+    view: &View,
+    project: ProjectName,
+    request: &ListRunsRequest,
+) -> Result<ListRunsResponse, Status> {
+    let behind = match request.page_token.as_str() {
+        "" => None,
+        token => Some(order(token).ok_or_else(|| {
+            Status::invalid_argument(format!(
+                "`{token}` is no page of a list; begin the list again"
+            ))
+        })?),
+    };
+    let limit = if request.limit == 0 { PAGE } else { (request.limit as usize).min(PAGE) };
+    let mut found: BTreeMap<Reverse<Order>, Run> = BTreeMap::new();
+    if request.all
+        && let Some(archive) = view.state.archives.get(&project)
+    {
+        let (model, own) = (Arc::clone(&ctx.read_model), project.clone());
+        // It may still have those that were deleted last.
+        let count = limit + 1 + archive.deleted.map_or(0, |deleted| deleted.runs as usize);
+        let rows = tokio::task::spawn_blocking(move || model.archived_runs(&own, behind, count));
+        let rows = rows.await.map_err(|_| Status::internal("the list was cut off"))?;
+        let rows = rows.map_err(|error| {
+            Status::unavailable(format!("archived runs are found by the read model: {error}"))
+        })?;
+        let shown = rows.iter().filter_map(|row| {
+            let is_deleted = view.state.is_deleted(&project, &row.name.parse().ok()?);
+            let order = Reverse((row.created_ms, Uid::parse(&row.uid)?));
+            (!is_deleted).then_some((order, row.summary()?))
+        });
+        found.extend(shown);
+    }
+    let mut live: Vec<_> = view
+        .state
+        .runs
+        .iter()
+        .filter(|((own, _), run)| *own == project && (request.all || !run.state.is_final()))
+        .map(|(_, run)| ((run.created_at.0, run.uid), run))
+        .filter(|(order, _)| behind.is_none_or(|behind| *order < behind))
+        .collect();
+    live.sort_by_key(|(order, _)| Reverse(*order));
+    // One that was archived since the view was taken is here once all the same.
+    let shown = live.into_iter().take(limit + 1);
+    found.extend(
+        shown.map(|(order, run)| (Reverse(order), run_summary::run_summary(&view.state, run))),
+    );
+    let last = found.keys().nth(limit - 1).filter(|_| found.len() > limit);
+    let next_page_token = last.map_or_else(String::new, |Reverse((ms, uid))| format!("{ms}.{uid}"));
+    let items = found.into_values().take(limit).collect();
+    Ok(ListRunsResponse { index: view.index, items, next_page_token })
+}
+
+fn order(token: &str) -> Option<Order> {
+    let (ms, uid) = token.split_once('.')?;
+    Some((ms.parse().ok()?, Uid::parse(uid)?))
+}

@@ -1,0 +1,295 @@
+//! Logs of runs, stages, tasks, attempts and workers.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use runyard_blobs::segment::newest_first;
+use runyard_proto::v1::{LogRecord, LogsRequest};
+use runyard_state::State;
+use runyard_state::entity::{Task, TaskState};
+use runyard_types::{AttemptKey, NodeName, ProjectName, WorkerKey};
+use tokio::sync::{mpsc, watch};
+use tonic::{Code, Status};
+
+use crate::agents::logs::agent_log::follow_agent;
+use crate::agents::logs::reader::{LogPlan, follow};
+use crate::api::names::{self, Target};
+use crate::context::Core;
+use crate::grpc_status;
+
+/// Logs that are read at the same time.
+const TOGETHER_MAX: usize = 64;
+/// How often workers that have begun are looked for while others are read.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Whether the request names something; said before the stream begins.
+pub(super) fn check(ctx: &Core, request: &LogsRequest) -> Result<(), Status> {
+    let project = names::project(&request.project)?;
+    let view = ctx.replicated.local_view();
+    match request.system {
+        true => nodes(&view.state, &project, request).map(drop),
+        false => names::target(&view.state, &project, &request.target).map(drop),
+    }
+}
+
+/// Sends the records of all workers meant, one worker after the other in the order in which they began; those
+/// that run at the same time at once, if the reader can tell them apart.
+pub(super) async fn serve(
+    ctx: Core,
+    request: LogsRequest,
+    send: mpsc::Sender<Result<LogRecord, Status>>,
+) {
+    let served = match request.system {
+        true => agents(&ctx, &request, &send).await,
+        false => run(&ctx, &request, &send).await,
+    };
+    if let Err(error) = served {
+        let _ = send.send(Err(error)).await;
+    }
+}
+
+async fn run(
+    ctx: &Core,
+    request: &LogsRequest,
+    send: &mpsc::Sender<Result<LogRecord, Status>>,
+) -> Result<(), Status> {
+    let project = names::project(&request.project)?;
+    let mut changes = ctx.replicated.watch();
+    let mut begun: BTreeSet<WorkerKey> = BTreeSet::new();
+    let mut reading = FuturesUnordered::new();
+    // A worker that had ended before it was read is being read: the next such one waits for its turn.
+    let mut past = false;
+    loop {
+        changes.mark_unchanged();
+        let view = ctx.replicated.local_view();
+        let target = names::target(&view.state, &project, &request.target)?;
+        let of_run = target.tasks(&view.state).iter().any(|task| task.key.run().is_some());
+        for worker in workers(&view.state, &target, request) {
+            let attempt = view.state.worker(&worker).map(|(attempt, _)| attempt);
+            let ended = attempt.is_none_or(|attempt| attempt.outcome.is_some());
+            // A server that a stage has started writes for as long as it serves: of its log, what is there.
+            let serves = attempt.is_some_and(|a| a.outcome.is_none() && a.stop.is_none());
+            let follow =
+                request.follow && !(of_run && serves && worker.attempt.task.run().is_none());
+            let turn = match request.together {
+                true => !(ended && past) && reading.len() < TOGETHER_MAX,
+                false => reading.is_empty(),
+            };
+            if turn && begun.insert(worker.clone()) {
+                past |= ended;
+                reading.push(read(ctx, request, (worker, ended, follow), send));
+            }
+        }
+        let open = target.tasks(&view.state).iter().any(|task| !task.state.is_final());
+        drop(view);
+        if reading.is_empty() && !(request.follow && open) {
+            return Ok(());
+        }
+        let more = request.together || reading.is_empty();
+        let pause = if reading.is_empty() { Duration::ZERO } else { POLL_INTERVAL };
+        tokio::select! {
+            // Cancel-safe: what is being read stays in the set; the others observe a value and a closed channel.
+            Some(read) = reading.next() => {
+                let (stays, ended) = read?;
+                if !stays {
+                    return Ok(());
+                }
+                past &= !ended;
+            }
+            known = next_look(&mut changes, pause), if more => if !known { return Ok(()) },
+            () = send.closed() => return Ok(()),
+        }
+    }
+}
+
+/// Waits until others may have begun; false when there is no state any more. Of the changes within a pause one
+/// look takes notice.
+async fn next_look(changes: &mut watch::Receiver<u64>, pause: Duration) -> bool {
+    let known = changes.changed().await.is_ok();
+    tokio::time::sleep(pause).await;
+    known
+}
+
+/// Sends one worker's records. Whether the reader is still there, and `ended` again.
+async fn read(
+    ctx: &Core,
+    request: &LogsRequest,
+    (worker, ended, follows): (WorkerKey, bool, bool),
+    send: &mpsc::Sender<Result<LogRecord, Status>>,
+) -> Result<(bool, bool), Status> {
+    let from = match request.tail_lines {
+        0 => request.from_offset,
+        lines => tail_offset(ctx, &worker, lines)?,
+    };
+    let plan = LogPlan { worker, from, since_ms: request.since_ms, follow: follows };
+    Ok((follow(&ctx.log_reader_context(), &plan, send).await?, ended))
+}
+
+/// Sends the logs of the agents themselves: one after the other, or all at once where they are followed.
+async fn agents(
+    ctx: &Core,
+    request: &LogsRequest,
+    send: &mpsc::Sender<Result<LogRecord, Status>>,
+) -> Result<(), Status> {
+    let project = names::project(&request.project)?;
+    let nodes = nodes(&ctx.replicated.local_view().state, &project, request)?;
+    let reader = ctx.log_reader_context();
+    let read = |node| follow_agent(&reader, node, request.since_ms, request.follow, send);
+    if request.follow {
+        return futures::future::try_join_all(nodes.iter().map(read)).await.map(drop);
+    }
+    // What one cannot tell does not hide what the next one can.
+    let mut failed = Ok(());
+    for node in &nodes {
+        match read(node).await {
+            Ok(true) => {}
+            Ok(false) => return Ok(()),
+            Err(error) => failed = failed.and(Err(error)),
+        }
+    }
+    failed
+}
+
+/// The node that is named, or those that have or had the workers that are meant.
+fn nodes(
+    state: &State,
+    project: &ProjectName,
+    request: &LogsRequest,
+) -> Result<Vec<NodeName>, Status> {
+    if let Ok(name) = NodeName::new(&request.target)
+        && state.nodes.contains_key(&name)
+    {
+        return Ok(vec![name]);
+    }
+    let target =
+        names::target(state, project, &request.target).map_err(|error| match error.code() {
+            Code::NotFound => Status::not_found(format!(
+                "there is no node or run `{}`; `runyard nodes ls` and `runyard ps -a` list them",
+                request.target
+            )),
+            _ => error,
+        })?;
+    let mut nodes: Vec<NodeName> = Vec::new();
+    for key in workers(state, &target, request) {
+        if let Some((_, worker)) = state.worker(&key)
+            && !nodes.contains(&worker.node)
+        {
+            nodes.push(worker.node.clone());
+        }
+    }
+    if nodes.is_empty() {
+        return Err(Status::failed_precondition(format!(
+            "nothing of {} has been on a node yet; `runyard why {0}` tells what it waits for",
+            request.target
+        )));
+    }
+    Ok(nodes)
+}
+
+/// The tasks whose logs are meant: of a deploy stage, the servers that it has started. Those that serve go on writing,
+/// and are asked for by the stage's name; of a run, only those that it has failed for.
+fn with_servers<'a>(state: &'a State, target: &Target<'a>, only_failed: bool) -> Vec<&'a Task> {
+    let mut all = Vec::new();
+    for task in target.tasks(state) {
+        let failed = matches!(task.state, TaskState::Failed | TaskState::Error);
+        if only_failed && !failed {
+            continue;
+        }
+        all.push(task);
+        let is_over = task.state.is_final() && !matches!(target, Target::Run(_));
+        if failed || is_over {
+            all.extend(state.replicas_of(task));
+        }
+    }
+    all
+}
+
+/// The workers that are meant and have begun, in the order in which they did.
+fn workers(state: &State, target: &Target<'_>, request: &LogsRequest) -> Vec<WorkerKey> {
+    let mut found = Vec::new();
+    for task in with_servers(state, target, request.failed) {
+        let Some(number) = attempt_number(task, target, request) else { continue };
+        let Some(attempt) = task.attempt(number) else { continue };
+        for rank in 0..attempt.workers.len() as u32 {
+            let meant = match (target, request.worker) {
+                (Target::Worker(_, _, only), _) => *only == rank,
+                (_, Some(only)) => only == rank,
+                _ => true,
+            };
+            if meant {
+                let key = AttemptKey { task: task.key.clone(), number };
+                found.push((attempt.placed_at, WorkerKey { attempt: key, rank }));
+            }
+        }
+    }
+    found.sort_by_key(|(at, _)| *at);
+    found.into_iter().map(|(_, key)| key).collect()
+}
+
+fn attempt_number(task: &Task, target: &Target<'_>, request: &LogsRequest) -> Option<u32> {
+    match target {
+        Target::Attempt(_, number) | Target::Worker(_, number, _) => Some(*number),
+        _ if request.attempt > 0 => Some(request.attempt),
+        _ => task.attempts.last().map(|attempt| attempt.number),
+    }
+}
+
+/// An offset with at least `lines` lines behind it among what is sealed; the reader cuts the rest.
+fn tail_offset(ctx: &Core, worker: &WorkerKey, lines: u64) -> Result<u64, Status> {
+    let view = ctx.replicated.local_view();
+    let Some((_, known)) = view.state.worker(worker) else { return Ok(0) };
+    let mut counted = 0;
+    for segment in newest_first(&ctx.store, &worker.attempt.task.project, known.log.manifest) {
+        let segment = segment.map_err(grpc_status::list)?;
+        counted += segment.lines;
+        if counted >= lines {
+            return Ok(segment.from);
+        }
+    }
+    Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{Command, Resolution, ResolveTasks};
+    use runyard_test_state::{Env, task};
+    use runyard_types::{Cause, Outcome};
+
+    use super::*;
+
+    #[test]
+    fn a_deploy_stage_has_the_logs_of_its_servers() {
+        let mut env = Env::new();
+        env.model();
+        env.node("n1", &[]);
+        env.submit(
+            "version: 1\nname: dl\nstages: { s: { deploy: { name: digits, model: digits@1, run: x } } }\n",
+        );
+        let items = vec![(task("dl-1/s"), Resolution::Begin { inputs: Vec::new() })];
+        env.ok(Command::ResolveTasks(ResolveTasks { items }));
+        env.deploy(0, Some("dl-1/s"));
+        let attempt = env.place("digits@1/replica[0]", &["n1"]);
+        let logs = |env: &Env, name: &str| {
+            let project = ProjectName::default_project();
+            let target = names::target(&env.state, &project, name).expect("it is there");
+            let found = workers(&env.state, &target, &LogsRequest::default());
+            found.iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        let server = ["digits@1/replica[0].1:0"];
+        assert_eq!(logs(&env, "digits@1"), server);
+        assert_eq!(logs(&env, "dl-1"), [""; 0], "it is told when its stage is over");
+        let outcome = Outcome::Ended { cause: Cause::Failure, reason: "exit status 4".into() };
+        env.finish(attempt, outcome, 0, Default::default());
+        env.ok(Command::ReportRevision(runyard_state::ReportRevision {
+            project: ProjectName::default_project(),
+            deployment: "digits".parse().expect("a name"),
+            revision: 1,
+            what: runyard_state::RevisionFate::Failed { reason: "it ended".into() },
+            requests: 0,
+            errors: 0,
+        }));
+        assert_eq!(logs(&env, "dl-1"), server);
+        assert_eq!(logs(&env, "dl-1/s"), server);
+    }
+}

@@ -1,0 +1,267 @@
+//! Runs: submission, lists, logs, events, reasons.
+
+pub(crate) mod event_view;
+mod events;
+mod exclusive;
+mod list;
+mod logs;
+mod metrics;
+mod param_usage;
+mod plan;
+mod resubmit;
+mod submit;
+mod view;
+mod why;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use runyard_proto::v1::runs_server::Runs;
+use runyard_proto::v1::{
+    CancelRequest, CancelResponse, DeleteRequest, DeleteResponse, Event, EventsRequest,
+    GetRunRequest, LineageRequest, LineageResponse, ListRunsRequest, ListRunsResponse, LogRecord,
+    LogsRequest, MetricsRequest, MetricsResponse, PlanResponse, RetryRequest, RetryResponse, Run,
+    SubmitRequest, SubmitResponse, WhyRequest, WhyResponse,
+};
+use runyard_replication::View;
+use runyard_state::{CancelRun, Command, DeleteRun, Reply, RetryRun};
+use runyard_transport::{Ticket, task};
+use runyard_types::{ProjectName, StageName};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::{Request, Response, Status};
+
+use super::models::lineage;
+use super::names;
+use crate::auth::{authentication, authorization};
+use crate::cluster::follower_reads::STALE;
+use crate::context::Core;
+use crate::grpc_status::status;
+use crate::proposals::{already_applied, propose_idempotent};
+
+/// The service.
+#[derive(Debug, Clone)]
+pub(crate) struct RunsService {
+    ctx: Core,
+}
+
+impl RunsService {
+    pub(crate) fn new(ctx: Core) -> Self {
+        Self { ctx }
+    }
+
+    /// A view that has the run which a call names, also where that is in the archive.
+    async fn view_of(&self, project: &str, run: &str) -> Result<(ProjectName, Arc<View>), Status> {
+        let named = names::project(project)?;
+        let ctx = self.ctx.with_archived(project, run).await?;
+        Ok((named, ctx.replicated.linearizable_view().await.map_err(status)?))
+    }
+}
+
+type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// Records of a log that may wait for their reader; then their source does.
+const RECORDS_WAITING_MAX: usize = 16;
+
+/// What a task sends, with its `place` until the reader has all of it: that waits here though the task has ended.
+fn answers<T: Send + 'static>(
+    sent: mpsc::Receiver<Result<T, Status>>,
+    place: Ticket<String>,
+) -> Answers<T> {
+    Box::pin(ReceiverStream::new(sent).map(move |answer| {
+        let _held = &place;
+        answer
+    }))
+}
+
+#[tonic::async_trait]
+impl Runs for RunsService {
+    type EventsStream = Answers<Event>;
+    type LogsStream = Answers<LogRecord>;
+
+    async fn submit(
+        &self,
+        request: Request<SubmitRequest>,
+    ) -> Result<Response<SubmitResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        submit::submit(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn plan(
+        &self,
+        request: Request<SubmitRequest>,
+    ) -> Result<Response<PlanResponse>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        plan::plan(&self.ctx, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get(&self, request: Request<GetRunRequest>) -> Result<Response<Run>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let (project, view) = self.view_of(&request.project, &request.run).await?;
+        let run = names::run(&view.state, &project, &request.run)?;
+        Ok(Response::new(view::run(&view.state, &self.ctx.live, run)))
+    }
+
+    async fn list(
+        &self,
+        request: Request<ListRunsRequest>,
+    ) -> Result<Response<ListRunsResponse>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let project = names::project(&request.project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        list::page(&self.ctx, &view, project, &request).await.map(Response::new)
+    }
+
+    async fn cancel(
+        &self,
+        request: Request<CancelRequest>,
+    ) -> Result<Response<CancelResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let (project, view) = self.view_of(&request.project, &request.run).await?;
+        let run = names::run(&view.state, &project, &request.run)?.name.clone();
+        let command = CancelRun { project, run, reason: request.reason, principal: principal.name };
+        let stopped = match propose_idempotent(
+            &self.ctx.replicated,
+            principal.key,
+            Command::CancelRun(command),
+        )
+        .await?
+        {
+            Reply::Tasks(tasks) => tasks.len() as u32,
+            _ => 0,
+        };
+        Ok(Response::new(CancelResponse { stopped }))
+    }
+
+    async fn retry(
+        &self,
+        request: Request<RetryRequest>,
+    ) -> Result<Response<RetryResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let (project, view) = self.view_of(&request.project, &request.run).await?;
+        let known = names::run(&view.state, &project, &request.run)?;
+        authorization::may_run(&view.state, &principal, &project, &known.pipeline)?;
+        let run = known.name.clone();
+        let stage = match request.stage.as_str() {
+            "" => None,
+            text => Some(
+                StageName::new(text)
+                    .map_err(|error| Status::invalid_argument(error.to_string()))?,
+            ),
+        };
+        let is_archived = self.ctx.replicated.local_view().state.is_archived(&project, &run);
+        if let Some(past) = view.state.run(&project, &run).filter(|_| is_archived) {
+            let past = Arc::clone(past);
+            let name = resubmit::resubmit(&self.ctx, principal, past, stage).await?;
+            return Ok(Response::new(RetryResponse { tasks: Vec::new(), run: name.to_string() }));
+        }
+        let name = run.to_string();
+        let command = RetryRun { project, run, stage, principal: principal.name };
+        let tasks = match propose_idempotent(
+            &self.ctx.replicated,
+            principal.key,
+            Command::RetryRun(command),
+        )
+        .await?
+        {
+            Reply::Tasks(tasks) => tasks.iter().map(ToString::to_string).collect(),
+            _ => Vec::new(),
+        };
+        Ok(Response::new(RetryResponse { tasks, run: name }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<DeleteRequest>,
+    ) -> Result<Response<DeleteResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        if already_applied(&self.ctx.replicated, principal.key).await? {
+            return Ok(Response::new(DeleteResponse {}));
+        }
+        let request = request.into_inner();
+        let (project, view) = self.view_of(&request.project, &request.run).await?;
+        let known = names::run(&view.state, &project, &request.run)?;
+        let (run, created_at) = (known.name.clone(), known.created_at);
+        let command = DeleteRun { project, run, created_at, principal: principal.name };
+        propose_idempotent(&self.ctx.replicated, principal.key, Command::DeleteRun(command))
+            .await?;
+        Ok(Response::new(DeleteResponse {}))
+    }
+
+    async fn why(&self, request: Request<WhyRequest>) -> Result<Response<WhyResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
+        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        why::why(&view.state, self.ctx.live.timeouts(), &principal.grants, &request)
+            .map(Response::new)
+    }
+
+    async fn lineage(
+        &self,
+        request: Request<LineageRequest>,
+    ) -> Result<Response<LineageResponse>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let LineageRequest { project, model, selector, .. } = &request;
+        let ctx = self.ctx.with_model_origin(project, model, selector).await?;
+        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        // It reads the archive.
+        let told =
+            tokio::task::spawn_blocking(move || lineage::lineage(&ctx, &view.state, &request));
+        told.await.map_err(|_| Status::internal("the lineage was cut off"))?.map(Response::new)
+    }
+
+    async fn events(
+        &self,
+        request: Request<EventsRequest>,
+    ) -> Result<Response<Self::EventsStream>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let place = self.ctx.admission.open_stream(&principal.name)?;
+        let (send, receive) = mpsc::channel(256);
+        self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        drop(task::spawn(
+            "events",
+            events::events(self.ctx.clone(), principal.token, request.into_inner(), send),
+        ));
+        Ok(Response::new(answers(receive, place)))
+    }
+
+    async fn logs(
+        &self,
+        request: Request<LogsRequest>,
+    ) -> Result<Response<Self::LogsStream>, Status> {
+        let place = self
+            .ctx
+            .admission
+            .open_stream(&authentication::user(&self.ctx.replicated, &request)?.name)?;
+        // Whoever takes what is there does not wait for what is to come.
+        let is_old = request.metadata().contains_key(STALE.as_str());
+        let request = request.into_inner();
+        let request = LogsRequest { follow: request.follow && !is_old, ..request };
+        let ctx = match request.system {
+            true => self.ctx.clone(),
+            false => self.ctx.with_archived(&request.project, &request.target).await?,
+        };
+        ctx.replicated.linearizable_view().await.map_err(status)?;
+        let (send, receive) = mpsc::channel(RECORDS_WAITING_MAX);
+        logs::check(&ctx, &request)?;
+        drop(task::spawn("logs", logs::serve(ctx, request, send)));
+        Ok(Response::new(answers(receive, place)))
+    }
+
+    async fn metrics(
+        &self,
+        request: Request<MetricsRequest>,
+    ) -> Result<Response<MetricsResponse>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
+        metrics::metrics(&ctx, request).await.map(Response::new)
+    }
+}

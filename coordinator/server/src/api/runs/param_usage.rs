@@ -1,0 +1,117 @@
+//! Which stages read a parameter in their own code.
+//!
+//! A parameter that some stage names in the pipeline file belongs to the stages that name it. A script may read
+//! one too, and what it reads must be given to it, and count for its results.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_blobs::LocalStore;
+use runyard_blobs::tree::ChunkSource as _;
+use runyard_leader::{content_key, stage_spec};
+use runyard_pipeline::{Pipeline, param_variable};
+use runyard_proto::v1::CodeFile;
+use runyard_types::{Digest, Name, ProjectName, StageName};
+
+/// Stages by the parameters that their code reads.
+pub(crate) type Readers = BTreeMap<Name, BTreeSet<StageName>>;
+
+/// How the variables of parameters begin.
+const PREFIX: &str = "RUNYARD_PARAM_";
+/// A file of more chunks is no script.
+const CHUNKS_MAX: usize = 4;
+
+/// Looks for the parameters that some stages name and others don't; only of these it matters. What of the code is
+/// not in the store, as before a plan, is not looked at.
+pub(crate) fn param_usage(
+    store: &LocalStore,
+    project: &ProjectName,
+    files: &[CodeFile],
+    pipeline: &Pipeline,
+) -> Readers {
+    let mut doubtful = Vec::new();
+    for name in pipeline.params.keys() {
+        let (by_name, others): (Vec<_>, Vec<_>) =
+            pipeline.stages.iter().partition(|stage| stage_spec::mentions(stage, name));
+        if !by_name.is_empty() && !others.is_empty() {
+            doubtful.push((name, param_variable(name), others));
+        }
+    }
+    let mut found = Readers::new();
+    if doubtful.is_empty() {
+        return found;
+    }
+    let counts: BTreeMap<&StageName, _> = pipeline
+        .stages
+        .iter()
+        .map(|stage| (&stage.name, content_key::code_files_of(files, stage)))
+        .collect();
+    for file in files {
+        let Some(text) = text(store, project, file) else { continue };
+        for (name, variable, others) in &doubtful {
+            // A name that the script puts together itself may be any.
+            if stage_spec::names(&text, variable) || stage_spec::names(&text, PREFIX) {
+                let readers = others.iter().filter(|s| counts[&s.name].contains_key(&file.path));
+                found.entry((*name).clone()).or_default().extend(readers.map(|s| s.name.clone()));
+            }
+        }
+    }
+    found
+}
+
+/// The file's text, if it names any parameter.
+fn text(store: &LocalStore, project: &ProjectName, file: &CodeFile) -> Option<String> {
+    if file.chunks.len() > CHUNKS_MAX {
+        return None;
+    }
+    let source = store.source(project);
+    let mut bytes = Vec::new();
+    for chunk in &file.chunks {
+        bytes.extend_from_slice(&source.chunk(&Digest::parse(chunk).ok()?).ok()?);
+    }
+    let text = String::from_utf8(bytes).ok()?;
+    text.contains(PREFIX).then_some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_parameter_that_a_script_reads_belongs_to_its_stage_too() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = LocalStore::open(dir.path()).expect("a store");
+        let project = ProjectName::default_project();
+        let file = |path: &str, text: &str| CodeFile {
+            path: path.to_owned(),
+            executable: false,
+            chunks: vec![store.put_blob(&project, text.to_owned()).expect("kept").to_string()],
+        };
+        let parse = |pipeline: &str| {
+            runyard_pipeline::parse("runyard.yaml", pipeline).expect("it is right").pipeline
+        };
+        let pipeline = parse(
+            "version: 1\nname: t\nparams: { lr: 0.1, seed: 1 }\nstages:\n  a: { run: 'python a.py $RUNYARD_PARAM_LR $RUNYARD_PARAM_SEED' }\n  b: { run: python b.py, code: [b.py] }\n  c: { run: python c.py, code: [c.py] }\n  d: { run: python d.py, code: [d.py] }\n",
+        );
+        let files = [
+            file("b.py", "os.environ['RUNYARD_PARAM_LR']"),
+            file("c.py", "os.environ['RUNYARD_PARAM_' + name.upper()]"),
+            file("d.py", "print('RUNYARD_PARAM_LR_MAX')"),
+            CodeFile { path: "e.py".into(), chunks: vec!["00".into()], ..CodeFile::default() },
+        ];
+        let found = param_usage(&store, &project, &files, &pipeline);
+        let of = |name: &str| {
+            let stages = found.get(&Name::new(name).expect("a name")).into_iter().flatten();
+            stages.map(|stage| stage.as_str()).collect::<Vec<_>>()
+        };
+        assert_eq!((of("lr"), of("seed")), (vec!["b", "c"], vec!["c"]));
+
+        let nobody = parse(
+            "version: 1\nname: t\nparams: { lr: 0.1 }\nstages: { b: { run: python b.py } }\n",
+        );
+        assert_eq!(
+            param_usage(&store, &project, &files, &nobody),
+            Readers::new(),
+            "all get it anyway"
+        );
+    }
+}

@@ -1,0 +1,109 @@
+//! What a submission would do.
+
+pub(super) mod predict;
+
+use runyard_leader::scheduling::demands::lasts_ms;
+use runyard_leader::scheduling::placement::{cluster, emptied};
+use runyard_leader::stage_spec;
+use runyard_pipeline::{Input, Source};
+use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
+use runyard_scheduler::{Demand, Limits, schedule};
+use tonic::Status;
+
+use self::predict::predict;
+use super::submit::{self, Bytes};
+use crate::context::Core;
+use crate::grpc_status::status;
+
+pub(super) async fn plan(ctx: &Core, request: SubmitRequest) -> Result<PlanResponse, Status> {
+    ctx.replicated.linearizable_view().await.map_err(status)?;
+    let ctx = ctx.clone();
+    tokio::task::spawn_blocking(move || answer(&ctx, &request))
+        .await
+        .map_err(|_| Status::internal("planning was cut off"))?
+}
+
+fn answer(ctx: &Core, request: &SubmitRequest) -> Result<PlanResponse, Status> {
+    let mut checked = submit::check(ctx, request, Bytes::Known)?;
+    let view = ctx.replicated.local_view();
+    let foreseen = predict(ctx, &view.state, view.index, &checked, request)?;
+    checked.warnings.extend(foreseen.warnings);
+    checked.warnings.extend(submit::missing(ctx, &checked, request)?);
+    // Where a stage would go on a cluster that is as now, but empty.
+    let nodes = emptied(cluster(&view.state));
+    let number = u64::MAX;
+    let name = runyard_types::RunName { pipeline: checked.pipeline.name.clone(), number };
+    let stages = checked
+        .pipeline
+        .stages
+        .iter()
+        .map(|stage| {
+            let tasks =
+                runyard_pipeline::expand_matrix(stage).map_or(0, |points| points.len() as u32);
+            let mut planned = PlannedStage {
+                stage: stage.name.to_string(),
+                needs: stage.needs.iter().map(ToString::to_string).collect(),
+                tasks,
+                ..Default::default()
+            };
+            if stage_spec::runs_on_coordinator(stage) {
+                planned.placement = "carried out by the coordinator".to_owned();
+            }
+            if let Some(stage) = foreseen.stages.get(&stage.name) {
+                planned.cached = stage.cached;
+                planned.reason.clone_from(&stage.reason);
+            }
+            // What is not run needs no room.
+            if stage_spec::runs_on_coordinator(stage) || planned.cached {
+                return planned;
+            }
+            let key = runyard_types::TaskKey {
+                project: checked.project.clone(),
+                parent: runyard_types::Parent::Stage {
+                    run: name.clone(),
+                    stage: stage.name.clone(),
+                },
+                index: None,
+            };
+            let demand = Demand {
+                nodes: stage.nodes,
+                network: stage.network.clone(),
+                mounts: stage.inputs.values().filter_map(mount).collect(),
+                container: stage.image.is_some(),
+                lasts_ms: lasts_ms(stage),
+                ..Demand::new(key, stage.resources.clone())
+            };
+            let result = schedule(&nodes, &[demand], &Limits::default());
+            match (result.placements.first(), result.waiting.first()) {
+                (Some(placement), _) => {
+                    let names: Vec<_> =
+                        placement.workers.iter().map(|worker| worker.node.to_string()).collect();
+                    planned.node = names.join(", ");
+                    planned.placement = format!("would go to {}", planned.node);
+                }
+                (None, waiting) => {
+                    let reasons: Vec<String> = waiting
+                        .map(|waiting| {
+                            waiting
+                                .reasons
+                                .iter()
+                                .map(|count| format!("{} {}", count.nodes, count.reason))
+                                .collect()
+                        })
+                        .unwrap_or_default();
+                    planned.placement = format!("no node could take it: {}", reasons.join(", "));
+                }
+            }
+            planned
+        })
+        .collect();
+    Ok(PlanResponse { stages, warnings: checked.warnings })
+}
+
+/// The host path that an input is.
+fn mount(input: &Input) -> Option<String> {
+    match &input.source {
+        Source::Mount { path, .. } => Some(path.clone()),
+        Source::Output { .. } | Source::File(_) | Source::Model(_) => None,
+    }
+}

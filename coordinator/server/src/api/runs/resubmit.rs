@@ -1,0 +1,88 @@
+//! Doing again what is in the archive. Nothing changes there: it becomes another run.
+
+use std::sync::Arc;
+
+use runyard_leader::content_key;
+use runyard_pipeline::Selection;
+use runyard_proto::v1::SubmitRequest;
+use runyard_state::entity::{Run, RunState};
+use runyard_state::{Command, IdempotencyKey, Reply, SubmitRun};
+use runyard_types::{Digest, RunName, StageName, Uid};
+use tonic::Status;
+
+use super::submit::{self, Checked};
+use crate::admission::storage_quota;
+use crate::auth::authentication::Principal;
+use crate::context::Core;
+use crate::proposals::propose_idempotent;
+
+/// Submits an archived run anew, for a principal that may run it, and names the new one. What had succeeded comes from the
+/// cache; with a stage, that one and what needs it are all of the new run.
+pub(super) async fn resubmit(
+    ctx: &Core,
+    principal: Principal,
+    run: Arc<Run>,
+    stage: Option<StageName>,
+) -> Result<RunName, Status> {
+    if run.state == RunState::Succeeded {
+        return Err(Status::failed_precondition(format!(
+            "run {} has nothing to retry: all its tasks succeeded",
+            run.name
+        )));
+    }
+    storage_quota::check_stored(&ctx.replicated, &ctx.store, &run.project)?;
+    let (worker, old) = (ctx.clone(), Arc::clone(&run));
+    let checked = tokio::task::spawn_blocking(move || match stage {
+        None => Ok(whole(&old)),
+        Some(stage) => from(&worker, &old, &stage),
+    });
+    let checked = checked.await.map_err(|_| Status::internal("reading the run was cut off"))??;
+    let idempotency = IdempotencyKey {
+        principal: principal.name,
+        key: Uid(ulid::Ulid::generate()),
+        request: Digest::of(run.uid.to_string().as_bytes()),
+    };
+    // Also one that was to take nothing from the cache is not to do its good work twice.
+    let command = checked.into_command(idempotency, Default::default(), false, run.priority);
+    let again = ctx.replicated.local_view().state.archives_all().then(|| run.name.clone());
+    let command = SubmitRun { git: run.git.clone(), again, ..command };
+    let command = Command::SubmitRun(Box::new(command));
+    match propose_idempotent(&ctx.replicated, principal.key, command).await? {
+        Reply::Run { name, .. } => Ok(name),
+        _ => Err(Status::internal("the submission was answered oddly")),
+    }
+}
+
+fn whole(run: &Run) -> Checked {
+    Checked {
+        project: run.project.clone(),
+        pipeline: (*run.pipeline).clone(),
+        params: run.params.clone(),
+        code_root: run.code_root,
+        files: run.files.clone(),
+        readers: run.readers.clone(),
+        cached_upstream: Default::default(),
+        code_files: Vec::new(),
+        warnings: Vec::new(),
+    }
+}
+
+/// The same from a stage on, if what it takes of others is in the cache.
+fn from(ctx: &Core, run: &Run, stage: &StageName) -> Result<Checked, Status> {
+    let selection = Selection { from: vec![stage.to_string()], ..Selection::default() };
+    let chosen = run.pipeline.select(&selection);
+    let chosen = chosen.map_err(|error| Status::not_found(error.to_string()))?;
+    let chosen: Vec<String> = chosen.iter().map(ToString::to_string).collect();
+    let mut checked = whole(run);
+    (checked.pipeline, checked.cached_upstream) = submit::only(checked.pipeline, &chosen)?;
+    if let Some(root) = run.code_root {
+        let listed = content_key::listing(&ctx.store, &run.project, root);
+        checked.code_files = listed.map_err(|error| {
+            Status::internal(format!("the code snapshot cannot be read: {error}"))
+        })?;
+    }
+    match submit::missing(ctx, &checked, &SubmitRequest::default())? {
+        Some(missing) => Err(Status::failed_precondition(missing)),
+        None => Ok(checked),
+    }
+}

@@ -1,0 +1,364 @@
+//! Accepting a submission: parse again, resolve, check that the bytes are there, propose.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_leader::deploy::capacity::no_room_for_both;
+use runyard_leader::scheduling::placement::cluster;
+use runyard_leader::{content_key, stage_spec};
+use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
+use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
+use runyard_scheduler::{Cluster, ever_fits};
+use runyard_state::entity::GitInfo;
+use runyard_state::{Command, IdempotencyKey, Reply, SubmitRun};
+use runyard_types::{Digest, Name, ProjectName, StageName, Uid, encode};
+use tonic::Status;
+
+use super::param_usage::{Readers, param_usage};
+use super::plan::predict::predict;
+use crate::admission::storage_quota;
+use crate::api::{names, secrets};
+use crate::auth::authentication::Principal;
+use crate::auth::authorization;
+use crate::context::Core;
+use crate::grpc_status::{refused, status};
+
+/// What a submission's priority may be, either way.
+const PRIORITY_MAX: u32 = 1_000;
+/// What a stage, and what the parameters, may take: workers are told both.
+const SPEC_BYTES_MAX: usize = 256 << 10;
+/// What a pipeline with its parameters may take, with room in the entry for files and the commit.
+const RUN_BYTES_MAX: usize = 768 << 10;
+
+/// A submission that was understood.
+#[derive(Debug, Clone)]
+pub(crate) struct Checked {
+    pub(crate) project: ProjectName,
+    pub(crate) pipeline: Pipeline,
+    pub(crate) params: BTreeMap<String, String>,
+    pub(crate) code_root: Option<Digest>,
+    pub(crate) files: BTreeMap<String, Digest>,
+    pub(super) readers: Readers,
+    /// Stages that were not asked for, and whose results are: they must be in the cache.
+    pub(super) cached_upstream: BTreeSet<StageName>,
+    /// The files of the code snapshot.
+    pub(super) code_files: Vec<CodeFile>,
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) async fn submit(
+    ctx: &Core,
+    principal: Principal,
+    request: SubmitRequest,
+) -> Result<SubmitResponse, Status> {
+    let key = Uid::parse(&request.idempotency_key).ok_or_else(|| {
+        Status::invalid_argument("idempotency_key is not a ULID; give each submission a fresh one")
+    })?;
+    let digest = Digest::of(&prost::Message::encode_to_vec(&request));
+    let (git, no_cache, priority) =
+        (request.git.clone().unwrap_or_default(), request.no_cache, request.priority);
+    let worker = ctx.clone();
+    // Parsing a hostile file takes bounded time, but time.
+    let look = move || {
+        let checked = check(&worker, &request, Bytes::Stored)?;
+        match missing(&worker, &checked, &request)? {
+            Some(missing) => Err(Status::failed_precondition(missing)),
+            None => Ok(checked),
+        }
+    };
+    let checked = tokio::task::spawn_blocking(look)
+        .await
+        .map_err(|_| Status::internal("checking the pipeline was cut off"))??;
+    authorization::may_run(
+        &ctx.replicated.local_view().state,
+        &principal,
+        &checked.project,
+        &checked.pipeline,
+    )?;
+    if !ctx.replicated.local_view().state.has_accepted(&principal.name, key) {
+        storage_quota::check_stored(&ctx.replicated, &ctx.store, &checked.project)?;
+    }
+    let warnings = checked.warnings.clone();
+    let idempotency = IdempotencyKey { principal: principal.name.clone(), key, request: digest };
+    let command = checked.into_command(idempotency, git, no_cache, priority);
+    let command = Command::SubmitRun(Box::new(command));
+    ctx.replicated.local_view().state.admits(&command).map_err(|refusal| refused(&refusal))?;
+    match ctx.replicated.propose(command).await.map_err(status)? {
+        Reply::Run { name, uid, existed } => {
+            principal.told.about(name.to_string());
+            Ok(SubmitResponse {
+                run: name.to_string(),
+                uid: uid.to_string(),
+                warnings,
+                index: ctx.replicated.local_view().index,
+                existed,
+            })
+        }
+        _ => Err(Status::internal("the submission was answered oddly")),
+    }
+}
+
+/// Whether what a submission names must be in the store already.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Bytes {
+    Stored,
+    /// For a plan: they would be sent.
+    Known,
+}
+
+impl Checked {
+    /// The command that makes a run of it.
+    pub(super) fn into_command(
+        self,
+        idempotency: IdempotencyKey,
+        git: runyard_proto::v1::Git,
+        no_cache: bool,
+        priority: i32,
+    ) -> SubmitRun {
+        SubmitRun {
+            project: self.project,
+            idempotency,
+            pipeline: self.pipeline,
+            params: self.params,
+            code_root: self.code_root,
+            files: self.files,
+            readers: self.readers,
+            git: GitInfo {
+                commit: git.commit,
+                branch: git.branch,
+                author: git.author,
+                subject: git.subject,
+                dirty: git.dirty,
+                remote: git.remote,
+                tag: git.tag,
+            },
+            no_cache,
+            priority,
+            again: None,
+        }
+    }
+}
+
+/// Everything that can be refused before anything changes.
+pub(super) fn check(ctx: &Core, request: &SubmitRequest, bytes: Bytes) -> Result<Checked, Status> {
+    let project = names::project(&request.project)?;
+    let file = if request.file_name.is_empty() { "runyard.yaml" } else { &request.file_name };
+    let Parsed { pipeline, warnings, .. } = parse(file, &request.pipeline)
+        .map_err(|found| Status::invalid_argument(render(&found, &request.pipeline)))?;
+    let mut warnings: Vec<String> =
+        warnings.iter().map(|warning| warning.message.clone()).collect();
+    let given = request.params.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let mut params: BTreeMap<String, String> = pipeline
+        .resolve_params(given)
+        .map_err(|errors| {
+            let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            Status::invalid_argument(texts.join("\n"))
+        })?
+        .into_iter()
+        .map(|(name, value)| (name.to_string(), value.to_string()))
+        .collect();
+    let whole = pipeline.clone();
+    let (pipeline, cached_upstream) = match request.only_stages.as_slice() {
+        [] => (pipeline, BTreeSet::new()),
+        chosen => only(pipeline, chosen)?,
+    };
+    check_priority(request.priority)?;
+    check_size(&pipeline, &params)?;
+    let code_root = match request.code_root.as_str() {
+        "" => None,
+        text => Some(root(ctx, &project, "the code snapshot", text, bytes)?),
+    };
+    let mut files = BTreeMap::new();
+    for (path, text) in &request.files {
+        files.insert(path.clone(), root(ctx, &project, &format!("file:{path}"), text, bytes)?);
+    }
+    for stage in &pipeline.stages {
+        for (name, input) in &stage.inputs {
+            if let Source::File(path) = &input.source
+                && !files.contains_key(path.as_str())
+            {
+                return Err(Status::invalid_argument(format!(
+                    "stage {}: input {name}: file:{path} was not uploaded; submit with `runyard run`, which does",
+                    stage.name
+                )));
+            }
+        }
+    }
+    let view = ctx.replicated.local_view();
+    secrets::check_known(&view.state, &project, &pipeline, (file, &request.pipeline))?;
+    let cluster = cluster(&view.state);
+    for stage in &pipeline.stages {
+        if stage_spec::runs_on_coordinator(stage) && stage.command().is_none() {
+            continue;
+        }
+        let fits = ever_fits(&cluster, &stage.resources, stage.nodes);
+        let never = fits.err().map(|never| never.to_string());
+        if let Some(never) = never.or_else(|| lacks_containers(&cluster, stage)) {
+            let text = format!("stage {}: {never}", stage.name);
+            if request.strict {
+                return Err(Status::failed_precondition(text));
+            }
+            warnings.push(text);
+        }
+        if let StageKind::Deploy(deploy) = &stage.kind {
+            warnings.extend(no_room_for_both(&view.state, &project, stage, deploy));
+        }
+    }
+    let listed = match code_root.filter(|_| bytes == Bytes::Stored) {
+        Some(root) => content_key::listing(&ctx.store, &project, root).map_err(|error| {
+            Status::internal(format!("the code snapshot cannot be read: {error}"))
+        })?,
+        None => request.code_files.clone(),
+    };
+    let readers = param_usage(&ctx.store, &project, &listed, &whole);
+    // A parameter that only stages name which are left out is not one that nobody names: those that are left are
+    // given what they would be with all the others, and find the same results in the cache.
+    params.retain(|name, _| {
+        let Ok(name) = Name::new(name) else { return true };
+        let names = |stage: &&Stage| stage_spec::mentions(stage, &name);
+        let reads = |stage: &Stage| readers.get(&name).is_some_and(|all| all.contains(&stage.name));
+        whole.stages.iter().all(|stage| !names(&stage))
+            || pipeline.stages.iter().any(|stage| names(&stage) || reads(stage))
+    });
+    let code_files = listed;
+    Ok(Checked {
+        project,
+        pipeline,
+        params,
+        code_root,
+        files,
+        readers,
+        cached_upstream,
+        code_files,
+        warnings,
+    })
+}
+
+/// Why nodes that are there can't run the stage's image.
+fn lacks_containers(cluster: &Cluster, stage: &Stage) -> Option<String> {
+    let image = stage.image.as_ref()?;
+    let lack = cluster.nodes.values().all(|node| !node.containers);
+    lack.then(|| {
+        format!(
+            "no node has podman or docker for its image {image}; `runyard doctor --node NAME` says why"
+        )
+    })
+}
+
+/// The stage whose results are taken by those that were asked for, and are not in the cache, with the reason.
+pub(super) fn missing(
+    ctx: &Core,
+    checked: &Checked,
+    request: &SubmitRequest,
+) -> Result<Option<String>, Status> {
+    if checked.cached_upstream.is_empty() {
+        return Ok(None);
+    }
+    let view = ctx.replicated.local_view();
+    let foreseen = predict(ctx, &view.state, view.index, checked, request)?;
+    let cached_upstream =
+        checked.pipeline.stages.iter().filter(|s| checked.cached_upstream.contains(&s.name));
+    let told =
+        cached_upstream.filter_map(|stage| Some((&stage.name, foreseen.stages.get(&stage.name)?)));
+    let mut open = told.filter(|(_, told)| !told.cached);
+    Ok(open.next().map(|(name, told)| {
+        format!(
+            "the stages that were asked for take results of stage {name}, which are not in the cache ({}); begin with it: `--from {name}`",
+            told.reason
+        )
+    }))
+}
+
+/// Beyond it a submission would outweigh the classes of the pipeline file.
+fn check_priority(priority: i32) -> Result<(), Status> {
+    if priority.unsigned_abs() <= PRIORITY_MAX {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "priority {priority} is out of bounds: `--priority` takes -{PRIORITY_MAX} to {PRIORITY_MAX}; a stage that must go before all others says `priority: high` in the pipeline file"
+    )))
+}
+
+/// What a worker is told, and what a run is in the log, has to fit: said here, with the place.
+fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<(), Status> {
+    let params_bytes = encode(params).len();
+    let sizes = pipeline.stages.iter().map(|stage| (stage, encode(stage).len()));
+    let Some((largest, bytes)) = sizes.max_by_key(|(_, bytes)| *bytes) else { return Ok(()) };
+    let remedy = "put what is large into a file beside the code, and read it from there";
+    if params_bytes > SPEC_BYTES_MAX {
+        return Err(Status::invalid_argument(format!(
+            "the parameters take {params_bytes} bytes, over the limit of {SPEC_BYTES_MAX}; {remedy}"
+        )));
+    }
+    if bytes > SPEC_BYTES_MAX {
+        let what = [
+            ("command", largest.command().map_or(0, str::len)),
+            ("env", encode(&largest.env).len()),
+            ("inputs", encode(&largest.inputs).len()),
+            ("outputs", encode(&largest.outputs).len()),
+            ("matrix", encode(&largest.matrix).len()),
+        ];
+        let what = what.into_iter().max_by_key(|(_, bytes)| *bytes).map_or("", |(what, _)| what);
+        return Err(Status::invalid_argument(format!(
+            "stage {}: it takes {bytes} bytes, most of them its {what}, over the limit of {SPEC_BYTES_MAX} that a worker can be told; {remedy}",
+            largest.name
+        )));
+    }
+    let all = encode(pipeline).len() + params_bytes;
+    if all > RUN_BYTES_MAX {
+        return Err(Status::invalid_argument(format!(
+            "the pipeline takes {all} bytes, over the limit of {RUN_BYTES_MAX}; its largest stage is {} ({bytes}); {remedy}",
+            largest.name
+        )));
+    }
+    Ok(())
+}
+
+/// The pipeline with some of its stages, and those beside them whose results they take. What they only wait for is
+/// taken to be over.
+pub(super) fn only(
+    mut pipeline: Pipeline,
+    stages: &[String],
+) -> Result<(Pipeline, BTreeSet<StageName>), Status> {
+    let selection = Selection { only: stages.to_vec(), ..Selection::default() };
+    let chosen =
+        pipeline.select(&selection).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let cached_upstream = pipeline.lenders(&chosen);
+    let kept = &chosen | &cached_upstream;
+    pipeline.stages.retain(|stage| kept.contains(&stage.name));
+    for stage in &mut pipeline.stages {
+        stage.needs.retain(|need| kept.contains(need));
+    }
+    Ok((pipeline, cached_upstream))
+}
+
+fn root(
+    ctx: &Core,
+    project: &ProjectName,
+    what: &str,
+    text: &str,
+    bytes: Bytes,
+) -> Result<Digest, Status> {
+    let root = Digest::parse(text)
+        .map_err(|error| Status::invalid_argument(format!("{what}: {error}")))?;
+    if bytes == Bytes::Known {
+        return Ok(root);
+    }
+    match ctx.store.has_tree(project, root) {
+        Ok(true) => Ok(root),
+        Ok(false) => Err(Status::failed_precondition(format!(
+            "{what} ({}) is not whole in the store; upload it again",
+            root.short()
+        ))),
+        Err(error) if error.is_passing() => {
+            tracing::error!(what, error = &error as &dyn std::error::Error, "cannot be looked up");
+            let text =
+                format!("{what} cannot be looked up now ({error}); submit again in a moment");
+            Err(Status::unavailable(text))
+        }
+        Err(error) => Err(Status::invalid_argument(format!("{what}: {error}"))),
+    }
+}
+
+fn render(found: &[Diagnostic], source: &str) -> String {
+    found.iter().map(|diagnostic| diagnostic.render(source)).collect::<Vec<_>>().join("\n")
+}

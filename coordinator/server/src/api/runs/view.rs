@@ -1,0 +1,304 @@
+//! Runs, stages, tasks, attempts.
+
+use runyard_history::run_summary::{base, idle, note_cost, stage_base};
+use runyard_leader::reports::checkpoints;
+use runyard_leader::soft_state::Live;
+use runyard_proto::agent::{Phase, WorkerReport};
+use runyard_proto::v1;
+use runyard_state::State;
+use runyard_state::entity::{Attempt, Liveness, Point, Run, Task, TaskState, Worker, WorkerPhase};
+use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
+
+use super::exclusive;
+
+/// A run with all that is known of it.
+pub(crate) fn run(state: &State, live: &Live, run: &Run) -> v1::Run {
+    let mut view = base(run);
+    let defined = run
+        .pipeline
+        .stages
+        .iter()
+        .map(|stage| (stage.name.clone(), stage.kind.noun(), stage.needs.clone()));
+    let added = run
+        .stages
+        .keys()
+        .filter(|name| run.pipeline.stage(name.as_str()).is_none())
+        .map(|name| (name.clone(), "evaluation", Vec::new()));
+    for (name, kind, needs) in defined.chain(added) {
+        let Some(mut stage) = stage_base(run, &name, kind, &needs) else { continue };
+        stage.tasks = state
+            .stage_tasks(&run.project, &run.name, &name)
+            .map(|t| task(state, live, t))
+            .collect();
+        if let [only] = stage.tasks.as_slice() {
+            stage.reason.clone_from(&only.reason);
+            if stage.state == "running" {
+                stage.state.clone_from(&only.state);
+            }
+        }
+        view.stages.push(stage);
+    }
+    note_cost(&mut view, state, run);
+    view
+}
+
+fn task(state: &State, live: &Live, task: &Task) -> v1::Task {
+    let attempts: Vec<v1::Attempt> =
+        task.attempts.iter().map(|a| attempt(state, live, task, a)).collect();
+    let last = task.attempts.last();
+    v1::Task {
+        key: task.key.to_string(),
+        label: task.label.clone(),
+        state: word(state, task, last),
+        cached: task.cached,
+        cache_reason: task.cache_reason.clone(),
+        outputs: task
+            .result
+            .outputs
+            .iter()
+            .map(|(name, output)| v1::Output {
+                name: name.clone(),
+                kind: output.kind.clone(),
+                root: output.root.to_string(),
+                bytes: output.bytes,
+                files: output.files,
+            })
+            .collect(),
+        metrics: task.result.metrics.clone(),
+        values: task.result.values.clone(),
+        content_key: task.content_key.map(|key| key.to_string()).unwrap_or_default(),
+        reason: match (state.replaceable.get(&task.key), last) {
+            (Some(lost), _) => format!(
+                "{lost}; another attempt takes its place when there is room, unless the node returns before"
+            ),
+            (None, Some(attempt)) if attempt.is_behind() => behind(attempt),
+            (None, _) => exclusive::unheard(state, live.timeouts(), task)
+                .unwrap_or_else(|| task.reason.clone()),
+        },
+        started_ms: last.map_or(0, |attempt| began(attempt, task.ended_at)),
+        ended_ms: task.ended_at.map_or(0, |at| at.0),
+        summary: task.result.summary.clone(),
+        warning: last
+            .and_then(|attempt| complaint(state, live, task, attempt).or_else(|| idle(attempt)))
+            .unwrap_or_else(|| task.result.warning.clone()),
+        logs: match last {
+            None => "none",
+            Some(last) if last.workers.iter().all(|worker| worker.log.complete) => "sealed",
+            Some(last) if last.outcome.is_some() => "sealing",
+            Some(_) => "live",
+        }
+        .to_owned(),
+        attempts,
+    }
+}
+
+/// What the user of a gang that runs should know now, and not when its work is lost.
+fn complaint(state: &State, live: &Live, task: &Task, attempt: &Attempt) -> Option<String> {
+    if attempt.outcome.is_some() || state.checkpoint_parts(&task.key, attempt) < 2 {
+        return None;
+    }
+    let key = AttemptKey { task: task.key.clone(), number: attempt.number };
+    let report = |rank| live.worker(&WorkerKey { attempt: key.clone(), rank });
+    let reports: Option<Vec<WorkerReport>> =
+        (0..attempt.workers.len() as u32).map(report).collect();
+    checkpoints::complaint(state, &key, attempt, &reports?)
+}
+
+/// When the attempt began. Start and end of a short one are heard together: then its process's own time counts.
+fn began(attempt: &Attempt, ended: Option<TimestampMs>) -> u64 {
+    let heard = attempt.started_at.map_or(0, |at| at.0);
+    match (&attempt.exit, ended) {
+        (Some(exit), Some(ended)) if heard > 0 => {
+            heard.min(ended.0.saturating_sub(exit.ended_at.since(exit.started_at).0))
+        }
+        _ => heard,
+    }
+}
+
+/// The state of a task in one word, with what its attempt is doing.
+fn word(state: &State, task: &Task, last: Option<&Attempt>) -> String {
+    let Some(attempt) = last.filter(|_| task.state == TaskState::Active) else {
+        return task.state.as_str().to_owned();
+    };
+    let unheard = attempt.workers.iter().any(|worker| {
+        state.nodes.get(&worker.node).is_none_or(|node| node.liveness != Liveness::Ready)
+    });
+    if unheard {
+        "unknown".to_owned()
+    } else if attempt.is_behind() {
+        TaskState::Queued.as_str().to_owned()
+    } else if attempt.started_at.is_none() {
+        "starting".to_owned()
+    } else {
+        "running".to_owned()
+    }
+}
+
+/// Where a task waits that was placed ahead.
+fn behind(attempt: &Attempt) -> String {
+    let node = attempt.workers.first().map(|worker| worker.node.to_string()).unwrap_or_default();
+    let before = attempt.after.as_ref().map(|before| before.task.to_string()).unwrap_or_default();
+    format!("queued on node {node} behind {before}")
+}
+
+fn attempt(state: &State, live: &Live, task: &Task, attempt: &Attempt) -> v1::Attempt {
+    let key = AttemptKey { task: task.key.clone(), number: attempt.number };
+    let (outcome, reason) = match &attempt.outcome {
+        None => ("", attempt.stop.as_ref().map(|stop| stop.reason.clone()).unwrap_or_default()),
+        Some(Outcome::Succeeded) => ("succeeded", String::new()),
+        Some(Outcome::Ended { cause: Cause::Failure, reason }) => ("failure", reason.clone()),
+        Some(Outcome::Ended { cause: Cause::Error, reason }) if is_replaced(task, attempt) => {
+            ("error", format!("{reason}; another attempt took its place"))
+        }
+        Some(Outcome::Ended { cause: Cause::Error, reason }) => ("error", reason.clone()),
+        Some(Outcome::Ended { cause: Cause::Cancelled, reason }) => ("cancelled", reason.clone()),
+    };
+    let unheard = |worker: &Worker| {
+        state.nodes.get(&worker.node).is_none_or(|n| n.liveness != Liveness::Ready)
+    };
+    let phase = match (&attempt.outcome, attempt.started_at) {
+        (Some(_), _) => "finished",
+        (None, _) if attempt.workers.iter().any(unheard) => "unknown",
+        (None, Some(_)) => "running",
+        (None, None)
+            if attempt.workers.iter().all(|worker| worker.phase == WorkerPhase::Placed) =>
+        {
+            "placed"
+        }
+        (None, None) => "preparing",
+    };
+    let progress = attempt.progress.as_deref();
+    v1::Attempt {
+        state: phase.to_owned(),
+        outcome: outcome.to_owned(),
+        reason,
+        workers: attempt
+            .workers
+            .iter()
+            .enumerate()
+            .map(|(rank, own)| {
+                let key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
+                worker(&key, own, live.worker(&key), attempt)
+            })
+            .collect(),
+        placed_ms: attempt.placed_at.0,
+        started_ms: began(attempt, attempt.ended_at),
+        ended_ms: attempt.ended_at.map_or(0, |at| at.0),
+        released: attempt.is_released(),
+        key: key.to_string(),
+        from: progress.and_then(|progress| point(task, progress.from.as_ref()?)),
+        saved: progress.and_then(|progress| point(task, progress.last.as_ref()?)),
+        lost_ms: progress.and_then(|progress| Some(progress.lost?.0)),
+    }
+}
+
+/// Whether it ended because another took its place while its node was lost: the command that placed that one asked it to stop.
+fn is_replaced(task: &Task, attempt: &Attempt) -> bool {
+    let asked = attempt.stop.as_ref().map(|stop| stop.index);
+    let mut later = task.attempts.iter().filter(|other| other.number > attempt.number);
+    later.any(|other| Some(other.fencing_token) == asked)
+}
+
+fn point(task: &Task, point: &Point) -> Option<v1::Checkpoint> {
+    let attempt = AttemptKey { task: task.key.clone(), number: point.attempt };
+    let (step, saved_ms) = (point.step.clone(), point.saved_at.0);
+    Some(v1::Checkpoint { attempt: attempt.to_string(), step, saved_ms })
+}
+
+fn worker(
+    key: &WorkerKey,
+    worker: &Worker,
+    report: Option<WorkerReport>,
+    attempt: &Attempt,
+) -> v1::Worker {
+    // Of a gang, the attempt keeps the decisive worker's exit; each worker's own is the agent's last word.
+    let own = report.as_ref().and_then(|report| report.exit.as_ref());
+    let kept = attempt.exit.as_ref().filter(|_| attempt.workers.len() == 1);
+    let phase = match report.as_ref().and_then(|report| Phase::try_from(report.phase).ok()) {
+        Some(Phase::Preparing) => "preparing",
+        Some(Phase::Publishing) => "publishing",
+        _ => match worker.phase {
+            WorkerPhase::Placed => "placed",
+            WorkerPhase::Prepared => "prepared",
+            WorkerPhase::Running => "running",
+            WorkerPhase::Finished => "finished",
+            WorkerPhase::Released => "released",
+        },
+    };
+    v1::Worker {
+        key: key.to_string(),
+        node: worker.node.to_string(),
+        devices: worker.devices.clone(),
+        phase: if worker.wedged.is_some() { "wedged" } else { phase }.to_owned(),
+        exit_code: own.map_or_else(|| kept.and_then(|exit| exit.code), |exit| exit.code),
+        signal: own.map_or_else(|| kept.and_then(|exit| exit.signal), |exit| exit.signal),
+        oom: own.map_or_else(|| kept.is_some_and(|exit| exit.oom), |exit| exit.oom),
+        memory_peak_bytes: own
+            .map_or_else(|| kept.map_or(0, |e| e.memory_peak.0), |exit| exit.memory_peak_bytes),
+        cpu_ms: own.map_or_else(|| kept.map_or(0, |exit| exit.cpu.0), |exit| exit.cpu_ms),
+        log_bytes: report
+            .as_ref()
+            .map_or(worker.log.to, |report| report.log_end.max(worker.log.to)),
+        log_sealed_bytes: worker.log.to,
+        detail: worker
+            .wedged
+            .clone()
+            .or_else(|| report.map(|report| report.detail))
+            .unwrap_or_default(),
+        port: u32::from(worker.port),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{Command, LoseAttempt, SetLiveness};
+    use runyard_test_state::Env;
+    use runyard_types::ExitReport;
+
+    use super::*;
+
+    #[test]
+    fn a_short_attempt_takes_as_long_as_its_process_did() {
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
+        env.queue("t-1/a", Vec::new());
+        let key = env.place("t-1/a", &["n1"]);
+        let mut attempt = env.state.attempt(&key).expect("it was placed").1.clone();
+        let heard = TimestampMs(10_000);
+        attempt.started_at = Some(heard);
+        let (started_at, ended_at) = (TimestampMs(500), TimestampMs(550));
+        attempt.exit = Some(ExitReport { started_at, ended_at, ..ExitReport::default() });
+        assert_eq!(began(&attempt, Some(heard)), 9_950, "start and end were heard together");
+        assert_eq!(began(&attempt, Some(TimestampMs(20_000))), 10_000);
+        assert_eq!(began(&attempt, None), 10_000, "it runs");
+    }
+
+    #[test]
+    fn f27_an_attempt_that_another_replaced_says_so_and_one_that_was_tried_again_does_not() {
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        env.node("n2", &[]);
+        env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
+        env.queue("t-1/a", Vec::new());
+        let reason = |env: &Env, key: &AttemptKey| {
+            let (task, own) = env.state.attempt(key).expect("it was placed");
+            attempt(&env.state, &Live::new(), task, own).reason
+        };
+        let lost = env.place("t-1/a", &["n1"]);
+        for liveness in [Liveness::Unreachable, Liveness::Lost] {
+            let node = "n1".parse().expect("a name");
+            env.ok(Command::SetLiveness(SetLiveness { node, liveness }));
+        }
+        let lose = LoseAttempt { attempt: lost.clone(), reason: "n1 was lost".into() };
+        env.ok(Command::LoseAttempt(lose));
+        let next = env.place("t-1/a", &["n2"]);
+        assert_eq!(reason(&env, &lost), "n1 was lost; another attempt took its place");
+
+        let broken = Outcome::Ended { cause: Cause::Error, reason: "it broke".into() };
+        env.finish(next.clone(), broken, 0, Default::default());
+        env.pass(600_000);
+        env.place("t-1/a", &["n2"]);
+        assert_eq!(reason(&env, &next), "it broke");
+    }
+}

@@ -1,0 +1,475 @@
+//! Why a task does not run, from the scheduler's own predicate; where it is; how it ended.
+
+mod active;
+mod ended;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_leader::node_timeouts::NodeTimeouts;
+use runyard_leader::permissions::still_submits;
+use runyard_leader::scheduling::demands::queue_with;
+use runyard_leader::scheduling::placement::{cluster, devices};
+use runyard_pipeline::Source;
+use runyard_proto::v1::{Reason, WhyRequest, WhyResponse};
+use runyard_scheduler::{Change, Cluster, Demand, Limits, Reason as Cause, Tenant, explain};
+use runyard_state::State;
+use runyard_state::entity::{Attempt, Grants, Node, Task, TaskState};
+use runyard_types::{AttemptKey, NodeName, ProjectName, StageName, WorkerKey};
+use tonic::Status;
+
+use super::exclusive;
+use crate::api::names;
+use crate::api::nodes::view;
+
+/// `grants` are the caller's: whoever holds what is missing is named to those who may know of him.
+pub(super) fn why(
+    state: &State,
+    timeouts: NodeTimeouts,
+    grants: &Grants,
+    request: &WhyRequest,
+) -> Result<WhyResponse, Status> {
+    let project = names::project(&request.project)?;
+    let target = names::target(state, &project, &request.target)?;
+    let tasks = target.tasks(state);
+    // The task that holds the others up: the first that is queued, else waiting, else the last.
+    let task = tasks
+        .iter()
+        .find(|task| task.state == TaskState::Queued)
+        .or_else(|| tasks.iter().find(|task| task.state == TaskState::Active))
+        .or_else(|| tasks.iter().find(|task| task.state == TaskState::Waiting))
+        .or_else(|| ended::decisive(&tasks))
+        .ok_or_else(|| Status::not_found(format!("`{}` has no tasks", request.target)))?;
+    let mut answer = WhyResponse {
+        task: task.key.to_string(),
+        state: task.state.as_str().to_owned(),
+        nodes_total: state.nodes.size() as u32,
+        attempt: task.attempts.last().map_or_else(String::new, |attempt| {
+            AttemptKey { task: task.key.clone(), number: attempt.number }.to_string()
+        }),
+        ..Default::default()
+    };
+    match task.state {
+        TaskState::Queued => queued(state, grants, task, &mut answer),
+        TaskState::Waiting => answer.sentence = waiting(state, task),
+        TaskState::Active => active::tell(state, timeouts, grants, task, &mut answer),
+        _ => ended::tell(state, task, &mut answer),
+    }
+    Ok(answer)
+}
+
+/// The nodes with all who hold something of them, whom the reasons name.
+fn inhabited(state: &State, grants: &Grants) -> Cluster {
+    let mut cluster = cluster(state);
+    let name = |worker: &WorkerKey| match grants.role_in(Some(&worker.attempt.task.project)) {
+        Some(_) => worker.to_string(),
+        None => ANOTHER_PROJECT.to_owned(),
+    };
+    for node in state.nodes.values() {
+        let Some(entry) = cluster.nodes.get_mut(&node.name) else { continue };
+        entry.devices = devices(node, name, |worker| match view::wedged(state, worker) {
+            Some(wedged) if name(worker) != ANOTHER_PROJECT => {
+                format!("{worker} {}", view::in_words(&wedged))
+            }
+            _ => format!("a process of {} can't be ended", name(worker)),
+        });
+        let held = node.workers.iter().filter_map(|worker| {
+            let (task, attempt) = state.attempt(&worker.attempt)?;
+            (!attempt.is_behind()).then(|| Tenant {
+                name: name(worker),
+                cpu: task.resources.cpu,
+                memory: task.resources.memory,
+            })
+        });
+        entry.tenants = held.collect();
+    }
+    cluster
+}
+
+/// What of an attempt can't be ended and keeps what it has.
+fn wedged(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
+    (0..).zip(&attempt.workers).find_map(|(rank, worker)| {
+        let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
+        let wedged = view::wedged(state, &WorkerKey { attempt, rank })?;
+        Some(format!("its process on {} {}", worker.node, view::in_words(&wedged)))
+    })
+}
+
+/// What those are called of whom the caller may not know.
+const ANOTHER_PROJECT: &str = "another project";
+
+/// Tasks that wait as well, by the names that the scheduler gives them: without their project.
+struct Strangers(BTreeSet<String>);
+
+impl Strangers {
+    fn of(queue: &[Demand], grants: &Grants) -> Self {
+        let unknown = |demand: &&Demand| grants.role_in(Some(&demand.key.project)).is_none();
+        Self(queue.iter().filter(unknown).map(|demand| demand.key.to_string()).collect())
+    }
+
+    fn name(&self, task: &str) -> String {
+        if self.0.contains(task) { ANOTHER_PROJECT } else { task }.to_owned()
+    }
+
+    fn names(&self, tasks: &[String]) -> Vec<String> {
+        let mut names: Vec<String> = tasks.iter().map(|task| self.name(task)).collect();
+        names.dedup();
+        names
+    }
+
+    fn reason(&self, reason: &Cause) -> String {
+        match reason {
+            Cause::Reserved { task } => Cause::Reserved { task: self.name(task) }.to_string(),
+            Cause::Emptied { task } => Cause::Emptied { task: self.name(task) }.to_string(),
+            other => other.to_string(),
+        }
+    }
+
+    fn change(&self, change: &Change) -> String {
+        match change {
+            Change::Wait { nodes, holders } => {
+                Change::Wait { nodes: nodes.clone(), holders: self.names(holders) }.to_string()
+            }
+            other => other.to_string(),
+        }
+    }
+}
+
+fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse) {
+    let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
+    if let Some(Err(lacks)) = run.map(|run| still_submits(state, run)) {
+        answer.sentence = format!("it waits, whatever room there is: {lacks}");
+        return;
+    }
+    let cluster = inhabited(state, grants);
+    let queue = queue_with(state, state.clock.elapsed, &task.key);
+    let limits = Limits { now_ms: state.clock.wall.0, ..Limits::default() };
+    let Some(explanation) = explain(&cluster, &queue, &limits, &task.key) else {
+        answer.sentence = if task.not_before > state.clock.elapsed {
+            let wait = runyard_types::DurationMs(task.not_before.0 - state.clock.elapsed.0);
+            format!("it is tried again in {wait}: {}", task.reason)
+        } else if let Some(held_up) = exclusive::held_up(state, task) {
+            held_up
+        } else {
+            "its attempt before is not released yet, or its stage runs as many tasks as `max-parallel` allows".to_owned()
+        };
+        return;
+    };
+    answer.nodes_total = explanation.nodes_total as u32;
+    answer.position = explanation.position.unwrap_or(0) as u32;
+    let first = explanation.reasons.first();
+    if let Some(sentence) = first.and_then(|count| of_quota(&task.key.project, &count.reason)) {
+        answer.sentence = sentence;
+        return;
+    }
+    let strangers = Strangers::of(&queue, grants);
+    let change = explanation.change.as_ref();
+    answer.cheapest_change = change.map(|change| strangers.change(change)).unwrap_or_default();
+    answer.reasons = explanation
+        .reasons
+        .iter()
+        .map(|count| Reason {
+            reason: strangers.reason(&count.reason),
+            nodes: count.nodes as u32,
+            examples: count.examples.iter().map(ToString::to_string).collect(),
+            holders: strangers.names(&count.holders),
+        })
+        .collect();
+    answer.sentence = if answer.nodes_total == 0 {
+        "no node has joined yet; `runyard token create agent`, then `runyard agent --join TOKEN@HOST:PORT` on a host, adds one"
+            .to_owned()
+    } else if answer.reasons.is_empty() {
+        "it is about to be placed".to_owned()
+    } else {
+        let reasons: Vec<String> = answer
+            .reasons
+            .iter()
+            .map(|reason| {
+                let nodes = if reason.nodes == 1 { "node" } else { "nodes" };
+                format!("{} {nodes}: {}", reason.nodes, reason.reason)
+            })
+            .collect();
+        let none = match answer.nodes_total {
+            1 => "the only node can't take it now".to_owned(),
+            all => format!("none of the {all} nodes can take it now"),
+        };
+        format!("{none}. {}", reasons.join("; "))
+    };
+    if let Some(room) = state.rooms.get(&task.key).filter(|room| state.is_being_made(room)) {
+        let nodes: Vec<&str> = room.nodes.iter().map(NodeName::as_str).collect();
+        answer.sentence = format!(
+            "room is made for it on {}: work of a lower class leaves there",
+            nodes.join(", ")
+        );
+    }
+}
+
+/// What is to be said where no node is in the way, but the project's quota of GPUs.
+fn of_quota(project: &ProjectName, reason: &Cause) -> Option<String> {
+    match reason {
+        Cause::Quota { wanted, held, most } => {
+            let others =
+                if wanted > most { "" } else { "it starts when others of its tasks end, or " };
+            let to = held.saturating_add(*wanted);
+            Some(format!(
+                "{reason}; {others}an admin gives it more: `runyard quota set {project} --gpus {to}`"
+            ))
+        }
+        Cause::QuotaKept { .. } => Some(reason.to_string()),
+        _ => None,
+    }
+}
+
+fn waiting(state: &State, task: &Task) -> String {
+    let resolved = "its inputs are being resolved".to_owned();
+    let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
+    let found = run.and_then(|run| Some((run, run.pipeline.stage(task.stage.as_ref()?.as_str())?)));
+    let Some((run, stage)) = found else { return resolved };
+    let is_open = |need: &&StageName| run.stages.get(*need).is_some_and(|p| !p.is_final());
+    let open: Vec<_> = stage.needs.iter().filter(is_open).map(ToString::to_string).collect();
+    if !open.is_empty() {
+        return format!("it waits for {}", open.join(", "));
+    }
+    let tag = stage.image.as_ref().filter(|image| image.digest().is_none());
+    if let Some(image) = tag {
+        let can_ask = |node: &Arc<Node>| node.takes_work() && !node.containers.is_empty();
+        return match state.nodes.values().any(can_ask) {
+            true => format!("an agent looks up which image {image} is now"),
+            false => format!(
+                "no node that takes work has podman or docker for its image {image}; `runyard doctor` on a node \
+                 says why it has none"
+            ),
+        };
+    }
+    let sources = stage.inputs.values().map(|input| &input.source);
+    let mounts: Vec<_> = sources
+        .filter(|one| matches!(one, Source::Mount { .. }))
+        .map(ToString::to_string)
+        .collect();
+    match mounts.is_empty() || !stage.cache {
+        true => resolved,
+        false => format!(
+            "an agent looks whether {} holds what it held before: then it need not run again",
+            mounts.join(", ")
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::{Quota, Role};
+    use runyard_state::{
+        Command, Preempt, ReportWorkers, Resolution, ResolveTasks, STATE_VERSION, SetQuota,
+        WorkerStep,
+    };
+    use runyard_test_state::{Env, task};
+
+    use super::*;
+
+    fn ask(env: &Env, target: &str) -> WhyResponse {
+        let request = WhyRequest { project: String::new(), target: target.into() };
+        why(&env.state, NodeTimeouts::DEFAULT, &Grants::everywhere(Role::Viewer), &request)
+            .expect("an answer")
+    }
+
+    /// A run whose deploy stage has made a revision that wants so many devices.
+    fn deploying(devices: u32) -> Env {
+        let mut env = Env::new();
+        env.model();
+        env.node("n1", &[]);
+        env.devices("n1", 1);
+        env.submit(
+            "version: 1\nname: big\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x } } }\n",
+        );
+        let items = vec![(task("big-1/serve"), Resolution::Begin { inputs: Vec::new() })];
+        env.ok(Command::ResolveTasks(ResolveTasks { items }));
+        env.deploy(devices, Some("big-1/serve"));
+        env
+    }
+
+    #[test]
+    fn a_deploy_stage_without_room_is_explained_by_its_replica() {
+        let env = deploying(9);
+        for target in ["big-1", "big-1/serve", "digits@1/replica[0]"] {
+            let answer = ask(&env, target);
+            assert_eq!(answer.reasons.len(), 1, "{target}: {answer:?}");
+            assert_eq!(answer.reasons[0].reason, "at most 1 GPU, 9 wanted");
+        }
+        let sentence = ask(&env, "big-1").sentence;
+        assert!(
+            sentence.starts_with("digits revision 1 is starting; of its replica"),
+            "{sentence}"
+        );
+    }
+
+    #[test]
+    fn a_deploy_stage_that_failed_names_its_servers_log() {
+        let mut env = deploying(0);
+        let attempt = env.place("digits@1/replica[0]", &["n1"]);
+        let failure = runyard_types::Outcome::Ended {
+            cause: runyard_types::Cause::Failure,
+            reason: "exit status 4".into(),
+        };
+        env.finish(attempt, failure, 0, Default::default());
+        env.ok(Command::ReportRevision(runyard_state::ReportRevision {
+            project: runyard_types::ProjectName::default_project(),
+            deployment: "digits".parse().expect("a name"),
+            revision: 1,
+            what: runyard_state::RevisionFate::Failed { reason: "it ended".into() },
+            requests: 0,
+            errors: 0,
+        }));
+        let answer = ask(&env, "big-1");
+        assert_eq!(answer.log, "digits@1/replica[0].1:0", "{answer:?}");
+        assert_eq!(answer.next, "runyard logs big-1/serve");
+    }
+
+    #[test]
+    fn a22_who_has_the_devices_is_named_to_those_who_may_know_of_him() {
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        env.devices("n1", 1);
+        env.submit(
+            "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1, cpu: 1 } } }\n",
+        );
+        env.queue("t-1/a", Vec::new());
+        env.place_on("t-1/a", "n1:0");
+        let grants = Grants::everywhere(Role::Viewer);
+        for (grants, name) in [(grants, "t-1/a.1:0"), (Grants::default(), ANOTHER_PROJECT)] {
+            let cluster = inhabited(&env.state, &grants);
+            let node = cluster.nodes.values().next().expect("a node");
+            let holder = node.devices[0].holder.as_deref();
+            assert_eq!((holder, node.tenants[0].name.as_str()), (Some(name), name));
+        }
+    }
+
+    #[test]
+    fn f33_what_cant_be_ended_is_told_with_its_run_and_to_who_waits_for_its_devices() {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.devices("n1", 1);
+        env.submit(
+            "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } }, b: { run: x, resources: { gpu: 1 } } }\n",
+        );
+        env.queue("t-1/a", Vec::new());
+        let attempt = env.place_on("t-1/a", "n1:0");
+        let reason = "python (pid 7, D) outlived SIGKILL".to_owned();
+        let items = vec![(WorkerKey { attempt, rank: 0 }, WorkerStep::Wedged { reason })];
+        env.ok(Command::ReportWorkers(ReportWorkers {
+            node: "n1".parse().expect("a name"),
+            items,
+        }));
+        env.queue("t-1/b", Vec::new());
+        for target in ["t-1/a", "t-1/b"] {
+            let said = ask(&env, target).sentence;
+            let parts = ["can't be ended since ", "Z: python (pid 7, D) outlived SIGKILL"];
+            assert!(parts.iter().all(|part| said.contains(part)), "{target}: {said}");
+        }
+        let stranger = inhabited(&env.state, &Grants::default());
+        let withheld =
+            stranger.nodes.values().next().and_then(|n| n.devices[0].withheld.as_deref());
+        assert_eq!(withheld, Some("a process of another project can't be ended"));
+    }
+
+    #[test]
+    fn tasks_of_other_projects_are_not_named() {
+        let strangers = Strangers(["secret-1/train[0]".to_owned()].into());
+        let reserved = Cause::Reserved { task: "secret-1/train[0]".into() };
+        assert_eq!(
+            strangers.reason(&reserved),
+            "kept free for another project, which has waited long"
+        );
+        let holders = vec!["own-1/a".to_owned(), "secret-1/train[0]".to_owned()];
+        assert_eq!(strangers.names(&holders), ["own-1/a", ANOTHER_PROJECT]);
+        let nodes = vec!["n1".parse().expect("a name")];
+        let change = strangers.change(&Change::Wait { nodes, holders });
+        assert!(change.ends_with("(own-1/a, another project)"), "{change}");
+    }
+
+    #[test]
+    fn who_makes_room_and_for_whom_it_is_made_are_told() {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit(
+            "version: 1\nname: t\nstages: { a: { run: x, resources: { cpu: 8 } }, b: { run: x, priority: high } }\n",
+        );
+        env.queue("t-1/a", Vec::new());
+        let victim = env.place("t-1/a", &["n1"]);
+        env.queue("t-1/b", Vec::new());
+        env.ok(Command::Preempt(Preempt {
+            task: task("t-1/b"),
+            nodes: ["n1".parse().expect("a name")].into(),
+            victims: [victim].into(),
+        }));
+        let waits = ask(&env, "t-1/b").sentence;
+        assert!(waits.starts_with("room is made for it on n1"), "{waits}");
+        let leaves = ask(&env, "t-1/a").sentence;
+        assert!(leaves.contains("gives its place to t-1/b, which goes first"), "{leaves}");
+    }
+
+    #[test]
+    fn whoever_waits_behind_more_than_a_pass_considers_is_told_what_is_missing() {
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        env.crowd();
+        for target in ["crowd-1/a[0]", "crowd-1/a[4095]", "crowd-1/b[9]"] {
+            let answer = ask(&env, target);
+            assert_eq!(answer.reasons.len(), 1, "{target}: {answer:?}");
+        }
+    }
+
+    #[test]
+    fn a_project_that_has_its_gpus_is_told_so_and_who_gives_it_more() {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.devices("n1", 4);
+        env.submit(
+            "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } }, b: { run: x, resources: { gpu: 1 } } }\n",
+        );
+        env.queue("t-1/a", Vec::new());
+        env.place_on("t-1/a", "n1:0");
+        env.queue("t-1/b", Vec::new());
+        assert_eq!(ask(&env, "t-1/b").sentence, "it is about to be placed");
+        let quota = Quota { gpus: Some(1), ..Quota::default() };
+        let (project, principal) = (ProjectName::default_project(), "ada".to_owned());
+        env.ok(Command::SetQuota(SetQuota { project, quota, principal }));
+        let answer = ask(&env, "t-1/b");
+        let parts = ["the project has its 1 GPU;", "`runyard quota set default --gpus 2`"];
+        assert!(parts.iter().all(|part| answer.sentence.contains(part)), "{answer:?}");
+        assert!(answer.reasons.is_empty(), "no node is in the way: {answer:?}");
+    }
+
+    #[test]
+    fn a24_who_may_not_submit_any_more_is_named_with_what_helps() {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
+        env.queue("t-1/a", Vec::new());
+        for (role, disabled, parts) in [
+            (Role::Submitter, true, ["ann, for whom the run acts, is disabled", "ann --enable"]),
+            (Role::Viewer, false, ["has only the role viewer", "set ann --role submitter"]),
+        ] {
+            env.submitter(role, disabled);
+            let said = ask(&env, "t-1").sentence;
+            let mut parts = parts.iter().chain(&["`runyard cancel t-1`, then `runyard retry t-1`"]);
+            assert!(parts.all(|part| said.contains(part)), "{said}");
+        }
+    }
+
+    #[test]
+    fn who_has_the_cpus_is_named() {
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        env.submit(
+            "version: 1\nname: t\nstages: { a: { run: 'true', resources: { cpu: 8 } }, b: { run: 'true' } }\n",
+        );
+        env.queue("t-1/a", Vec::new());
+        env.place("t-1/a", &["n1"]);
+        env.queue("t-1/b", Vec::new());
+        assert_eq!(ask(&env, "t-1/b").reasons[0].holders, ["t-1/a.1:0"]);
+    }
+}

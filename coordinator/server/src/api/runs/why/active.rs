@@ -1,0 +1,239 @@
+//! Where a task is whose attempt lives: on which nodes, and whether these are heard.
+
+use runyard_leader::liveness::replaceable_at;
+use runyard_leader::node_timeouts::NodeTimeouts;
+use runyard_proto::v1::WhyResponse;
+use runyard_state::State;
+use runyard_state::entity::{Attempt, Grants, Liveness, Node, Task, TaskState, WorkerPhase};
+use runyard_support::instant;
+use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
+
+use super::{queued, wedged};
+use crate::api::runs::exclusive;
+
+pub(super) fn tell(
+    state: &State,
+    timeouts: NodeTimeouts,
+    grants: &Grants,
+    task: &Task,
+    answer: &mut WhyResponse,
+) {
+    let Some(attempt) = task.attempts.last() else {
+        if let Some((name, number)) = state.revision_of(task) {
+            return rollout(state, timeouts, grants, task, name, number, answer);
+        }
+        answer.sentence = match task.reason.as_str() {
+            "" => "the coordinator carries it out now".to_owned(),
+            reason => reason.to_owned(),
+        };
+        return;
+    };
+    let key = AttemptKey { task: task.key.clone(), number: attempt.number };
+    let unheard: Vec<String> = attempt
+        .workers
+        .iter()
+        .enumerate()
+        .filter_map(|(rank, worker)| {
+            let node = state.nodes.get(&worker.node)?;
+            let worker = WorkerKey { attempt: key.clone(), rank: rank as u32 };
+            unheard(state, timeouts, task, node, &worker)
+        })
+        .collect();
+    if let Some(first) = unheard.first() {
+        answer.state = "unknown".to_owned();
+        let others = match unheard.len() - 1 {
+            0 => String::new(),
+            1 => "; so is 1 more of its nodes".to_owned(),
+            more => format!("; so are {more} more of its nodes"),
+        };
+        answer.sentence = format!("{first}{others}");
+        if state.replaceable.contains_key(&task.key) && state.is_let_go(task) {
+            let where_it_is = std::mem::take(&mut answer.sentence);
+            queued(state, grants, task, answer);
+            answer.sentence = format!("{where_it_is}. For another attempt: {}", answer.sentence);
+        }
+        let missing = attempt.workers.iter().map(|worker| &worker.node).find(|node| {
+            state.nodes.get(*node).is_some_and(|node| node.liveness != Liveness::Ready)
+        });
+        answer.next = missing.map(|node| format!("runyard nodes get {node}")).unwrap_or_default();
+        return;
+    }
+    answer.sentence = wedged(state, task, attempt).unwrap_or_else(|| heard(attempt));
+    if let Some(why) = apart(state, task, attempt) {
+        answer.sentence += &format!("; its workers may wait for each other in vain, for {why}");
+    }
+    answer.next = format!("runyard logs {}", task.key);
+}
+
+/// How far the revision is that a deploy stage waits for: the replica that holds it up is explained as any task.
+fn rollout(
+    state: &State,
+    timeouts: NodeTimeouts,
+    grants: &Grants,
+    task: &Task,
+    name: &DeploymentName,
+    number: u32,
+    answer: &mut WhyResponse,
+) {
+    let replicas: Vec<&Task> =
+        state.replicas(&task.key.project, name, number).map(|task| &**task).collect();
+    let find = |wanted| replicas.iter().find(|replica| replica.state == wanted);
+    let deployment = state.deployment(&task.key.project, name);
+    let revision = deployment.and_then(|deployment| deployment.revision(number));
+    let word = revision.map_or("gone", |revision| revision.state.as_str());
+    let Some(replica) = find(TaskState::Queued).or_else(|| find(TaskState::Active)) else {
+        answer.sentence = format!("{name} revision {number} is {word}");
+        return;
+    };
+    match replica.state {
+        TaskState::Queued => queued(state, grants, replica, answer),
+        _ => tell(state, timeouts, grants, replica, answer),
+    }
+    answer.sentence = format!(
+        "{name} revision {number} is {word}; of its replica {}: {}",
+        replica.key, answer.sentence
+    );
+}
+
+/// What is known of a worker on a node that is not heard, and what will become of it.
+fn unheard(
+    state: &State,
+    timeouts: NodeTimeouts,
+    task: &Task,
+    node: &Node,
+    worker: &WorkerKey,
+) -> Option<String> {
+    if let Some(waited_for) = exclusive::unheard(state, timeouts, task) {
+        return Some(waited_for);
+    }
+    let (since, until) = match node.liveness {
+        Liveness::Ready => return None,
+        Liveness::Joined => return Some(format!("it is on {}, which was never heard", node.name)),
+        Liveness::Unreachable | Liveness::Lost => replaceable_at(state, timeouts, node, worker)?,
+    };
+    if state.replaceable.contains_key(&task.key) {
+        let when = match state.is_let_go(task) {
+            true => "as soon as there is room",
+            false => {
+                "as soon as there is room for the whole gang, the rest of which may run on until then"
+            }
+        };
+        let meanwhile = match state.lease_of(&task.key) {
+            Some(_) => "the stage is exclusive, and has stopped by itself",
+            None => "it may run on meanwhile, and is kept then",
+        };
+        return Some(format!(
+            "it is on {}, which is {} since {}; another attempt takes its place {when}, unless the node returns before ({meanwhile})",
+            node.name,
+            node.liveness.as_str(),
+            instant(TimestampMs(since)),
+        ));
+    }
+    let again = match &worker.attempt.task.parent {
+        Parent::Stage { run, .. } => {
+            let retry = state
+                .run(&task.key.project, run)
+                .and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
+                .map(|stage| stage.retry.clone())
+                .unwrap_or_default();
+            let wanted = retry.on.contains(&runyard_pipeline::RetryOn::Error);
+            wanted && task.errors < retry.max
+        }
+        // A replica is started again as long as its revision should serve.
+        Parent::Revision { .. } => true,
+    };
+    let (fate, later) = match again {
+        true => ("it will be placed again", ", or later when there is room,"),
+        false => ("it will end as an error (its stage allows no further attempt)", ""),
+    };
+    Some(format!(
+        "it is on {}, which is {} since {}; {fate} at {}{later} unless the node returns before (it may run on meanwhile, and is kept then)",
+        node.name,
+        node.liveness.as_str(),
+        instant(TimestampMs(since)),
+        instant(TimestampMs(until)),
+    ))
+}
+
+fn heard(attempt: &Attempt) -> String {
+    let nodes = attempt_nodes(attempt).join(", ");
+    if let Some(stop) = &attempt.stop {
+        return format!("it is being stopped on {nodes}: {}", stop.reason);
+    }
+    if attempt.is_behind() {
+        return format!(
+            "it waits on {nodes} for the room of {}",
+            attempt.after.as_ref().map(ToString::to_string).unwrap_or_default()
+        );
+    }
+    match attempt.started_at {
+        Some(at) => format!("it runs on {nodes} since {}", instant(at)),
+        None if attempt.workers.iter().all(|worker| worker.phase == WorkerPhase::Placed) => {
+            format!("its environment and inputs are being prepared on {nodes}")
+        }
+        None if !attempt.go => {
+            let late: Vec<String> = attempt
+                .workers
+                .iter()
+                .filter(|worker| worker.phase == WorkerPhase::Placed)
+                .map(|worker| worker.node.to_string())
+                .collect();
+            format!("its gang waits until {} is prepared", late.join(", "))
+        }
+        None => format!("it is being started on {nodes}"),
+    }
+}
+
+/// Of a gang, which node the others do not reach, or it them.
+fn apart(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
+    if attempt.workers.len() < 2 {
+        return None;
+    }
+    attempt.workers.iter().find_map(|worker| {
+        let why = state.nodes.get(&worker.node)?.apart_in(task.network.as_deref())?;
+        Some(format!("{} is apart: {why}", worker.node))
+    })
+}
+
+/// The nodes of an attempt, each once, in the order of its workers.
+fn attempt_nodes(attempt: &Attempt) -> Vec<String> {
+    let mut nodes: Vec<String> = Vec::new();
+    for worker in &attempt.workers {
+        let name = worker.node.to_string();
+        if !nodes.contains(&name) {
+            nodes.push(name);
+        }
+    }
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_proto::v1::WhyRequest;
+    use runyard_state::entity::Role;
+    use runyard_state::{Command, STATE_VERSION, SetApart};
+    use runyard_test_state::Env;
+
+    use super::*;
+
+    #[test]
+    fn of_a_gang_that_runs_on_hosts_that_do_not_reach_each_other_it_is_told() {
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        ["n1", "n2"].into_iter().for_each(|name| env.node(name, &[]));
+        env.submit("version: 1\nname: t\nstages: { a: { run: x, nodes: 2 } }\n");
+        env.queue("t-1/a", Vec::new());
+        env.place("t-1/a", &["n1", "n2"]);
+        let apart = [(String::new(), "n1 can't reach it".to_owned())].into();
+        env.ok(Command::SetApart(SetApart { node: "n2".parse().expect("a name"), apart }));
+        let request = WhyRequest { project: String::new(), target: "t-1".into() };
+        let answer = crate::api::runs::why::why(
+            &env.state,
+            NodeTimeouts::DEFAULT,
+            &Grants::everywhere(Role::Viewer),
+            &request,
+        );
+        let said = answer.expect("an answer").sentence;
+        assert!(said.ends_with("in vain, for n2 is apart: n1 can't reach it"), "{said}");
+    }
+}

@@ -1,0 +1,99 @@
+//! Secrets of projects: set, listed by name, removed. No call of a user answers with a value.
+
+use runyard_leader::secrets::store::{name, set_secret};
+use runyard_pipeline::{Pipeline, SecretName, missing_secrets};
+use runyard_proto::v1::{
+    ListSecretsRequest, ListSecretsResponse, RemoveSecretRequest, SecretInfo, SetSecretRequest,
+};
+use runyard_state::entity::Secret;
+use runyard_state::{Command, RemoveSecret, State};
+use runyard_support::error_chain;
+use runyard_types::ProjectName;
+use tonic::Status;
+
+use super::names;
+use crate::auth::authentication::Principal;
+use crate::context::Core;
+use crate::grpc_status::status;
+use crate::proposals::propose_idempotent;
+
+fn shown(name: &SecretName, secret: &Secret) -> SecretInfo {
+    SecretInfo {
+        name: name.to_string(),
+        set_by: secret.set_by.clone(),
+        set_ms: secret.set_at.0,
+        revision: secret.revision,
+    }
+}
+
+pub(super) async fn list(
+    ctx: &Core,
+    request: &ListSecretsRequest,
+) -> Result<ListSecretsResponse, Status> {
+    let project = names::project(&request.project)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let own = view.state.secrets.iter().filter(|((other, _), _)| *other == project);
+    let items = own.map(|((_, name), secret)| shown(name, secret)).collect();
+    Ok(ListSecretsResponse { index: view.index, items })
+}
+
+pub(super) async fn set(
+    ctx: &Core,
+    principal: Principal,
+    request: SetSecretRequest,
+) -> Result<SecretInfo, Status> {
+    let place = (names::project(&request.project)?, name(&request.name)?);
+    loop {
+        let view = ctx.replicated.local_view();
+        let key = ctx.group.sealing_key_of(&view.state);
+        let key = key.map_err(|error| Status::internal(error_chain(&error)))?;
+        let nonce =
+            runyard_encryption::nonce().map_err(|error| Status::internal(error.to_string()))?;
+        let by = principal.name.clone();
+        let command = set_secret(&view.state, &key, nonce, place.clone(), &request.value, by)?;
+        let key = command.key;
+        let made =
+            propose_idempotent(&ctx.replicated, principal.key, Command::SetSecret(command)).await;
+        // Else another sealing key came while it was on its way, and it is sealed with that one.
+        if made.is_ok() || ctx.replicated.local_view().state.sealing_key() == key {
+            made?;
+            break;
+        }
+    }
+    let view = ctx.replicated.local_view();
+    let secret = view.state.secrets.get(&place);
+    secret
+        .map(|secret| shown(&place.1, secret))
+        .ok_or_else(|| Status::not_found(format!("the secret {} is gone again", place.1)))
+}
+
+pub(super) async fn remove(
+    ctx: &Core,
+    principal: Principal,
+    request: RemoveSecretRequest,
+) -> Result<(), Status> {
+    let (project, name) = (names::project(&request.project)?, name(&request.name)?);
+    let command = RemoveSecret { project, name, principal: principal.name };
+    propose_idempotent(&ctx.replicated, principal.key, Command::RemoveSecret(command))
+        .await
+        .map(drop)
+}
+
+/// What is wrong with a pipeline whose stages are to be given secrets that the project does not have.
+pub(super) fn check_known(
+    state: &State,
+    project: &ProjectName,
+    pipeline: &Pipeline,
+    (file, text): (&str, &str),
+) -> Result<(), Status> {
+    let given = pipeline.stages.iter().flat_map(|stage| &stage.secrets);
+    let missing =
+        given.filter(|name| !state.secrets.contains_key(&(project.clone(), (*name).clone())));
+    let missing = missing.cloned().collect();
+    let found = missing_secrets(file, text, &missing);
+    if found.is_empty() {
+        return Ok(());
+    }
+    let found: Vec<String> = found.iter().map(|one| one.render(text)).collect();
+    Err(Status::invalid_argument(found.join("\n")))
+}

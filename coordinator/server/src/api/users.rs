@@ -1,0 +1,248 @@
+//! Users, what they may do, and their tokens.
+
+use runyard_proto::v1::{
+    CreateTokenRequest, CreateTokenResponse, Grant, ListTokensRequest, ListTokensResponse,
+    ListUsersRequest, ListUsersResponse, NodeBinding, RemoveUserRequest, RemoveUserResponse,
+    RevokeTokenRequest, SetUserRequest, TokenInfo, User,
+};
+use runyard_state::entity::{self, Binding, Grants, Role, Token, TokenKind};
+use runyard_state::{
+    BindToken, Command, CreateToken, IssueToken, RemoveUser, RevokeToken, SetUser,
+};
+use runyard_support::wall_ms;
+use runyard_transport::CallKey;
+use runyard_transport::token::{JoinToken, UserToken};
+use runyard_types::{DurationMs, Name, Price, ProjectName};
+use tonic::{Request, Status};
+
+use super::names;
+use crate::auth::authentication::{self, Principal};
+use crate::context::Core;
+use crate::grpc_status::{refused, status};
+use crate::proposals::{propose_idempotent, with_key};
+
+/// Removes a user.
+pub(super) async fn remove_user(
+    ctx: &Core,
+    request: Request<RemoveUserRequest>,
+) -> Result<RemoveUserResponse, Status> {
+    let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
+    let command = RemoveUser { name: request.into_inner().name, principal };
+    propose_idempotent(&ctx.replicated, key, Command::RemoveUser(command)).await?;
+    Ok(RemoveUserResponse {})
+}
+
+/// The longest life of a join token.
+const JOIN_TTL_MS_MAX: u64 = 3_600_000;
+
+fn role(text: &str) -> Result<Role, Status> {
+    Role::parse(text).ok_or_else(|| {
+        let known: Vec<_> = Role::ALL.iter().map(|role| role.as_str()).collect();
+        Status::invalid_argument(format!("`{text}` is no role; say {}", known.join(", ")))
+    })
+}
+
+/// The one project that is meant, if one is.
+fn place(text: &str) -> Result<Option<ProjectName>, Status> {
+    if text.is_empty() { Ok(None) } else { names::project(text).map(Some) }
+}
+
+fn user_name(text: &str) -> Result<(), Status> {
+    Name::new(text).map(drop).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+pub(super) fn grants(grants: &Grants) -> Vec<Grant> {
+    let everywhere = grants.everywhere.map(|role| (String::new(), role));
+    let single = grants.projects.iter().map(|(project, role)| (project.to_string(), *role));
+    let all = everywhere.into_iter().chain(single);
+    all.map(|(project, role)| Grant { project, role: role.as_str().to_owned() }).collect()
+}
+
+/// What somebody is told who asks for one project: what a user may do elsewhere is not that one's business.
+fn shown(user: &entity::User, project: Option<&ProjectName>) -> User {
+    let held = match project {
+        None => grants(&user.grants),
+        Some(_) => grants(&user.grants.narrowed(None, project)),
+    };
+    User {
+        name: user.name.clone(),
+        grants: held,
+        disabled: user.disabled,
+        created_ms: user.created_at.0,
+    }
+}
+
+pub(super) async fn list_users(
+    ctx: &Core,
+    request: &ListUsersRequest,
+) -> Result<ListUsersResponse, Status> {
+    let project = place(&request.project)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let is_there =
+        |user: &&entity::User| project.is_none() || user.grants.role_in(project.as_ref()).is_some();
+    let in_project = |user| shown(user, project.as_ref());
+    let items = view.state.users.values().filter(is_there).map(in_project).collect();
+    Ok(ListUsersResponse { index: view.index, items })
+}
+
+pub(super) async fn set_user(
+    ctx: &Core,
+    principal: Principal,
+    request: SetUserRequest,
+) -> Result<User, Status> {
+    user_name(&request.name)?;
+    let project = place(&request.project)?;
+    let place = project.clone();
+    let grant = match request.role.as_str() {
+        "" => None,
+        "none" => Some(runyard_state::Grant { project: place, role: None }),
+        text => Some(runyard_state::Grant { project: place, role: Some(role(text)?) }),
+    };
+    let SetUserRequest { name, disabled, .. } = request;
+    let command = SetUser { name: name.clone(), grant, disabled, principal: principal.token };
+    propose_idempotent(&ctx.replicated, principal.key, Command::SetUser(command)).await?;
+    let view = ctx.replicated.local_view();
+    let user = view.state.users.get(&name);
+    user.map(|user| shown(user, project.as_ref()))
+        .ok_or_else(|| Status::not_found(format!("user {name} is gone")))
+}
+
+pub(super) async fn create_token(
+    ctx: &Core,
+    principal: Principal,
+    request: CreateTokenRequest,
+) -> Result<CreateTokenResponse, Status> {
+    let binding = request.binding.map(binding).transpose()?.unwrap_or_default();
+    if !binding.is_empty() && request.kind != "agent" {
+        return Err(Status::invalid_argument(
+            "only the token of an agent says something of a node",
+        ));
+    }
+    // Asked for again, it is the same token: the one before was never seen, and would be good still.
+    let call = principal.key.unwrap_or_else(CallKey::generate);
+    let (id, token, ttl, command) = match request.kind.as_str() {
+        "user" => {
+            let token = UserToken::of(&call);
+            let (id, ttl) =
+                (token.id.as_str().to_owned(), Some(request.ttl_ms).filter(|ms| *ms > 0));
+            user_name(&request.name)?;
+            let role = match request.role.as_str() {
+                "" => None,
+                text => Some(role(text)?),
+            };
+            let command = Command::IssueToken(IssueToken {
+                id: id.clone(),
+                user: request.name,
+                hash: token.hash(),
+                role,
+                project: place(&request.project)?,
+                ttl: ttl.map(DurationMs),
+                principal: principal.token,
+            });
+            (id, token.expose(), ttl, command)
+        }
+        kind @ ("agent" | "peer") => {
+            // They let into the whole group, whatever project was named to get here.
+            if !request.project.is_empty() || !request.role.is_empty() {
+                return Err(Status::invalid_argument(format!(
+                    "a token for an {kind} to join with is for no project and no role"
+                )));
+            }
+            let token = JoinToken::of(&call, ctx.group.authorities().shown.pin());
+            let (id, ttl) = (token.id.as_str().to_owned(), request.ttl_ms.min(JOIN_TTL_MS_MAX));
+            let ttl = if ttl == 0 { JOIN_TTL_MS_MAX } else { ttl };
+            let command = Command::CreateToken(CreateToken {
+                id: id.clone(),
+                kind: if kind == "peer" { TokenKind::PeerJoin } else { TokenKind::AgentJoin },
+                name: request.name,
+                hash: token.hash(),
+                ttl: Some(DurationMs(ttl)),
+                principal: principal.name,
+            });
+            (id, token.expose(), Some(ttl), command)
+        }
+        other => {
+            return Err(Status::invalid_argument(format!(
+                "`{other}` is no kind of token; say agent, peer or user"
+            )));
+        }
+    };
+    let mut commands = vec![with_key(&ctx.replicated, principal.key, command)?];
+    if !binding.is_empty() {
+        let bind = Command::BindToken(BindToken { id: id.clone(), binding });
+        commands.push(with_key(&ctx.replicated, None, bind)?);
+    }
+    for applied in ctx.replicated.propose_all(commands).await.map_err(status)? {
+        applied.outcome.map_err(|refusal| refused(&refusal))?;
+    }
+    principal.told.say(format!("token {id}"));
+    let expires_ms = ttl.map_or(0, |ttl| wall_ms().saturating_add(ttl));
+    Ok(CreateTokenResponse { token, id, expires_ms })
+}
+
+fn binding(asked: NodeBinding) -> Result<Binding, Status> {
+    let NodeBinding { labels, networks, devices, taints } = asked;
+    for (key, value) in &labels {
+        Price::check_label(key, value)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    }
+    Ok(Binding { labels, networks, devices, taints: names::taints(&taints)? })
+}
+
+pub(super) async fn list_tokens(
+    ctx: &Core,
+    request: &ListTokensRequest,
+) -> Result<ListTokensResponse, Status> {
+    let project = place(&request.project)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let wanted = |token: &&Token| project.is_none() || token.project == project;
+    let shown = |token: &Token| TokenInfo {
+        id: token.id.clone(),
+        kind: match token.kind {
+            TokenKind::User => "user",
+            TokenKind::AgentJoin => "agent",
+            TokenKind::PeerJoin => "peer",
+        }
+        .to_owned(),
+        name: token.name.clone(),
+        created_ms: token.created_at.0,
+        expires_ms: token.expires_at.map_or(0, |at| at.0),
+        used: token.used,
+        revoked: token.revoked,
+        project: token.project.as_ref().map(ToString::to_string).unwrap_or_default(),
+        role: token.role.map(|role| role.as_str().to_owned()).unwrap_or_default(),
+        binding: (!token.binding.is_empty()).then(|| {
+            let Binding { labels, networks, devices, taints } = token.binding.clone();
+            let taints = taints.into_iter().map(String::from).collect();
+            NodeBinding { labels, networks, devices, taints }
+        }),
+    };
+    let items = view.state.tokens.values().filter(wanted).map(shown).collect();
+    Ok(ListTokensResponse { index: view.index, items })
+}
+
+pub(super) async fn revoke_token(
+    ctx: &Core,
+    principal: Principal,
+    request: RevokeTokenRequest,
+) -> Result<(), Status> {
+    let project = place(&request.project)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let id = token_id(&request.id);
+    // Whoever manages one project learns nothing of tokens that open others.
+    if project.is_some() && view.state.tokens.get(&id).is_none_or(|token| token.project != project)
+    {
+        return Err(Status::not_found(format!("there is no token `{id}` for this project alone")));
+    }
+    let command = RevokeToken { id, principal: principal.token };
+    propose_idempotent(&ctx.replicated, principal.key, Command::RevokeToken(command))
+        .await
+        .map(drop)
+}
+
+/// The id of what may be a whole token: whoever finds one somewhere pastes it, and means it.
+fn token_id(text: &str) -> String {
+    let user = text.parse().map(|token: UserToken| token.id);
+    let id = user.or_else(|_| text.parse().map(|token: JoinToken| token.id));
+    id.map_or_else(|_| text.trim().to_owned(), |id| id.as_str().to_owned())
+}

@@ -1,0 +1,150 @@
+//! Ways into running workers: commands, and connections to ports. The agent comes for each with a ticket, as for the live
+//! end of a log; here its bytes and the user's are only handed on.
+
+mod relay;
+mod target;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_proto::agent::{EnterRequest, to_agent};
+use runyard_proto::v1::errand::What;
+use runyard_proto::v1::workers_server::Workers;
+use runyard_proto::v1::{Errand, OpenRequest, WorkerOutput};
+use runyard_transport::retry::busy;
+use runyard_transport::{Crowd, task};
+use runyard_types::ProjectName;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use self::relay::{Visit, relay};
+use self::target::Place;
+use super::names;
+use crate::admission;
+use crate::agents::exec_tunnel::Arrival;
+use crate::auth::authentication;
+use crate::context::Core;
+use crate::grpc_status::status;
+
+/// Ways that are open at once: of all, and of one user.
+const OPEN_MAX: usize = 2_048;
+const OPEN_OF_ONE_MAX: usize = 512;
+/// What has its place and nothing to prepare begins within this.
+const SOON: Duration = Duration::from_secs(3);
+/// Messages on their way to a user.
+const OUTGOING_MAX: usize = 4;
+/// An agent needs a moment; it may have to connect.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The service.
+#[derive(Debug, Clone)]
+pub(crate) struct WorkersService {
+    ctx: Core,
+    open: Arc<Crowd<String>>,
+}
+
+impl WorkersService {
+    pub(crate) fn new(ctx: Core) -> Self {
+        Self { ctx, open: Crowd::new(OPEN_OF_ONE_MAX, OPEN_MAX) }
+    }
+
+    /// The worker that is meant; one that is about to run is waited for.
+    async fn place(
+        &self,
+        project: &ProjectName,
+        target: &str,
+        rank: Option<u32>,
+    ) -> Result<Place, Status> {
+        let mut changes = self.ctx.replicated.watch();
+        let mut view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let give_up = Instant::now() + SOON;
+        loop {
+            if let Some(place) = target::find(&view.state, project, target, rank)? {
+                return Ok(place);
+            }
+            // An error is also that the state is gone.
+            if !matches!(timeout_at(give_up, changes.changed()).await, Ok(Ok(()))) {
+                return Err(Status::failed_precondition(format!(
+                    "{target} is being prepared; `runyard watch {target} --wait-for running` waits for it"
+                )));
+            }
+            view = self.ctx.replicated.local_view();
+        }
+    }
+
+    /// Has the agent of the worker's node begin.
+    async fn call(&self, place: &Place, errand: Errand) -> Result<Arrival, Status> {
+        let Place { worker, node } = place;
+        let away = || {
+            Status::failed_precondition(format!(
+                "node {node} is not connected, so nobody gets to {worker} now; it runs on"
+            ))
+        };
+        let session = self.ctx.live.wait_for_session(node).await.ok_or_else(away)?;
+        if !session.capabilities.enter {
+            return Err(Status::failed_precondition(format!(
+                "the agent of node {node} is older than this coordinator and lets nobody in; upgrade it, its work goes on meanwhile"
+            )));
+        }
+        let (project, worker) = (worker.attempt.task.project.to_string(), worker.to_string());
+        let request = |ticket| {
+            let errand = Some(errand);
+            to_agent::Message::Enter(EnterRequest { ticket, project, worker, errand })
+        };
+        let ticket = self.ctx.exec_tunnels.ask(&self.ctx.live, node, request).await;
+        let mut ticket = ticket.ok_or_else(away)?;
+        let arrival = tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await.ok().flatten();
+        let arrival = arrival.ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "the agent of node {node} did not come within {TIMEOUT:?}; try again"
+            ))
+        })?;
+        match arrival.first.refused.as_str() {
+            "" => Ok(arrival),
+            why => Err(Status::failed_precondition(format!("{why} (on node {node})"))),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Workers for WorkersService {
+    type OpenStream = Pin<Box<dyn Stream<Item = Result<WorkerOutput, Status>> + Send>>;
+
+    async fn open(
+        &self,
+        request: Request<Streaming<OpenRequest>>,
+    ) -> Result<Response<Self::OpenStream>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let address = admission::address(request.extensions());
+        let mut incoming = request.into_inner();
+        let first = incoming.message().await?;
+        let first = first.ok_or_else(|| Status::invalid_argument("the call says nothing"))?;
+        let project = names::project(&first.project)?;
+        let place = self.place(&project, &first.target, first.rank).await?;
+        let view = self.ctx.replicated.local_view();
+        target::check(&view.state, &principal.name, &principal.token, &place)?;
+        let errand = first.errand.unwrap_or_default();
+        let what = match &errand.what {
+            Some(What::Exec(exec)) => exec.argv.join(" "),
+            Some(What::Port(port)) => format!("port {port}"),
+            None => return Err(Status::invalid_argument("neither a command nor a port is named")),
+        };
+        let seat = self.open.enter_as(principal.name.clone()).ok_or_else(|| {
+            busy("too many ways into workers are open; close some, or try again in a moment")
+        })?;
+        principal.told.say(format!("{} on node {}: {what}", place.worker, place.node));
+        let arrival = self.call(&place, errand).await?;
+        let (send, receive) = mpsc::channel(OUTGOING_MAX);
+        let visit = Visit::new(principal, address, first.target, place);
+        let ctx = self.ctx.clone();
+        drop(task::spawn("inside", async move {
+            relay(ctx, visit, arrival, (first.input, incoming), send).await;
+            drop(seat);
+        }));
+        Ok(Response::new(Box::pin(ReceiverStream::new(receive))))
+    }
+}

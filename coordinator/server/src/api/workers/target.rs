@@ -1,0 +1,142 @@
+//! Which worker is meant, and who may enter it.
+
+use runyard_state::State;
+use runyard_state::entity::{Role, WorkerPhase};
+use runyard_types::{AttemptKey, NodeName, Parent, ProjectName, WorkerKey};
+use tonic::Status;
+
+use crate::api::names::{self, Target};
+use crate::auth::authorization::{self, Pass};
+
+/// Workers that are named where one has to be chosen.
+const NAMED_MAX: usize = 5;
+
+/// A worker that runs, and where.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) worker: WorkerKey,
+    pub(super) node: NodeName,
+}
+
+/// The only running worker of a target; `rank`: of its gang. `None`: none runs yet, but one has its place.
+pub(super) fn find(
+    state: &State,
+    project: &ProjectName,
+    text: &str,
+    rank: Option<u32>,
+) -> Result<Option<Place>, Status> {
+    let target = names::target(state, project, text)?;
+    let (mut running, mut is_coming) = (Vec::new(), false);
+    for task in target.tasks(state) {
+        for attempt in &task.attempts {
+            for (number, worker) in (0..).zip(&attempt.workers) {
+                let is_meant = match target {
+                    Target::Attempt(_, only) => attempt.number == only,
+                    Target::Worker(_, only, own) => (attempt.number, number) == (only, own),
+                    _ => true,
+                };
+                if !is_meant || rank.is_some_and(|rank| rank != number) {
+                    continue;
+                }
+                is_coming |= attempt.outcome.is_none() && worker.phase < WorkerPhase::Running;
+                if worker.phase == WorkerPhase::Running {
+                    let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
+                    let worker_key = WorkerKey { attempt, rank: number };
+                    running.push(Place { worker: worker_key, node: worker.node.clone() });
+                }
+            }
+        }
+    }
+    match running.len() {
+        0 if is_coming => Ok(None),
+        0 => {
+            let of = rank.map_or_else(String::new, |rank| format!(" with rank {rank}"));
+            Err(Status::failed_precondition(format!(
+                "nothing of {text}{of} runs now; `runyard describe {text}` shows how it stands"
+            )))
+        }
+        1 => Ok(running.pop()),
+        all => {
+            let mut names: Vec<String> =
+                running.iter().take(NAMED_MAX).map(|place| place.worker.to_string()).collect();
+            if all > NAMED_MAX {
+                names.push("…".to_owned());
+            }
+            Err(Status::invalid_argument(format!(
+                "{all} workers of {text} run; name one of them (in a gang, `--rank` does): {}",
+                names.join(", ")
+            )))
+        }
+    }
+}
+
+/// Whether a user may be in a worker: he on whose behalf its run acts, who could have had his command run there as well, and
+/// operators. What is served belongs to no run.
+pub(super) fn check(state: &State, user: &str, token: &str, place: &Place) -> Result<(), Status> {
+    let task = &place.worker.attempt.task;
+    let owner = match &task.parent {
+        Parent::Stage { run, .. } => state.run(&task.project, run).map(|run| run.owner()),
+        Parent::Revision { .. } => None,
+    };
+    let is_own = owner == Some(user);
+    let role = if is_own { Role::Submitter } else { Role::Operator };
+    let project = authorization::Place::Project(task.project.clone());
+    let pass = Pass { token: token.to_owned(), role: Some(role), place: project };
+    pass.permit(state).map_err(|status| {
+        if is_own {
+            return status;
+        }
+        let whose = owner.map_or_else(
+            || "is served for all".to_owned(),
+            |owner| format!("is of a run of {owner}"),
+        );
+        Status::new(status.code(), format!("{} {whose}: {}", place.worker, status.message()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{Command, ReportWorkers, WorkerStep};
+    use runyard_test_state::Env;
+    use tonic::Code;
+
+    use super::*;
+
+    const TWO: &str =
+        "version: 1\nname: two\nstages:\n  a: { run: x, nodes: 2 }\n  b: { run: x }\n";
+
+    #[test]
+    fn one_running_worker_is_meant_or_none() {
+        let mut env = Env::new();
+        for name in ["n1", "n2"] {
+            env.node(name, &[]);
+        }
+        env.submit(TWO);
+        let project = ProjectName::default_project();
+        let ask = |env: &Env, text: &str, rank| {
+            let found = find(&env.state, &project, text, rank);
+            let name = |place: Place| place.worker.to_string();
+            found.map(|place| place.map_or_else(String::new, name)).map_err(|status| status.code())
+        };
+        assert_eq!(ask(&env, "two-1", None), Err(Code::FailedPrecondition));
+        for (stage, nodes) in [("two-1/a", &["n1", "n2"][..]), ("two-1/b", &["n1"])] {
+            env.queue(stage, Vec::new());
+            let attempt = env.place(stage, nodes);
+            assert_eq!(ask(&env, stage, None), Ok(String::new()), "it is being prepared");
+            // None of a gang begins before all are prepared.
+            for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
+                for (rank, name) in (0..).zip(nodes) {
+                    let key = WorkerKey { attempt: attempt.clone(), rank };
+                    let (node, items) = (name.parse().expect("a name"), vec![(key, step.clone())]);
+                    env.ok(Command::ReportWorkers(ReportWorkers { node, items }));
+                }
+            }
+        }
+        assert_eq!(ask(&env, "two-1/b", None), Ok("two-1/b.1:0".to_owned()));
+        assert_eq!(ask(&env, "two-1/a", None), Err(Code::InvalidArgument));
+        assert_eq!(ask(&env, "two-1/a", Some(1)), Ok("two-1/a.1:1".to_owned()));
+        assert_eq!(ask(&env, "two-1/a.1:0", None), Ok("two-1/a.1:0".to_owned()));
+        assert_eq!(ask(&env, "two-1/a", Some(2)), Err(Code::FailedPrecondition));
+        assert_eq!(ask(&env, "two-1/c", None), Err(Code::NotFound));
+    }
+}

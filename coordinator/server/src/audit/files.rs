@@ -1,0 +1,320 @@
+//! The files: one a day, or more where a day has much to tell.
+
+use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use fs_err::os::unix::fs::OpenOptionsExt as _;
+use fs_err::{File, OpenOptions};
+use runyard_support::wall_ms;
+
+use super::Record;
+
+/// The size from which the day goes on in another file.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+/// For how long they are kept.
+const KEPT: Duration = Duration::from_secs(400 * 86_400);
+/// What all of them may have together. Neither strangers nor a user alone fill that within months: what comes too often is
+/// counted.
+pub(super) const FOLDER_BYTES_MAX: u64 = 4 << 30;
+/// Files that go when one is begun. A clock that is years ahead for a moment must not cost all of them.
+const REMOVED_MAX: usize = 2;
+/// No line is longer.
+const LINE_BYTES_MAX: u64 = 64 << 10;
+/// Lines that are written at once.
+const TOGETHER_MAX: usize = 64;
+const DAY_MS: u64 = 86_400_000;
+const ENDING: &str = ".jsonl";
+
+/// A file by its day, as in `2026-12-17`, and its number within that.
+pub(super) type Name = (String, u32);
+
+/// Where lines are appended.
+#[derive(Debug)]
+pub(super) struct Files {
+    dir: PathBuf,
+    open: Option<(Name, File, u64)>,
+    bytes_max: u64,
+    /// Whether files went for want of room: that is told once.
+    is_full: bool,
+    /// Whether the last line could not be written: that is told once.
+    fails: bool,
+}
+
+impl Files {
+    pub(super) fn new(dir: PathBuf) -> Self {
+        Self { dir, open: None, bytes_max: FOLDER_BYTES_MAX, is_full: false, fails: false }
+    }
+
+    /// Appends lines. Without a disk that takes them there is nobody to tell but the log.
+    pub(super) fn write(&mut self, records: &[Record]) {
+        let of_days = records.chunk_by(|one, next| one.at_ms / DAY_MS == next.at_ms / DAY_MS);
+        for some in of_days.flat_map(|of_a_day| of_a_day.chunks(TOGETHER_MAX)) {
+            let written = self.append(some);
+            if let Err(error) = &written
+                && !self.fails
+            {
+                tracing::error!(%error, dir = %self.dir.display(), "the audit can't be written");
+            }
+            self.fails = written.is_err();
+        }
+    }
+
+    /// Appends lines of one day.
+    fn append(&mut self, records: &[Record]) -> std::io::Result<()> {
+        let Some(first) = records.first() else { return Ok(()) };
+        let lines = records.iter().map(line).collect::<std::io::Result<String>>()?;
+        let today = day(first.at_ms);
+        let goes_on = |(name, _, bytes): &(Name, File, u64)| {
+            name.0 == today && bytes + lines.len() as u64 <= FILE_BYTES_MAX
+        };
+        if !self.open.as_ref().is_some_and(goes_on) {
+            self.open = None;
+            self.open = Some(self.begin(today, lines.len() as u64)?);
+        }
+        let Some((_, file, bytes)) = &mut self.open else { return Ok(()) };
+        // In one piece, so that a reader finds whole lines.
+        if let Err(error) = file.write_all(lines.as_bytes()) {
+            // It may have written a part: the next line begins a new one.
+            self.open = None;
+            return Err(error);
+        }
+        *bytes += lines.len() as u64;
+        Ok(())
+    }
+
+    /// The day's last file if it has room, else the next.
+    fn begin(&mut self, today: String, room: u64) -> std::io::Result<(Name, File, u64)> {
+        fs_err::create_dir_all(&self.dir)?;
+        let known = list(&self.dir)?;
+        let last = known.iter().filter(|name| name.0 == today).map(|name| name.1).max();
+        let mut name = (today, last.unwrap_or(0));
+        if last.is_some() && fs_err::metadata(path(&self.dir, &name))?.len() + room > FILE_BYTES_MAX
+        {
+            name.1 += 1;
+        }
+        let is_full = make_room(&self.dir, &known, &name, self.bytes_max);
+        if is_full && !std::mem::replace(&mut self.is_full, true) {
+            tracing::warn!(
+                bytes_max = self.bytes_max,
+                "the audit has more to tell than its folder may hold: from now on its oldest files go"
+            );
+        }
+        let mut options = OpenOptions::new();
+        let mut file = options
+            .create(true)
+            .read(true)
+            .append(true)
+            .mode(0o600)
+            .open(path(&self.dir, &name))?;
+        let mut bytes = file.seek(SeekFrom::End(0))?;
+        if bytes > 0 {
+            let mut end = [0];
+            file.seek(SeekFrom::End(-1))?;
+            file.read_exact(&mut end)?;
+            // The line before was cut off.
+            if end != *b"\n" {
+                file.write_all(b"\n")?;
+                bytes += 1;
+            }
+        }
+        Ok((name, file, bytes))
+    }
+}
+
+/// Removes of the `known` files in `dir` what is too old, and the oldest where they have more than `bytes_max`; `next` is
+/// written to. Whether any went for want of room.
+pub(super) fn make_room(dir: &Path, known: &[Name], next: &Name, bytes_max: u64) -> bool {
+    let oldest = day(wall_ms().saturating_sub(KEPT.as_millis() as u64));
+    let bytes = |name: &Name| fs_err::metadata(path(dir, name)).map_or(0, |m| m.len());
+    let mut total: u64 = known.iter().map(bytes).sum();
+    let mut is_full = false;
+    for old in known.iter().filter(|name| *name != next).take(REMOVED_MAX) {
+        let is_much = total > bytes_max;
+        if old.0 >= oldest && !is_much {
+            break;
+        }
+        is_full |= is_much && old.0 >= oldest;
+        total = total.saturating_sub(bytes(old));
+        // What can't be removed keeps nothing from being written.
+        if let Err(error) = fs_err::remove_file(path(dir, old)) {
+            tracing::warn!(%error, "an old audit file stays");
+        }
+    }
+    is_full
+}
+
+/// Gives the records of the files of these days to `take`, until that says no.
+pub(super) fn read(
+    dir: &Path,
+    times_ms: RangeInclusive<u64>,
+    mut take: impl FnMut(Record) -> bool,
+) -> std::io::Result<()> {
+    let days = day(*times_ms.start())..=day(*times_ms.end());
+    for name in list(dir)?.into_iter().filter(|name| days.contains(&name.0)) {
+        let mut lines = BufReader::new(File::open(path(dir, &name))?);
+        let mut line = Vec::new();
+        while (&mut lines).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
+            // One that was cut off says nothing.
+            if let Ok(record) = serde_json::from_slice(&line)
+                && !take(record)
+            {
+                return Ok(());
+            }
+            line.clear();
+        }
+    }
+    Ok(())
+}
+
+/// One line. Control characters are escaped, also those that JSON leaves as they are: whoever looks at the file looks
+/// at it in a terminal.
+fn line(record: &Record) -> std::io::Result<String> {
+    let mut json = serde_json::to_string(record)?;
+    // Nearly always: JSON itself escapes what stands before the space.
+    if json.bytes().all(|byte| byte < 0x7f) {
+        json.push('\n');
+        return Ok(json);
+    }
+    let mut line = String::with_capacity(json.len() + 1);
+    for c in json.chars() {
+        match c {
+            '\u{7f}'..='\u{9f}'
+            | '\u{200e}'
+            | '\u{200f}'
+            | '\u{2028}'..='\u{202e}'
+            | '\u{2066}'..='\u{2069}' => {
+                line.push_str(&format!("\\u{:04x}", u32::from(c)));
+            }
+            c => line.push(c),
+        }
+    }
+    line.push('\n');
+    Ok(line)
+}
+
+/// The day of an instant, in UTC.
+pub(super) fn day(at_ms: u64) -> String {
+    // humantime prints no year past 9999.
+    let at = UNIX_EPOCH + Duration::from_millis(at_ms.min(253_402_300_799_000));
+    humantime::format_rfc3339_seconds(at).to_string().chars().take(10).collect()
+}
+
+pub(super) fn path(dir: &Path, name: &Name) -> PathBuf {
+    match name {
+        (day, 0) => dir.join(format!("{day}{ENDING}")),
+        (day, number) => dir.join(format!("{day}.{number}{ENDING}")),
+    }
+}
+
+/// All files, the oldest first. What goes by other names is not ours.
+pub(super) fn list(dir: &Path) -> std::io::Result<Vec<Name>> {
+    let entries = match fs_err::read_dir(dir) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let name = entry?.file_name();
+        let Some(stem) = name.to_str().and_then(|name| name.strip_suffix(ENDING)) else { continue };
+        let (day, number) = stem.split_once('.').unwrap_or((stem, "0"));
+        let is_day = day.len() == 10 && day.bytes().all(|b| b.is_ascii_digit() || b == b'-');
+        if let (true, Ok(number)) = (is_day, number.parse()) {
+            names.push((day.to_owned(), number));
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(at_ms: u64, message: &str) -> Record {
+        Record { at_ms, message: message.to_owned(), ..Record::default() }
+    }
+
+    fn messages(dir: &Path) -> Vec<String> {
+        let mut found = Vec::new();
+        read(dir, 0..=u64::MAX, |record| {
+            found.push(record.message);
+            true
+        })
+        .expect("it is read");
+        found
+    }
+
+    #[test]
+    fn nobody_writes_a_line_for_another_or_moves_a_cursor() {
+        let evil = "x\r\n{\"user\":\"ada\"}\u{1b}[2J\u{9b}2J\u{7f}\u{2028}\u{202e}\"\\";
+        let line = line(&record(7, evil)).expect("a line");
+        assert_eq!(line.lines().count(), 1);
+        let shown = line.trim_end_matches('\n');
+        assert!(!shown.chars().any(char::is_control) && !shown.contains('\u{202e}'), "{shown:?}");
+        let back: Record = serde_json::from_str(&line).expect("JSON");
+        assert_eq!(back.message, evil, "nothing of it is lost");
+    }
+
+    #[test]
+    fn a_day_has_a_file_and_old_ones_go_a_few_at_a_time() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let dir = folder.path().join("audit");
+        let now = wall_ms();
+        let mut files = Files::new(dir.clone());
+        for ago in (0..5).rev() {
+            files.write(&[record(now - ago * DAY_MS, &format!("{ago} days ago"))]);
+        }
+        assert_eq!(list(&dir).expect("a list").len(), 5);
+        assert_eq!(messages(&dir)[..2], ["4 days ago", "3 days ago"]);
+        for day in ["2020-01-01", "2020-01-02", "2020-01-03", "notes"] {
+            fs_err::write(dir.join(format!("{day}{ENDING}")), "{}\n").expect("written");
+        }
+        Files::new(dir.clone()).write(&[record(now, "one more")]);
+        let left = list(&dir).expect("a list");
+        assert_eq!((left.len(), left[0].0.as_str()), (6, "2020-01-03"));
+        assert!(dir.join("notes.jsonl").exists(), "not ours");
+        use std::os::unix::fs::PermissionsExt as _;
+        let mode = fs_err::metadata(path(&dir, &left[5])).expect("there").permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn the_oldest_go_where_there_is_too_much() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (dir, now) = (folder.path().to_owned(), wall_ms());
+        let mut files = Files { bytes_max: 2_000, ..Files::new(dir.clone()) };
+        for ago in (0..30).rev() {
+            files.write(&[record(now - ago * DAY_MS, &"x".repeat(300))]);
+        }
+        let left = list(&dir).expect("a list");
+        let bytes = |name| fs_err::metadata(path(&dir, name)).expect("there").len();
+        let total: u64 = left.iter().map(bytes).sum();
+        assert!(total < 3_000 && left.len() > 2, "{total} bytes in {left:?}");
+        assert_eq!(left.last().expect("a file").0, day(now), "the newest stays");
+        assert!(files.is_full);
+    }
+
+    #[test]
+    fn a_full_file_is_followed_by_another_and_a_torn_line_spoils_none() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (dir, now) = (folder.path().to_owned(), wall_ms());
+        let first = path(&dir, &(day(now), 0));
+        fs_err::write(&first, "{\"message\":\"whole\"}\n{\"mess").expect("written");
+        Files::new(dir.clone()).write(&[record(now, "after a crash")]);
+        assert_eq!(messages(&dir), ["whole", "after a crash"]);
+        File::options()
+            .write(true)
+            .open(&first)
+            .expect("open")
+            .set_len(FILE_BYTES_MAX)
+            .expect("grown");
+        let mut files = Files::new(dir.clone());
+        files.write(&[record(now, "next")]);
+        files.write(&[record(now, "and next")]);
+        assert_eq!(list(&dir).expect("a list").len(), 2);
+        assert_eq!(messages(&dir)[2..], ["next", "and next"]);
+    }
+}

@@ -1,0 +1,246 @@
+//! The audit log: who sent which request, from where, and with what result, as JSON lines in this coordinator's directory.
+//!
+//! It records changes, reads of secret data, and refusals. Changes are also durable as events in the replicated state;
+//! a power cut may lose the last lines here.
+
+mod deduplicator;
+mod files;
+pub(crate) mod pending_record;
+mod redact;
+pub(crate) mod shared_copies;
+pub(crate) mod stream;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use runyard_support::wall_ms;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use self::deduplicator::Repeats;
+use self::files::Files;
+
+/// Lines that may wait for the disk. What comes beyond is counted, and the count noted.
+const WAITING_MAX: usize = 4_096;
+/// What comes within this time is written together; a coordinator that is killed may not have written it.
+const TOGETHER: Duration = Duration::from_millis(10);
+
+/// A line.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    pub(crate) at_ms: u64,
+    /// Empty where nobody knows who it was.
+    pub(crate) user: String,
+    /// The id of the token.
+    pub(crate) token: String,
+    pub(crate) address: String,
+    pub(crate) call: String,
+    pub(crate) project: String,
+    /// What it was about, as the caller named it.
+    pub(crate) subject: String,
+    /// `ok`, `refused`, `failed` or `left`.
+    pub(crate) result: String,
+    /// Why it did not end well, and what the call said besides its subject.
+    pub(crate) message: String,
+    /// An id of its own.
+    pub(crate) request: String,
+    /// How often, where the same came again and again.
+    pub(crate) times: u32,
+}
+
+/// Which lines are wanted; what is empty does not matter.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Query {
+    pub(crate) since_ms: u64,
+    pub(crate) until_ms: u64,
+    pub(crate) user: String,
+    pub(crate) address: String,
+    /// A part of the call's name.
+    pub(crate) call: String,
+    pub(crate) project: String,
+    /// A part of what it was about.
+    pub(crate) subject: String,
+    pub(crate) result: String,
+}
+
+impl Query {
+    fn wants(&self, record: &Record) -> bool {
+        let is = |wanted: &str, value: &str| wanted.is_empty() || wanted == value;
+        let has = |wanted: &str, value: &str| {
+            value.to_ascii_lowercase().contains(&wanted.to_ascii_lowercase())
+        };
+        (self.since_ms..=self.last_ms()).contains(&record.at_ms)
+            && is(&self.user, &record.user)
+            && is(&self.address, &record.address)
+            && is(&self.project, &record.project)
+            && is(&self.result, &record.result)
+            && has(&self.call, &record.call)
+            && has(&self.subject, &record.subject)
+    }
+
+    fn last_ms(&self) -> u64 {
+        if self.until_ms == 0 { u64::MAX } else { self.until_ms }
+    }
+}
+
+/// The audit of this coordinator.
+#[derive(Debug)]
+pub(crate) struct Audit {
+    dir: PathBuf,
+    /// `None` once it stops.
+    send: Mutex<Option<SyncSender<Record>>>,
+    /// Lines for which there was no room.
+    lost: std::sync::Arc<AtomicU32>,
+    /// Changes when lines were written.
+    written: watch::Receiver<()>,
+    writer: Option<JoinHandle<()>>,
+}
+
+impl Audit {
+    /// Writes to files in `dir`, which is made with the first line.
+    pub(crate) fn open(dir: PathBuf) -> std::io::Result<Self> {
+        let (send, receive) = sync_channel(WAITING_MAX);
+        let lost = std::sync::Arc::<AtomicU32>::default();
+        let (files, count) = (Files::new(dir.clone()), std::sync::Arc::clone(&lost));
+        let (news, written) = watch::channel(());
+        let writer = std::thread::Builder::new()
+            .name("audit".to_owned())
+            .spawn(move || write(files, &receive, &count, &news))?;
+        Ok(Self { dir, send: Mutex::new(Some(send)), lost, written, writer: Some(writer) })
+    }
+
+    /// Notes it soon; it waits for no disk.
+    pub(crate) fn note(&self, record: Record) {
+        let send = self.send.lock().unwrap_or_else(PoisonError::into_inner);
+        if send.as_ref().is_none_or(|send| send.try_send(record).is_err()) {
+            self.lost.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Where its files lie.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+}
+
+/// Gives all lines of the files in `dir` that are wanted to `take`, oldest first, until that says no.
+pub(crate) fn read(
+    dir: &Path,
+    query: &Query,
+    mut take: impl FnMut(Record) -> bool,
+) -> std::io::Result<()> {
+    let wanted = |record| !query.wants(&record) || take(record);
+    files::read(dir, query.since_ms..=query.last_ms(), wanted)
+}
+
+impl Drop for Audit {
+    fn drop(&mut self) {
+        self.send.lock().unwrap_or_else(PoisonError::into_inner).take();
+        // What was noted is written before the process ends.
+        if let Some(Err(_)) = self.writer.take().map(JoinHandle::join) {
+            tracing::error!("the audit's writer had panicked");
+        }
+    }
+}
+
+fn write(mut files: Files, receive: &Receiver<Record>, lost: &AtomicU32, news: &watch::Sender<()>) {
+    let mut repeats = Repeats::default();
+    loop {
+        let next = match repeats.due() {
+            None => receive.recv().map_err(RecvTimeoutError::from),
+            Some(due) => receive.recv_timeout(due.saturating_duration_since(Instant::now())),
+        };
+        let is_over = matches!(next, Err(RecvTimeoutError::Disconnected));
+        if next.is_ok() {
+            // Whoever finds this thread at work need not wake it.
+            std::thread::sleep(TOGETHER);
+        }
+        let (now, more) = (Instant::now(), receive.try_iter().take(WAITING_MAX));
+        let come = next.into_iter().chain(more);
+        let mut records: Vec<Record> =
+            come.filter_map(|record| repeats.take(record, now)).collect();
+        records.extend(if is_over { repeats.all() } else { repeats.over(now) });
+        let times = lost.swap(0, Ordering::Relaxed);
+        if times > 0 {
+            records.push(Record {
+                at_ms: wall_ms(),
+                result: "failed".to_owned(),
+                message: "lines were lost: the disk did not keep up".to_owned(),
+                times,
+                ..Record::default()
+            });
+        }
+        files.write(&records);
+        news.send_replace(());
+        if is_over {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(user: &str, call: &str, result: &str) -> Record {
+        Record {
+            at_ms: wall_ms(),
+            user: user.into(),
+            call: call.into(),
+            result: result.into(),
+            times: 1,
+            ..Record::default()
+        }
+    }
+
+    #[test]
+    fn what_was_noted_is_there_when_it_is_opened_again_and_can_be_searched() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let open = || Audit::open(dir.path().join("audit")).expect("a thread");
+        let audit = open();
+        let all = [
+            Record { subject: "Eve".into(), ..record("ada", "Fleet/SetUser", "ok") },
+            Record { project: "vision".into(), ..record("bob", "Runs/Submit", "ok") },
+            Record { address: "10.0.0.7".into(), ..record("bob", "Fleet/SetUser", "refused") },
+        ];
+        all.iter().for_each(|record| audit.note(record.clone()));
+        drop(audit);
+        let audit = open();
+        audit.note(record("ada", "Fleet/Backup", "ok"));
+        drop(audit);
+        let found = |query: Query| {
+            let mut found = Vec::new();
+            read(&dir.path().join("audit"), &query, |record| {
+                found.push(format!("{} {}", record.user, record.call));
+                true
+            })
+            .expect("it is read");
+            found
+        };
+        assert_eq!(found(Query::default()).len(), 4);
+        let by = |user: &str, call: &str, result: &str| {
+            let (user, call, result) = (user.into(), call.into(), result.into());
+            found(Query { user, call, result, ..Query::default() })
+        };
+        assert_eq!(by("bob", "", ""), ["bob Runs/Submit", "bob Fleet/SetUser"]);
+        assert_eq!(by("", "setuser", "refused"), ["bob Fleet/SetUser"]);
+        assert_eq!(by("eve", "", ""), [""; 0]);
+        assert_eq!(found(Query { since_ms: u64::MAX, ..Query::default() }), [""; 0]);
+        assert_eq!(found(Query { until_ms: 1, ..Query::default() }), [""; 0]);
+        let now = Query { until_ms: wall_ms(), ..Query::default() };
+        assert_eq!(found(now).len(), 4);
+        assert_eq!(
+            found(Query { subject: "eve".into(), ..Query::default() }),
+            ["ada Fleet/SetUser"]
+        );
+        let from = |ip: &str| found(Query { address: ip.into(), ..Query::default() });
+        assert_eq!((from("10.0.0.7"), from("10.0.0").len()), (vec!["bob Fleet/SetUser".into()], 0));
+        let project = |name: &str| found(Query { project: name.into(), ..Query::default() });
+        assert_eq!((project("vision"), project("vis").len()), (vec!["bob Runs/Submit".into()], 0));
+    }
+}

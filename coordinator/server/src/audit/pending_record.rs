@@ -1,0 +1,200 @@
+//! What is known of a call when it begins, and what came of it.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, HeaderValue, Request, StatusCode};
+use runyard_support::wall_ms;
+use runyard_transport::token::UserToken;
+use runyard_transport::{ConnectInfo, Identity};
+use runyard_types::NodeName;
+use tonic::{Code, Status};
+
+use super::redact::redact;
+use super::{Audit, Record};
+use crate::rpc_policy::Rule;
+
+/// What of a text is kept, in characters: callers write them.
+const TEXT_MAX: usize = 400;
+
+/// What came of a call.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Ok,
+    Refused(String),
+    Failed(String),
+}
+
+impl Outcome {
+    /// By the head of gRPC's answer: one without a message has its status there.
+    pub(crate) fn of_call(headers: &HeaderMap) -> Self {
+        Status::from_header_map(headers).map_or(Self::Ok, |status| Self::of(&status))
+    }
+
+    pub(crate) fn of(status: &Status) -> Self {
+        match status.code() {
+            Code::Ok => Self::Ok,
+            Code::PermissionDenied | Code::Unauthenticated => {
+                Self::Refused(status.message().to_owned())
+            }
+            // It may show lines of the file that was sent: what is in there is the caller's business.
+            Code::InvalidArgument => {
+                let first = status.message().lines().next().unwrap_or_default();
+                Self::Failed(format!("invalid argument: {first}"))
+            }
+            _ => Self::Failed(status.message().to_owned()),
+        }
+    }
+
+    pub(crate) fn of_route(status: StatusCode) -> Self {
+        let reason = || status.canonical_reason().unwrap_or_default().to_ascii_lowercase();
+        match status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Self::Refused(reason()),
+            status if status.is_client_error() || status.is_server_error() => {
+                Self::Failed(reason())
+            }
+            _ => Self::Ok,
+        }
+    }
+}
+
+/// What a service has to tell the audit of a call: it is left here while the call is under way.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Told(Arc<Mutex<Words>>);
+
+#[derive(Debug, Clone, Default)]
+struct Words {
+    text: String,
+    subject: String,
+}
+
+impl Told {
+    /// The last word counts.
+    pub(crate) fn say(&self, text: String) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).text = text;
+    }
+
+    /// What the call was about, where that has its name only now.
+    pub(crate) fn about(&self, subject: String) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).subject = subject;
+    }
+
+    fn words(&self) -> Words {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// A call that is under way.
+#[derive(Debug)]
+pub(crate) struct Note {
+    rule: &'static Rule,
+    address: Option<IpAddr>,
+    node: Option<NodeName>,
+    authorization: Option<HeaderValue>,
+    /// Filled in when it is known.
+    pub(crate) user: String,
+    /// The id; also of one that came in a cookie.
+    pub(crate) token: String,
+    pub(crate) project: String,
+    pub(crate) subject: String,
+    /// What else the message said.
+    pub(crate) asked: String,
+    pub(crate) told: Told,
+    /// Whether the caller may do it: before that, nothing is.
+    pub(crate) is_let_in: bool,
+    /// Where it is noted that the caller left: he may have got what he wanted.
+    audit: Option<Arc<Audit>>,
+}
+
+impl Note {
+    pub(crate) fn of<B>(rule: &'static Rule, request: &Request<B>, audit: &Arc<Audit>) -> Self {
+        let info = request.extensions().get::<ConnectInfo>();
+        let node = info.and_then(|info| match &info.identity {
+            Identity::Agent { node, .. } | Identity::ExpiredAgent { node, .. } => {
+                Some(node.clone())
+            }
+            Identity::Anonymous | Identity::Peer { .. } => None,
+        });
+        Self {
+            rule,
+            address: info.map(|info| info.peer_addr.ip()),
+            node,
+            authorization: request.headers().get(AUTHORIZATION).cloned(),
+            user: String::new(),
+            token: String::new(),
+            project: String::new(),
+            subject: String::new(),
+            asked: String::new(),
+            told: Told::default(),
+            is_let_in: false,
+            audit: rule.is_audited.then(|| Arc::clone(audit)),
+        }
+    }
+
+    /// Notes how it ended, if that is to be noted.
+    pub(crate) fn end(mut self, audit: &Audit, outcome: &Outcome) {
+        self.audit = None;
+        match outcome {
+            Outcome::Ok if self.rule.is_audited => audit.note(self.record("ok", "")),
+            Outcome::Failed(why) if self.rule.is_audited => audit.note(self.record("failed", why)),
+            Outcome::Refused(why) => audit.note(self.record("refused", why)),
+            Outcome::Ok | Outcome::Failed(_) => {}
+        }
+    }
+
+    fn record(&self, result: &str, message: &str) -> Record {
+        // A secret that was cut off is one no more, but its first half tells much.
+        let short = |text: &str| redact(text).chars().take(TEXT_MAX).collect::<String>();
+        let Words { text, subject } = self.told.words();
+        let subject = if subject.is_empty() { &self.subject } else { &subject };
+        let told = [message.to_owned(), self.asked.clone(), text];
+        let told: Vec<String> = told.into_iter().filter(|text| !text.is_empty()).collect();
+        // Of one that is good no more, or never was, the header tells it.
+        let header = self.authorization.as_ref().and_then(|value| value.to_str().ok());
+        let shown = header.and_then(UserToken::from_authorization);
+        let shown = || shown.map(|token| token.id.as_str().to_owned()).unwrap_or_default();
+        let node = || self.node.as_ref().map(|node| format!("node {node}")).unwrap_or_default();
+        Record {
+            at_ms: wall_ms(),
+            user: if self.user.is_empty() { node() } else { self.user.clone() },
+            token: if self.token.is_empty() { shown() } else { self.token.clone() },
+            address: self.address.map(|ip| ip.to_canonical().to_string()).unwrap_or_default(),
+            call: self.rule.name().to_owned(),
+            project: self.project.clone(),
+            subject: short(subject),
+            result: result.to_owned(),
+            message: short(&told.join("; ")),
+            request: ulid::Ulid::generate().to_string(),
+            times: 1,
+        }
+    }
+}
+
+impl Drop for Note {
+    fn drop(&mut self) {
+        // Only of those who were let in: of others nothing was done.
+        if let Some(audit) = self.audit.take().filter(|_| self.is_let_in) {
+            audit.note(self.record("left", "the caller did not wait for the answer"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_are_told_from_failures() {
+        let of = |status: Status| Outcome::of_call(status.into_http::<()>().headers());
+        assert_eq!(of(Status::permission_denied("no: ü")), Outcome::Refused("no: ü".into()));
+        assert_eq!(of(Status::unauthenticated("who?")), Outcome::Refused("who?".into()));
+        assert_eq!(of(Status::not_found("x")), Outcome::Failed("x".into()));
+        let file = Status::invalid_argument("runyard.yaml:3: no such key\n3 | password: hunter2");
+        let Outcome::Failed(noted) = of(file) else { panic!("it failed") };
+        assert_eq!(noted, "invalid argument: runyard.yaml:3: no such key");
+        assert_eq!(Outcome::of_call(&HeaderMap::new()), Outcome::Ok);
+        assert_eq!(Outcome::of_route(StatusCode::FORBIDDEN), Outcome::Refused("forbidden".into()));
+        assert_eq!(Outcome::of_route(StatusCode::OK), Outcome::Ok);
+    }
+}

@@ -1,0 +1,281 @@
+//! What each coordinator of a group has noted, once more beside the blobs that all share: so one that is lost, or was
+//! removed, takes none of it along.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use fs_err::os::unix::fs::OpenOptionsExt as _;
+use fs_err::{File, OpenOptions};
+use runyard_datadir::shared_blob_dir::is_marked;
+use tokio_util::sync::CancellationToken;
+
+use super::Audit;
+use super::files::{FOLDER_BYTES_MAX, Name, list, make_room, path};
+
+/// In the blob store's folder; below it each coordinator has one, by its id.
+const FOLDER: &str = "audit";
+/// What comes within this time is copied together. So much may be missing of one that ends without a word.
+const TOGETHER: Duration = Duration::from_secs(1);
+/// Between two tries while the folder can't be written to.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Where the notes of a coordinator lie beside the blobs in `store`.
+pub(crate) fn beside_blobs(store: &Path, peer: u64) -> PathBuf {
+    store.join(FOLDER).join(format!("{peer:016x}"))
+}
+
+/// Copies what `audit` notes to the folder `to`, until `stop` and what was noted before that.
+pub(crate) fn copy_continuously(
+    audit: &Audit,
+    to: PathBuf,
+    stop: CancellationToken,
+) -> impl Future<Output = ()> + use<> {
+    let (from, mut written) = (audit.dir().to_owned(), audit.written.clone());
+    async move {
+        let (mut copying, mut failed) = (Copying { from, to, done: BTreeMap::new() }, 0_u32);
+        loop {
+            written.mark_unchanged();
+            // Whoever notes has ended first, or this is to end before him.
+            let is_last = stop.is_cancelled() || written.has_changed().is_err();
+            let copied = tokio::task::spawn_blocking(move || (copying.catch_up(), copying)).await;
+            let Ok((result, back)) = copied else { return };
+            copying = back;
+            match result {
+                Ok(()) => failed = 0,
+                Err(error) => {
+                    failed += 1;
+                    if failed.is_power_of_two() {
+                        tracing::warn!(%error, failed, "the audit can't be copied beside the blobs");
+                    }
+                }
+            }
+            if is_last {
+                return;
+            }
+            tokio::select! {
+                // Both cancel-safe: a token and a clock.
+                () = stop.cancelled() => continue,
+                () = tokio::time::sleep(if failed > 0 { RETRY_INTERVAL } else { TOGETHER }) => {}
+            }
+            if failed == 0 {
+                tokio::select! {
+                    // Both cancel-safe: a token and a value that is observed.
+                    () = stop.cancelled() => {}
+                    _ = written.changed() => {}
+                }
+            }
+        }
+    }
+}
+
+/// Files that only grow, and their copies.
+#[derive(Debug)]
+struct Copying {
+    from: PathBuf,
+    to: PathBuf,
+    /// What of each file is copied, in bytes.
+    done: BTreeMap<Name, u64>,
+}
+
+impl Copying {
+    fn catch_up(&mut self) -> std::io::Result<()> {
+        // Else it would be a folder on a local disk, whose lines nobody finds, and in the way of the one to be mounted.
+        if !self.to.ancestors().nth(2).is_some_and(is_marked) {
+            let away = "the folder of the blobs is not there; is it mounted?";
+            return Err(std::io::Error::new(std::io::ErrorKind::NotFound, away));
+        }
+        // Also where nothing was noted yet: a folder that is not there is missed by whoever reads.
+        fs_err::create_dir_all(&self.to)?;
+        let own = list(&self.from)?;
+        for name in &own {
+            let bytes = fs_err::metadata(path(&self.from, name))?.len();
+            let done = match self.done.get(name) {
+                Some(done) if *done <= bytes => *done,
+                // What is there after an error, the copy tells.
+                _ => self.copied(name, bytes)?,
+            };
+            if done == bytes {
+                self.done.insert(name.clone(), bytes);
+                continue;
+            }
+            if done == 0 {
+                self.make_room(name);
+            }
+            self.done.remove(name);
+            self.append(name, done..bytes)?;
+            self.done.insert(name.clone(), bytes);
+        }
+        self.done.retain(|name, _| own.contains(name));
+        Ok(())
+    }
+
+    /// How much of a file of so many `bytes` its copy has. That may begin with the lines of another, which is gone here. Then the
+    /// first line tells where this one begins: no other is like it.
+    fn copied(&self, name: &Name, bytes: u64) -> std::io::Result<u64> {
+        let copy = path(&self.to, name);
+        let length = fs_err::metadata(&copy).map_or(0, |copy| copy.len());
+        if length == 0 || length == bytes {
+            return Ok(length);
+        }
+        let mut first = Vec::new();
+        BufReader::new(File::open(path(&self.from, name))?).read_until(b'\n', &mut first)?;
+        let (mut lines, mut line, mut at) = (BufReader::new(File::open(copy)?), Vec::new(), 0);
+        while lines.read_until(b'\n', &mut line)? > 0 {
+            // It may have broken off there.
+            if first.starts_with(&line) {
+                return Ok(bytes.min(length - at));
+            }
+            at += line.len() as u64;
+            line.clear();
+        }
+        Ok(0)
+    }
+
+    /// Adds a part of a file to its copy.
+    fn append(&self, name: &Name, part: Range<u64>) -> std::io::Result<()> {
+        let mut file = File::open(path(&self.from, name))?;
+        // After a power cut the copy would have more than the file, and what comes then would be taken for what it has.
+        file.sync_data()?;
+        file.seek(SeekFrom::Start(part.start))?;
+        let mut options = OpenOptions::new();
+        let options = options.create(true).append(true).mode(0o600);
+        let mut copy = options.open(path(&self.to, name))?;
+        if part.start == 0 && copy.metadata()?.len() > 0 {
+            // The last line of the other file may have broken off.
+            copy.write_all(b"\n")?;
+        }
+        std::io::copy(&mut file.take(part.end - part.start), &mut copy)?;
+        copy.sync_data()
+    }
+
+    /// Removes what is too old or too much when a file begins: also of those that look after nothing any more.
+    fn make_room(&self, next: &Name) {
+        let all = self.to.parent().and_then(|folder| fs_err::read_dir(folder).ok());
+        for folder in all.into_iter().flatten().flatten() {
+            let folder = folder.path();
+            if let Ok(known) = list(&folder) {
+                make_room(&folder, &known, next, FOLDER_BYTES_MAX);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_support::wall_ms;
+    use runyard_transport::task;
+
+    use super::*;
+    use crate::audit::{Query, Record, files, read};
+
+    fn messages(dir: &Path) -> Vec<String> {
+        let mut found = Vec::new();
+        read(dir, &Query::default(), |record| {
+            found.push(record.message);
+            true
+        })
+        .expect("it is read");
+        found
+    }
+
+    /// A folder of blobs, as far as this goes.
+    fn store() -> tempfile::TempDir {
+        let store = tempfile::tempdir().expect("a folder");
+        fs_err::write(store.path().join("group"), "").expect("written");
+        store
+    }
+
+    #[tokio::test]
+    async fn what_is_noted_is_found_beside_the_blobs_when_the_coordinator_is_gone() {
+        let (own, store) = (tempfile::tempdir().expect("a folder"), store());
+        let to = beside_blobs(store.path(), 7);
+        let note = |audit: &Audit, message: &str| {
+            let (at_ms, result) = (wall_ms(), "ok".to_owned());
+            audit.note(Record { at_ms, result, message: message.into(), ..Record::default() });
+        };
+        for life in ["first", "second"] {
+            let audit = Audit::open(own.path().join("audit")).expect("a thread");
+            let stop = CancellationToken::new();
+            let keeping =
+                task::spawn("copies", copy_continuously(&audit, to.clone(), stop.clone()));
+            note(&audit, life);
+            let copied = async {
+                while messages(&to).last().is_none_or(|last| last != life) {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(60), copied).await.expect("it is copied");
+            note(&audit, &format!("the end of the {life}"));
+            // All that was noted is written when this has returned.
+            drop(audit);
+            stop.cancel();
+            keeping.await.expect("no panic");
+        }
+        drop(own);
+        let all = ["first", "the end of the first", "second", "the end of the second"];
+        assert_eq!(messages(&to), all);
+    }
+
+    #[test]
+    fn a_file_that_was_begun_anew_is_copied_once_behind_what_was_there() {
+        let dir = store();
+        let (from, to) = (dir.path().join("own"), beside_blobs(dir.path(), 7));
+        fs_err::create_dir_all(&from).expect("a folder");
+        let file = path(&from, &(files::day(wall_ms()), 0));
+        // The coordinator starts each time, and has lost its folder before the second.
+        for (text, all) in [
+            ("ab", "ab"),
+            ("c", "abc"),
+            ("c", "abc"),
+            ("cd", "abcd"),
+            ("cdefgh", "abcdefgh"),
+            ("cdefghi", "abcdefghi"),
+        ] {
+            let lines = text.chars().map(|c| format!("{{\"message\":\"{c}\"}}\n"));
+            fs_err::write(&file, lines.collect::<String>()).expect("written");
+            let mut copying = Copying { from: from.clone(), to: to.clone(), done: BTreeMap::new() };
+            copying.catch_up().expect("copied");
+            copying.catch_up().expect("no news");
+            assert_eq!(messages(&to).concat(), all);
+        }
+    }
+
+    #[test]
+    fn f12_nothing_is_copied_to_where_the_blobs_are_not_mounted() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (from, store) = (dir.path().join("own"), dir.path().join("blobs"));
+        for folder in [&from, &store] {
+            fs_err::create_dir_all(folder).expect("a folder");
+        }
+        let mut copying = Copying { from, to: beside_blobs(&store, 7), done: BTreeMap::new() };
+        copying.catch_up().expect_err("it is away");
+        fs_err::remove_dir(store).expect("it is empty still");
+    }
+
+    #[test]
+    fn a_copy_that_broke_off_goes_on_where_it_ends_and_old_ones_go() {
+        let dir = store();
+        let (from, to) = (dir.path().join("own"), beside_blobs(dir.path(), 7));
+        let gone = beside_blobs(dir.path(), 8);
+        for folder in [&from, &to, &gone] {
+            fs_err::create_dir_all(folder).expect("a folder");
+        }
+        let today = (files::day(wall_ms()), 0);
+        fs_err::write(path(&from, &today), "{\"message\":\"a\"}\n{\"message\":\"b\"}\n")
+            .expect("written");
+        fs_err::write(path(&to, &today), "{\"mess").expect("written");
+        fs_err::write(gone.join("2020-01-01.jsonl"), "{}\n").expect("written");
+        let mut copying = Copying { from, to: to.clone(), done: BTreeMap::new() };
+        copying.catch_up().expect("copied");
+        assert_eq!(messages(&to), ["a", "b"]);
+        assert_eq!(list(&gone).expect("a list").len(), 1, "nothing has begun");
+        let next = (today.0, 1);
+        fs_err::write(path(&copying.from, &next), "{\"message\":\"c\"}\n").expect("written");
+        copying.catch_up().expect("copied");
+        assert_eq!(messages(&to), ["a", "b", "c"]);
+        assert!(list(&gone).expect("a list").is_empty(), "nobody else removes them");
+    }
+}

@@ -1,0 +1,76 @@
+//! Streams the audit records of one directory to a gRPC client.
+
+use std::collections::VecDeque;
+use std::path::Path;
+
+use runyard_proto::v1::{AuditEntry, AuditRequest};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::{Query, Record, read};
+
+/// Entries that may wait for a slow reader.
+pub(crate) const WAITING_MAX: usize = 256;
+/// The most that can be asked for as the newest: they are held together.
+const NEWEST_MAX: u32 = 100_000;
+
+pub(crate) type Entries = mpsc::Receiver<Result<AuditEntry, Status>>;
+
+/// What a coordinator has noted in the files of a folder: its own, or what it has copied.
+pub(crate) fn of_folder(dir: &Path, peer: u64, request: &AuditRequest) -> Result<Entries, Status> {
+    let AuditRequest { since_ms, until_ms, user, address, call, subject, result, limit, .. } =
+        request.clone();
+    if limit > NEWEST_MAX {
+        return Err(Status::invalid_argument(format!(
+            "at most {NEWEST_MAX} can be had as the newest; without a limit all come"
+        )));
+    }
+    let (send, receive) = mpsc::channel(WAITING_MAX);
+    let dir = dir.to_owned();
+    let project = request.in_project.clone();
+    let query = Query { since_ms, until_ms, user, address, call, project, subject, result };
+    drop(tokio::task::spawn_blocking(move || {
+        let give = |record| send.blocking_send(Ok(shown(record, peer))).is_ok();
+        let done = match limit as usize {
+            0 => read(&dir, &query, give),
+            limit => {
+                let mut newest = VecDeque::with_capacity(limit.min(1_000));
+                let done = read(&dir, &query, |record| {
+                    if newest.len() == limit {
+                        newest.pop_front();
+                    }
+                    newest.push_back(record);
+                    !send.is_closed()
+                });
+                let _ = newest.into_iter().all(give);
+                done
+            }
+        };
+        if let Err(error) = done {
+            let status = Status::internal(format!("the audit files cannot be read: {error}"));
+            let _ = send.blocking_send(Err(status));
+        }
+    }));
+    Ok(receive)
+}
+
+fn shown(record: Record, peer: u64) -> AuditEntry {
+    let Record { at_ms, user, token, address, call, project, subject, .. } = record;
+    let Record { result, message, request, times, .. } = record;
+    let peer = format!("{peer:016x}");
+    AuditEntry {
+        at_ms,
+        user,
+        token,
+        address,
+        call,
+        project,
+        subject,
+        result,
+        message,
+        request,
+        times,
+        peer,
+        missing: false,
+    }
+}

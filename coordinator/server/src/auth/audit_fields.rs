@@ -1,0 +1,73 @@
+//! What of a message the audit has besides its subject: the role that was given, and not only to whom.
+
+use tonic::Status;
+
+use super::request_peek::{Value, field, text};
+use crate::rpc_policy::Tell;
+
+/// These fields of a message, as in `role admin, disabled no`; those that are not set say nothing.
+pub(super) fn format_fields(message: &[u8], tells: &[Tell]) -> Result<String, Status> {
+    let mut parts = Vec::new();
+    for tell in tells {
+        match *tell {
+            Tell::Text(number, word) => match text(message, number)? {
+                "" => {}
+                value => parts.push(format!("{word} {}", plain(value))),
+            },
+            Tell::Number(number, word) => {
+                if let Some(Value::Number(value)) = field(message, number)? {
+                    parts.push(format!("{word} {value}"));
+                }
+            }
+            Tell::Flag(number, word) => {
+                if let Some(Value::Number(value)) = field(message, number)? {
+                    parts.push(format!("{word} {}", if value == 0 { "no" } else { "yes" }));
+                }
+            }
+            Tell::Either(number, yes, no) => {
+                let found = field(message, number)?;
+                let is_set = matches!(found, Some(Value::Number(1..) | Value::Bytes(_)));
+                parts.push(if is_set { yes } else { no }.to_owned());
+            }
+        }
+    }
+    Ok(parts.join(", "))
+}
+
+/// Quoted, unless it is a word: nobody adds a part by what he writes in another.
+fn plain(value: &str) -> String {
+    let is_word = value.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c));
+    if is_word { value.to_owned() } else { format!("{value:?}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use runyard_proto::v1::{CachePrune, DecideGateRequest, NodeCacheRequest, SetUserRequest};
+
+    use super::*;
+
+    #[test]
+    fn what_is_set_is_told_and_nobody_makes_up_more() {
+        let tells = [Tell::Text(3, "role"), Tell::Flag(4, "disabled")];
+        let of = |role: &str, disabled| {
+            let message = SetUserRequest { role: role.into(), disabled, ..Default::default() };
+            format_fields(&message.encode_to_vec(), &tells).expect("it can be read")
+        };
+        assert_eq!(of("", None), "");
+        assert_eq!(of("admin", Some(false)), "role admin, disabled no");
+        assert_eq!(of("x, disabled yes", None), "role \"x, disabled yes\"");
+        let decided = |approve| {
+            let message = DecideGateRequest { approve, ..Default::default() };
+            format_fields(&message.encode_to_vec(), &[Tell::Either(3, "approved", "rejected")])
+        };
+        assert_eq!(decided(true).expect("read"), "approved");
+        assert_eq!(decided(false).expect("read"), "rejected");
+        let pruned = |prune| {
+            let message = NodeCacheRequest { prune, ..Default::default() };
+            format_fields(&message.encode_to_vec(), &[Tell::Either(2, "prune", "look")])
+        };
+        assert_eq!(pruned(Some(CachePrune::default())).expect("read"), "prune");
+        assert_eq!(pruned(None).expect("read"), "look");
+    }
+}

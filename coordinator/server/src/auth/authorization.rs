@@ -1,0 +1,168 @@
+//! What a call needs, and whether its caller has it: when it begins, and as long as it is open.
+
+use runyard_pipeline::{Pipeline, StageKind};
+use runyard_state::entity::{Grants, Role, Token, User};
+use runyard_state::{Event, EventKind, State};
+use runyard_support::wall_ms;
+use runyard_types::ProjectName;
+use tonic::Status;
+
+use super::authentication::Principal;
+
+/// Where a role must hold.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Place {
+    Project(ProjectName),
+    All,
+    /// In any project: the answer has only what the caller may see.
+    Somewhere,
+}
+
+impl Place {
+    fn role(&self, grants: &Grants) -> Option<Role> {
+        match self {
+            Self::Project(project) => grants.role_in(Some(project)),
+            Self::All => grants.role_in(None),
+            Self::Somewhere => grants.highest(),
+        }
+    }
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Project(project) => write!(f, "in project {project}"),
+            Self::All => f.write_str("in all projects"),
+            Self::Somewhere => f.write_str("in any project"),
+        }
+    }
+}
+
+/// With what a user's call was let in. It is looked at again while the call is open.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Pass {
+    /// The id of the token, whose secret was checked.
+    pub(crate) token: String,
+    /// `None`: whoever has a good token.
+    pub(crate) role: Option<Role>,
+    pub(crate) place: Place,
+}
+
+/// Whether a user's token opens anything at this moment.
+pub(super) fn is_good(state: &State, token: &Token) -> bool {
+    let now = wall_ms();
+    !token.revoked
+        && token.expires_at.is_none_or(|at| at.0 > now)
+        && state.users.get(&token.name).is_some_and(|user| !user.disabled)
+}
+
+impl Pass {
+    /// Whether the call may begin, or go on.
+    ///
+    /// # Errors
+    /// `Unauthenticated` where the token is good no more, `PermissionDenied` where it does not open this.
+    pub(crate) fn permit(&self, state: &State) -> Result<(), Status> {
+        let token = state.tokens.get(&self.token).filter(|token| is_good(state, token));
+        let token = token.ok_or_else(|| {
+            Status::unauthenticated(
+                "the token was revoked or has expired while the call was open; get a new one from an admin",
+            )
+        })?;
+        match self.role {
+            Some(role) if self.place.role(&state.grants_of(token)) < Some(role) => {
+                Err(self.refusal(state, token, role))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Where its own grants would do, for somebody who left out which project he means.
+    fn elsewhere(&self, grants: &Grants, role: Role) -> String {
+        if !matches!(self.place, Place::Project(_)) {
+            return String::new();
+        }
+        let good = grants.projects.iter().filter(|(_, held)| **held >= role).take(3);
+        let good: Vec<String> = good
+            .map(|(project, held)| {
+                format!("{} in {project} (`--project {project}`)", held.as_str())
+            })
+            .collect();
+        if good.is_empty() { String::new() } else { format!(", but is {}", good.join(" and ")) }
+    }
+
+    /// Says what is missing and who can give it. It names nobody who is known in one project only: that there is such a
+    /// project is not everybody's business.
+    fn refusal(&self, state: &State, token: &Token, role: Role) -> Status {
+        let (name, place, role_word) = (&token.name, &self.place, role.as_str());
+        let own = state.users.get(name).and_then(|user| place.role(&user.grants));
+        if own >= Some(role) {
+            return Status::permission_denied(format!(
+                "this needs the role {role_word} {place}; {name} has it, but this token was made for less: use another one"
+            ));
+        }
+        let held = place.role(&state.grants_of(token));
+        let held =
+            held.map_or_else(|| "no role".to_owned(), |held| format!("the role {}", held.as_str()));
+        let mut admins: Vec<&str> = state
+            .users
+            .values()
+            .filter(|u| u.is_admin())
+            .map(|u: &User| u.name.as_str())
+            .take(3)
+            .collect();
+        if admins.is_empty() {
+            admins.push("an admin");
+        }
+        let flag = match place {
+            Place::Project(project) => format!("--project {project}"),
+            Place::All => "--all-projects".to_owned(),
+            Place::Somewhere => "--project PROJECT".to_owned(),
+        };
+        let elsewhere = self.elsewhere(&state.grants_of(token), role);
+        Status::permission_denied(format!(
+            "this needs the role {role_word} {place}, and {name} has {held} there{elsewhere}; {} can give it: `runyard user set {name} --role {role_word} {flag}`",
+            admins.join(" or ")
+        ))
+    }
+}
+
+/// Whether somebody may know of an event. What concerns the group is for those who may read all projects, and who has
+/// which token for its admins.
+pub(crate) fn sees(grants: &Grants, event: &Event) -> bool {
+    let needed = match event.kind {
+        EventKind::TokenCreated { .. }
+        | EventKind::TokenRevoked { .. }
+        | EventKind::TokenAlarm { .. }
+        | EventKind::UserChanged { .. }
+        | EventKind::UserRemoved { .. } => Role::Admin,
+        EventKind::SecretSet { .. } | EventKind::SecretRemoved { .. } => Role::Submitter,
+        _ => Role::Viewer,
+    };
+    grants.role_in(event.project.as_ref()) >= Some(needed)
+}
+
+/// Runs may move aliases and change what is served, which takes more than submitting. What a file says of gates does not
+/// guard them: whoever submits writes the file.
+pub(crate) fn may_run(
+    state: &State,
+    principal: &Principal,
+    project: &ProjectName,
+    pipeline: &Pipeline,
+) -> Result<(), Status> {
+    let acts = pipeline.stages.iter().find_map(|stage| match &stage.kind {
+        StageKind::Deploy(deploy) => Some(format!("stage {} deploys {}", stage.name, deploy.name)),
+        StageKind::Gate(gate) => gate.promote.as_ref().map(|promote| {
+            format!("stage {} moves {}@{}", stage.name, promote.model, promote.alias)
+        }),
+        StageKind::Task | StageKind::Evaluation => None,
+    });
+    let Some(acts) = acts else { return Ok(()) };
+    let place = Place::Project(project.clone());
+    let pass = Pass { token: principal.token.clone(), role: Some(Role::Operator), place };
+    pass.permit(state).map_err(|status| {
+        Status::permission_denied(format!(
+            "{acts}: {}; without such stages (`--stage`, `--only`) a submitter may run it",
+            status.message()
+        ))
+    })
+}

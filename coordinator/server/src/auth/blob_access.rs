@@ -1,0 +1,52 @@
+//! Decides whether a user or an agent may read or write a project's blobs.
+
+use runyard_blobs::{Access, LocalStore};
+use runyard_leader::soft_state::Live;
+use runyard_leader::upgrade::fetches_program;
+use runyard_proto::PROGRAMS_PROJECT;
+use runyard_replication::Truth;
+use runyard_support::wall_ms;
+use runyard_transport::{ConnectInfo, Identity};
+use runyard_types::ProjectName;
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Status};
+
+use super::authentication::{certificate_over, user_of};
+use crate::admission::storage_quota::check_stored;
+
+/// Whether a caller may touch a project's blobs: nodes by the work they hold there; users were judged at the door.
+pub(crate) fn blobs(
+    replicated: &Truth,
+    live: &Live,
+    store: &LocalStore,
+    metadata: &MetadataMap,
+    extensions: &Extensions,
+    project: &ProjectName,
+    access: Access,
+) -> Result<(), Status> {
+    let view = replicated.local_view();
+    let info = extensions.get::<ConnectInfo>();
+    if let Some(info @ ConnectInfo { identity: Identity::Agent { node, fingerprint }, .. }) = info {
+        if info.is_over(wall_ms()) {
+            return Err(certificate_over(node));
+        }
+        let known = view.state.nodes.get(node).filter(|known| known.fingerprint == *fingerprint);
+        let Some(known) = known else {
+            return Err(Status::permission_denied("this node is not part of the group"));
+        };
+        let works = known.workers.iter().any(|key| key.attempt.task.project == *project)
+            || live.is_granted(node, project);
+        let fetches = project.as_str() == PROGRAMS_PROJECT
+            && access == Access::Read
+            && fetches_program(&view.state, node);
+        if works || fetches {
+            return Ok(());
+        }
+        return Err(Status::permission_denied(format!(
+            "node {node} has no work in project {project}"
+        )));
+    }
+    user_of(&view.state, metadata)?;
+    // What runs may always store its logs and results.
+    if access == Access::Write { check_stored(replicated, store, project) } else { Ok(()) }
+}

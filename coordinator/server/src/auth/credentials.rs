@@ -1,0 +1,62 @@
+//! Reads the token of an HTTP request from its `Authorization` header or its cookie.
+
+use axum::http::HeaderMap;
+use axum::http::header::{AUTHORIZATION, COOKIE};
+use tonic::Status;
+
+/// `__Host-` makes browsers insist on TLS, on this very host and on the whole path.
+pub(crate) const COOKIE_NAME: &str = "__Host-runyard";
+
+/// The `authorization` value that a request carries, in the header or as our cookie.
+pub(crate) fn credentials(headers: &HeaderMap) -> Result<String, Status> {
+    if let Some(value) = headers.get(AUTHORIZATION) {
+        let text = value
+            .to_str()
+            .map_err(|_| Status::unauthenticated("the authorization header is not text"))?;
+        return Ok(text.to_owned());
+    }
+    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
+    let found = cookies
+        .flat_map(|line| line.split(';'))
+        .filter_map(|pair| pair.trim().split_once('='))
+        .find(|(name, _)| *name == COOKIE_NAME);
+    match found {
+        Some((_, token)) => Ok(format!("Bearer {token}")),
+        None => Err(Status::unauthenticated(
+            "log in on the page, or send `Authorization: Bearer` with a token",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(pairs: &[(&str, &str)]) -> Option<String> {
+        let mut headers = HeaderMap::new();
+        for (name, value) in pairs {
+            headers.append(
+                name.parse::<axum::http::HeaderName>().expect("a name"),
+                value.parse().expect("a value"),
+            );
+        }
+        credentials(&headers).ok()
+    }
+
+    #[test]
+    fn a_cookie_serves_as_its_token_and_the_header_outranks_it() {
+        assert_eq!(
+            of(&[("cookie", "a=b; __Host-runyard=x_1; c=d")]).as_deref(),
+            Some("Bearer x_1")
+        );
+        assert_eq!(
+            of(&[("cookie", "a=b"), ("cookie", "__Host-runyard=x_1")]).as_deref(),
+            Some("Bearer x_1")
+        );
+        let both = [("cookie", "__Host-runyard=x_1"), ("authorization", "Bearer y")];
+        assert_eq!(of(&both).as_deref(), Some("Bearer y"));
+        for none in ["runyard=x", "__Host-runyardx=1", "x__Host-runyard=1", ""] {
+            assert_eq!(of(&[("cookie", none)]), None, "{none}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Wrong tokens: whoever shows many is not listened to for a while (A42).
+//!
+//! A token is too long to be guessed. This keeps whoever tries all the same from costing more than a look at his address,
+//! and it is why the log names him. Who was let in from there before still is: an office has one address.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use runyard_transport::{network_of, retry};
+use tonic::Status;
+
+/// So many wrong tokens an address may show in one go.
+const FREE: u32 = 20;
+/// One of them is forgotten in this time.
+const FORGOTTEN_IN: Duration = Duration::from_secs(3);
+/// An address with more to forget than this is not listened to.
+const LISTENED_TO: Duration = FORGOTTEN_IN.saturating_mul(FREE - 1);
+/// Tokens that are remembered of an address.
+const AT_HOME_MAX: usize = 64;
+/// Addresses that are remembered.
+const ADDRESSES_MAX: usize = 16_384;
+
+/// What each address has shown.
+#[derive(Debug, Default)]
+pub(crate) struct Guesses(Mutex<HashMap<IpAddr, Shown>>);
+
+#[derive(Debug)]
+struct Shown {
+    /// When all of its wrong tokens will be forgotten.
+    forgotten: Instant,
+    /// Whether the log has it.
+    is_told: bool,
+    /// The ids of right ones.
+    at_home: Vec<String>,
+}
+
+impl Guesses {
+    /// Whether the token `id` of a caller at this address is looked at. Where none is known, the call came by no listener.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` with the time to come back.
+    pub(crate) fn check(&self, from: Option<IpAddr>, id: &str) -> Result<(), Status> {
+        from.map_or(Ok(()), |ip| self.listen_at(ip, id, Instant::now()))
+    }
+
+    /// Notes that a token was right.
+    pub(crate) fn record_success(&self, from: Option<IpAddr>, id: &str) {
+        if let Some(ip) = from {
+            self.right_at(ip, id, Instant::now());
+        }
+    }
+
+    /// Notes that there is no such token, or that its secret is another one.
+    pub(crate) fn record_failure(&self, from: Option<IpAddr>, id: &str) {
+        if let Some(ip) = from {
+            self.wrong_at(ip, id, Instant::now());
+        }
+    }
+
+    fn listen_at(&self, ip: IpAddr, id: &str, now: Instant) -> Result<(), Status> {
+        let all = self.lock();
+        let Some(shown) = all.get(&network_of(ip)) else { return Ok(()) };
+        let left = shown.forgotten.saturating_duration_since(now);
+        if left <= LISTENED_TO || shown.at_home.iter().any(|known| known == id) {
+            return Ok(());
+        }
+        Err(retry::busy(
+            "too many wrong tokens came from this address, so it is not listened to for a moment; try again with the right one",
+        ))
+    }
+
+    fn right_at(&self, ip: IpAddr, id: &str, now: Instant) {
+        let mut all = self.lock();
+        let Some(shown) = entry(&mut all, network_of(ip), now) else { return };
+        if shown.at_home.iter().any(|known| known == id) {
+            return;
+        }
+        if shown.at_home.len() >= AT_HOME_MAX {
+            shown.at_home.remove(0);
+        }
+        shown.at_home.push(id.to_owned());
+    }
+
+    fn wrong_at(&self, ip: IpAddr, id: &str, now: Instant) {
+        let mut all = self.lock();
+        let Some(shown) = entry(&mut all, network_of(ip), now) else { return };
+        // Whoever knows an id must not have as many tries at its secret as he likes.
+        shown.at_home.retain(|known| known != id);
+        let before = shown.forgotten.saturating_duration_since(now);
+        let left = (before + FORGOTTEN_IN).min(FORGOTTEN_IN * FREE);
+        shown.forgotten = now + left;
+        shown.is_told &= !before.is_zero();
+        if left > LISTENED_TO && !std::mem::replace(&mut shown.is_told, true) {
+            tracing::warn!(%ip, "too many wrong tokens; this address is not listened to for a while");
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, Shown>> {
+        // Each section leaves it whole, so a panic elsewhere does not spoil it.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What is known of an address; `None` where there are too many who are not forgotten yet.
+fn entry(all: &mut HashMap<IpAddr, Shown>, network: IpAddr, now: Instant) -> Option<&mut Shown> {
+    if all.len() >= ADDRESSES_MAX && !all.contains_key(&network) {
+        all.retain(|_, shown| shown.forgotten > now);
+        if all.len() >= ADDRESSES_MAX {
+            return None;
+        }
+    }
+    let new = || Shown { forgotten: now, is_told: false, at_home: Vec::new() };
+    Some(all.entry(network).or_insert_with(new))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a42_an_address_with_many_wrong_tokens_is_not_listened_to_and_others_are() {
+        let (auth_failures, begun) = (Guesses::default(), Instant::now());
+        let (office, home): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
+        let hears = |ip, id, now| auth_failures.listen_at(ip, id, now).is_ok();
+        auth_failures.right_at(office, "ada", begun);
+        for _ in 0..FREE {
+            assert!(hears(office, "guess", begun));
+            auth_failures.wrong_at(office, "guess", begun);
+        }
+        assert!(!hears(office, "guess", begun) && !hears(office, "bob", begun));
+        assert!(hears(office, "ada", begun), "she was let in from there before");
+        assert!(hears(home, "bob", begun));
+        // A wrong secret for a known id costs it its place.
+        auth_failures.wrong_at(office, "ada", begun);
+        assert!(!hears(office, "ada", begun));
+        // However many there were, it is over soon; then there is one try at a time.
+        (0..1_000).for_each(|_| auth_failures.wrong_at(office, "guess", begun));
+        let soon = begun + FORGOTTEN_IN;
+        assert!(hears(office, "bob", soon));
+        auth_failures.wrong_at(office, "guess", soon);
+        assert!(!hears(office, "bob", soon));
+        assert!(hears(office, "bob", begun + FORGOTTEN_IN * (FREE + 1)));
+    }
+
+    #[test]
+    fn a42_what_is_remembered_is_bounded() {
+        let (auth_failures, now) = (Guesses::default(), Instant::now());
+        let address = |n: usize| IpAddr::from(u32::try_from(n).expect("small").to_be_bytes());
+        for n in 0..2 * ADDRESSES_MAX {
+            auth_failures.right_at(address(n), "ada", now);
+        }
+        assert!(auth_failures.lock().len() <= ADDRESSES_MAX);
+        for n in 0..2 * AT_HOME_MAX {
+            auth_failures.right_at(address(1), &n.to_string(), now);
+        }
+        assert_eq!(auth_failures.lock()[&address(1)].at_home.len(), AT_HOME_MAX);
+    }
+}

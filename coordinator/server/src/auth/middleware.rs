@@ -1,0 +1,284 @@
+//! The one place where callers are held to the rules, before a service sees the call.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Query, Request, State};
+use axum::http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
+use axum::http::{Extensions, HeaderMap, Response, StatusCode, Uri};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::routing::{MethodRouter, any};
+use runyard_support::wall_ms;
+use runyard_transport::{ConnectInfo, Identity, Ticket};
+use runyard_types::ProjectName;
+use serde::Deserialize;
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::{Code, Status};
+
+use super::authentication::{self, Principal, user_by_header};
+use super::authorization::{Pass, Place};
+use super::context::AuthContext;
+use super::revocation::{self, Caller};
+use super::split_prefix_body::Apart;
+use super::{audit_fields, credentials, request_peek};
+use crate::audit::pending_record::{Note, Outcome};
+use crate::rpc_policy::{CALLS, Need, ROUTES, Rule, Scope, Whom, find};
+use crate::{admission, http_error};
+
+/// Holds all calls of gRPC services to the rules, and ends open ones when their caller may go on no longer.
+pub(crate) fn calls(ctx: &AuthContext, services: Router) -> Router {
+    // Peers have a port of their own. Here their calls come to the door and no further: it says why.
+    let peers = CALLS.iter().filter(|rule| rule.whom == Whom::Peers);
+    let services = peers.fold(services, |services, rule| {
+        services.route(rule.call, any(async || StatusCode::NOT_FOUND))
+    });
+    // One count goes up for each call, not that of each part.
+    services.layer(from_fn_with_state(Arc::new(ctx.clone()), call))
+}
+
+/// Holds a route of HTTP to its rule.
+pub(crate) fn route<S: Clone + Send + Sync + 'static>(
+    ctx: &AuthContext,
+    path: &'static str,
+    handler: MethodRouter<S>,
+) -> MethodRouter<S> {
+    handler.layer(from_fn_with_state((ctx.clone(), path), visit))
+}
+
+async fn call(
+    State(ctx): State<Arc<AuthContext>>,
+    mut request: Request,
+    next: Next,
+) -> Response<Body> {
+    let Some(rule) = find(CALLS, request.uri().path()) else {
+        // A newer program may know more than this one.
+        return Status::unimplemented("this coordinator does not know the call").into_http();
+    };
+    let begun = Instant::now();
+    let answered = |code| ctx.counters.timings.answered(rule.name(), code, begun.elapsed());
+    let here = match enter(&ctx, rule, request.extensions()) {
+        Ok(here) => here,
+        Err(status) => {
+            answered(status.code());
+            return status.into_http();
+        }
+    };
+    let mut note = Note::of(rule, &request, &ctx.audit);
+    request.extensions_mut().insert(note.told.clone());
+    let caller = match rule.whom {
+        Whom::Users(need) => user(&ctx, rule, need, &mut request, &mut note).await.map(Some),
+        Whom::UsersAndAgents(need) if !is_agent(request.extensions()) => {
+            user(&ctx, rule, need, &mut request, &mut note).await.map(Some)
+        }
+        // One that is not good from the start is the service's to refuse, or to let renew.
+        Whom::Agents | Whom::UsersAndAgents(_) => Ok(Caller::of_connection(request.extensions())
+            .filter(|caller| caller.check(&ctx.replicated, wall_ms()).is_ok())),
+        Whom::Newcomers | Whom::Everybody => Ok(None),
+        Whom::Peers => Err(Status::permission_denied(
+            "only coordinators of the group are answered, at a port of their own",
+        )),
+    };
+    if rule.whom == Whom::Agents {
+        request = request.map(|body| Body::new(Apart::new(body)));
+    }
+    let turn = match (&here, &caller) {
+        (Some(_), Ok(_)) => turn(&ctx, &mut request).await.map(Some),
+        _ => Ok(None),
+    };
+    // It is held until the answer begins.
+    let response = match caller.and_then(|caller| Ok((caller, turn?))) {
+        Ok((Some(caller), _turn)) => {
+            revocation::follow(&ctx.replicated, caller, next.run(request)).await
+        }
+        Ok((None, _turn)) => next.run(request).await,
+        Err(status) => status.into_http(),
+    };
+    let status = Status::from_header_map(response.headers());
+    answered(status.map_or(Code::Ok, |status| status.code()));
+    note.end(&ctx.audit, &Outcome::of_call(response.headers()));
+    response
+}
+
+async fn visit(
+    State((ctx, path)): State<(AuthContext, &'static str)>,
+    mut request: Request,
+    next: Next,
+) -> Response<Body> {
+    let Some(rule) = find(ROUTES, path) else {
+        return http_error::refuse(Status::permission_denied("nobody may ask for this"));
+    };
+    let _here = match enter(&ctx, rule, request.extensions()) {
+        Ok(here) => here,
+        Err(status) => return http_error::refuse(status),
+    };
+    let mut note = Note::of(rule, &request, &ctx.audit);
+    if let Some((before, _)) = path.split_once('{') {
+        // Which run it was, or whose log.
+        note.subject = request.uri().path().strip_prefix(before).unwrap_or_default().to_owned();
+    }
+    let pass = match rule.whom {
+        Whom::Everybody => Ok(None),
+        Whom::Users(need) => visitor(&ctx, need, &request, &mut note).map(Some),
+        _ => Err(Status::permission_denied("this is not answered here")),
+    };
+    let pass = match pass {
+        Ok(pass) => pass,
+        Err(status) => {
+            // The page asks before anybody has logged in, and after a cookie has gone: that is no try of anybody's.
+            if credentials::credentials(request.headers()).is_ok() {
+                note.end(&ctx.audit, &Outcome::of(&status));
+            }
+            return http_error::refuse(status);
+        }
+    };
+    // A stream looks at it again.
+    if let Some(pass) = pass {
+        request.extensions_mut().insert(pass);
+    }
+    let response = next.run(request).await;
+    if let Some(principal) = logged_in(&ctx, response.headers()) {
+        (note.user, note.token) = (principal.name, principal.token);
+    }
+    note.end(&ctx.audit, &Outcome::of_route(response.status()));
+    response
+}
+
+/// Who gets a cookie with this answer.
+fn logged_in(ctx: &AuthContext, headers: &HeaderMap) -> Option<Principal> {
+    let mut given = HeaderMap::new();
+    given.insert(COOKIE, headers.get(SET_COOKIE)?.clone());
+    user_by_header(&ctx.replicated.local_view().state, &credentials::credentials(&given).ok()?).ok()
+}
+
+fn is_agent(extensions: &Extensions) -> bool {
+    let info = extensions.get::<ConnectInfo>();
+    matches!(info.map(|info| &info.identity), Some(Identity::Agent { .. }))
+}
+
+/// The place of a call of users or newcomers. Agents need none, and what everybody may have costs nothing.
+fn enter(
+    ctx: &AuthContext,
+    rule: &Rule,
+    extensions: &Extensions,
+) -> Result<Option<Ticket>, Status> {
+    let is_counted = match rule.whom {
+        Whom::Users(_) | Whom::Newcomers => true,
+        Whom::UsersAndAgents(_) => !is_agent(extensions),
+        Whom::Everybody | Whom::Agents | Whom::Peers => false,
+    };
+    // What came by no listener is a test's.
+    let Some(ip) = admission::address(extensions).filter(|_| is_counted) else { return Ok(None) };
+    if !rule.gives_back {
+        ctx.admission.check_memory()?;
+    }
+    match rule.is_long {
+        true => Ok(None),
+        false => ctx.admission.enter(ip).map(Some),
+    }
+}
+
+/// The turn of a call that is here. It is waited for when all is said, or whoever never ends would hold up the others.
+async fn turn(ctx: &AuthContext, request: &mut Request) -> Result<OwnedSemaphorePermit, Status> {
+    let body = std::mem::take(request.body_mut());
+    *request.body_mut() = request_peek::whole(body).await?;
+    ctx.admission.turn().await
+}
+
+/// Lets a user in, after a look at what the message asks for.
+async fn user(
+    ctx: &AuthContext,
+    rule: &Rule,
+    need: Need,
+    request: &mut Request,
+    note: &mut Note,
+) -> Result<Caller, Status> {
+    let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let header = header.ok_or_else(authentication::no_token)?;
+    // Before anything is read that a stranger sends.
+    let principal = authentication::admit(ctx, request.extensions(), header)?;
+    note.user.clone_from(&principal.name);
+    let (mut need, mut place) = (need, Place::Somewhere);
+    if rule.also.is_some()
+        || rule.subject_field > 0
+        || !rule.audit_fields.is_empty()
+        || matches!(need.scope, Scope::Project | Scope::ProjectOrAll(_))
+    {
+        let body = std::mem::take(request.body_mut());
+        let (message, body) = request_peek::message(body).await?;
+        *request.body_mut() = body;
+        if rule.subject_field > 0 {
+            note.subject = request_peek::text(&message, rule.subject_field)?.to_owned();
+        }
+        note.asked = audit_fields::format_fields(&message, rule.audit_fields)?;
+        if let Some(also) = rule.also
+            && request_peek::is_set(&message, also.field)?
+        {
+            need = also.need;
+        }
+        place = match need.scope {
+            Scope::Project => Place::Project(project(request_peek::text(&message, 1)?)?),
+            Scope::ProjectOrAll(field) => match request_peek::text(&message, field)? {
+                "" => Place::All,
+                text => Place::Project(project(text)?),
+            },
+            Scope::All | Scope::Somewhere => place,
+        };
+    }
+    if need.scope == Scope::All {
+        place = Place::All;
+    }
+    let pass = pass(principal.token, need, place, note);
+    pass.permit(&ctx.replicated.local_view().state)?;
+    note.is_let_in = true;
+    Ok(Caller::User(pass))
+}
+
+/// Lets a user of HTTP in.
+fn visitor(
+    ctx: &AuthContext,
+    need: Need,
+    request: &Request,
+    note: &mut Note,
+) -> Result<Pass, Status> {
+    let header = credentials::credentials(request.headers())?;
+    let principal = authentication::admit(ctx, request.extensions(), &header)?;
+    note.user = principal.name;
+    let place = match need.scope {
+        Scope::Project | Scope::ProjectOrAll(_) => Place::Project(project(&asked(request.uri())?)?),
+        Scope::All => Place::All,
+        Scope::Somewhere => Place::Somewhere,
+    };
+    let pass = pass(principal.token, need, place, note);
+    pass.permit(&ctx.replicated.local_view().state)?;
+    note.is_let_in = true;
+    Ok(pass)
+}
+
+fn pass(token: String, need: Need, place: Place, note: &mut Note) -> Pass {
+    if let Place::Project(project) = &place {
+        note.project = project.to_string();
+    }
+    note.token.clone_from(&token);
+    Pass { token, role: need.role, place }
+}
+
+/// The project that a URI names.
+fn asked(uri: &Uri) -> Result<String, Status> {
+    #[derive(Deserialize)]
+    struct Scoped {
+        #[serde(default)]
+        project: String,
+    }
+    let query = Query::<Scoped>::try_from_uri(uri);
+    query.map(|query| query.0.project).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// `default` where none is named, as for the services.
+fn project(text: &str) -> Result<ProjectName, Status> {
+    match text {
+        "" => Ok(ProjectName::default_project()),
+        text => ProjectName::new(text).map_err(|error| Status::invalid_argument(error.to_string())),
+    }
+}

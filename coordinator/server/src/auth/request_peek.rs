@@ -1,0 +1,259 @@
+//! A look at the first message of a gRPC call: in which project it is, and what it is about.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use bytes::{Buf as _, BytesMut};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper::body::{Frame, SizeHint};
+use runyard_transport::limits::MESSAGE_BYTES_MAX;
+use tonic::Status;
+
+/// What gRPC puts before each message: whether it is compressed, and its length.
+pub(super) const PREFIX: usize = 5;
+
+/// How long it may take to come: the largest one over a slow line.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The first message, empty if none came, and the body as it was.
+pub(super) async fn message(body: Body) -> Result<(Bytes, Body), Status> {
+    message_within(body, BODY_TIMEOUT).await
+}
+
+/// The same body once all of it is here, for a call that says one thing.
+pub(super) async fn whole(body: Body) -> Result<Body, Status> {
+    let late =
+        |_| Status::deadline_exceeded(format!("the call was not said within {BODY_TIMEOUT:?}"));
+    let said = Limited::new(body, PREFIX + MESSAGE_BYTES_MAX).collect();
+    let said = tokio::time::timeout(BODY_TIMEOUT, said).await.map_err(late)?;
+    said.map(Body::new).map_err(|error| match error.is::<LengthLimitError>() {
+        true => Status::out_of_range(format!("a message has at most {MESSAGE_BYTES_MAX} bytes")),
+        false => Status::cancelled(format!("the call broke off before it was said: {error}")),
+    })
+}
+
+async fn message_within(body: Body, limit: Duration) -> Result<(Bytes, Body), Status> {
+    let late =
+        |_| Status::deadline_exceeded(format!("the first message did not come within {limit:?}"));
+    tokio::time::timeout(limit, read(body)).await.map_err(late)?
+}
+
+async fn read(mut body: Body) -> Result<(Bytes, Body), Status> {
+    let mut held = BytesMut::new();
+    let end = loop {
+        let end = end(&held)?;
+        if end.is_some_and(|end| held.len() >= end) {
+            break end;
+        }
+        let frame = match body.frame().await {
+            Some(frame) => frame.map_err(|error| {
+                Status::cancelled(format!("the call broke off before its first message: {error}"))
+            })?,
+            None => break None,
+        };
+        // What is no data ends a body.
+        let Ok(data) = frame.into_data() else { break None };
+        held.extend_from_slice(&data);
+    };
+    let held = held.freeze();
+    let message = end.map_or_else(Bytes::new, |end| held.slice(PREFIX..end));
+    Ok((message, Body::new(Again { held, rest: body })))
+}
+
+/// Where the first message ends, once its length is known.
+fn end(held: &[u8]) -> Result<Option<usize>, Status> {
+    let Some((prefix, _)) = held.split_first_chunk::<PREFIX>() else { return Ok(None) };
+    let [compressed, a, b, c, d] = *prefix;
+    if compressed != 0 {
+        // No service here takes any, and what can't be read can't be judged.
+        return Err(Status::unimplemented("compressed messages are not taken"));
+    }
+    let length = u32::from_be_bytes([a, b, c, d]) as usize;
+    if length > MESSAGE_BYTES_MAX {
+        return Err(Status::out_of_range(format!(
+            "the message has {length} bytes, the limit is {MESSAGE_BYTES_MAX}"
+        )));
+    }
+    Ok(Some(PREFIX + length))
+}
+
+/// A body whose beginning was read already.
+struct Again {
+    held: Bytes,
+    rest: Body,
+}
+
+impl hyper::body::Body for Again {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = self.get_mut();
+        if !this.held.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.held)))));
+        }
+        Pin::new(&mut this.rest).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.held.is_empty() && self.rest.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::default()
+    }
+}
+
+/// A field as it lies in a message.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Value<'a> {
+    Number(u64),
+    Bytes(&'a [u8]),
+    Other,
+}
+
+fn garbled() -> Status {
+    Status::invalid_argument("the message cannot be read")
+}
+
+/// The last field of that number: of several, the last one counts.
+pub(super) fn field(mut message: &[u8], number: u32) -> Result<Option<Value<'_>>, Status> {
+    let mut found = None;
+    while !message.is_empty() {
+        let key = varint(&mut message)?;
+        let value = match key & 7 {
+            0 => Value::Number(varint(&mut message)?),
+            1 => skip(&mut message, 8)?,
+            2 => {
+                let length = usize::try_from(varint(&mut message)?).map_err(|_| garbled())?;
+                let bytes = message.get(..length).ok_or_else(garbled)?;
+                message.advance(length);
+                Value::Bytes(bytes)
+            }
+            5 => skip(&mut message, 4)?,
+            // Groups are of a time before this protocol.
+            _ => return Err(garbled()),
+        };
+        if key >> 3 == u64::from(number) {
+            found = Some(value);
+        }
+    }
+    Ok(found)
+}
+
+fn skip<'a>(message: &mut &'a [u8], length: usize) -> Result<Value<'a>, Status> {
+    if message.len() < length {
+        return Err(garbled());
+    }
+    message.advance(length);
+    Ok(Value::Other)
+}
+
+fn varint(message: &mut &[u8]) -> Result<u64, Status> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let (byte, rest) = message.split_first().ok_or_else(garbled)?;
+        *message = rest;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Ok(value);
+        }
+    }
+    Err(garbled())
+}
+
+/// A text of the message; empty where it has none.
+pub(super) fn text(message: &[u8], number: u32) -> Result<&str, Status> {
+    match field(message, number)? {
+        None => Ok(""),
+        Some(Value::Bytes(bytes)) => std::str::from_utf8(bytes).map_err(|_| garbled()),
+        Some(_) => Err(garbled()),
+    }
+}
+
+/// Whether a field has another value than that of one which is not there.
+pub(super) fn is_set(message: &[u8], number: u32) -> Result<bool, Status> {
+    Ok(match field(message, number)? {
+        None => false,
+        Some(Value::Number(number)) => number != 0,
+        Some(Value::Bytes(bytes)) => !bytes.is_empty(),
+        Some(Value::Other) => true,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use runyard_proto::v1::{LogsRequest, SubmitRequest};
+
+    use super::*;
+
+    #[test]
+    fn fields_are_read_as_the_service_will_read_them() {
+        let logs = LogsRequest {
+            project: "vision".into(),
+            target: "digits-1".into(),
+            system: true,
+            worker: Some(0),
+            since_ms: u64::MAX,
+            ..LogsRequest::default()
+        };
+        let mut bytes = logs.encode_to_vec();
+        let read = |bytes: &[u8], number| text(bytes, number).expect("a text").to_owned();
+        assert_eq!((read(&bytes, 1), read(&bytes, 2)), ("vision".into(), "digits-1".into()));
+        let is_set = |number| is_set(&bytes, number).expect("it can be read");
+        assert_eq!((is_set(10), is_set(3), is_set(5)), (true, false, true));
+        // One that names two projects is in the second, for the service as well.
+        let other = LogsRequest { project: "speech".into(), ..LogsRequest::default() };
+        bytes.extend(other.encode_to_vec());
+        assert_eq!(read(&bytes, 1), "speech");
+        assert_eq!(LogsRequest::decode(bytes.as_slice()).expect("it is read").project, "speech");
+        assert_eq!(read(&[], 1), "");
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_not_judged() {
+        let whole = SubmitRequest { project: "vision".into(), ..SubmitRequest::default() };
+        let whole = whole.encode_to_vec();
+        for bytes in
+            [&whole[..whole.len() - 1], &[0x0b], &[0xff; 11], &[0x0a, 2, 0xff, 0xfe], &[8, 1]]
+        {
+            let status = text(bytes, 1).expect_err("garbled");
+            assert_eq!(status.code(), tonic::Code::InvalidArgument);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_body_is_as_it_was_however_it_comes() {
+        let mut sent = vec![0, 0, 0, 0, 3, 7, 8, 9];
+        sent.extend([0, 0, 0, 0, 1, 5]);
+        for piece in [1, 4, 6, 20] {
+            let pieces: Vec<_> =
+                sent.chunks(piece).map(|part| Ok::<_, std::io::Error>(part.to_vec())).collect();
+            let body = Body::from_stream(tokio_stream::iter(pieces));
+            let (first, body) = message(body).await.expect("a message");
+            assert_eq!(first, [7, 8, 9].as_slice());
+            assert_eq!(body.collect().await.expect("whole").to_bytes(), sent);
+        }
+        let (none, body) = message(Body::from(vec![0, 0])).await.expect("it ended early");
+        assert!(none.is_empty());
+        assert_eq!(body.collect().await.expect("whole").to_bytes(), [0, 0].as_slice());
+        for bad in [vec![1, 0, 0, 0, 0], vec![0, 0xff, 0, 0, 0]] {
+            assert!(message(Body::from(bad)).await.is_err());
+        }
+    }
+
+    #[tokio::test]
+    async fn one_that_never_comes_is_not_waited_for() {
+        use tokio_stream::StreamExt as _;
+        let begun = tokio_stream::iter([Ok::<_, std::io::Error>(vec![0, 0, 0])]);
+        let body = Body::from_stream(begun.chain(tokio_stream::pending()));
+        let late = message_within(body, Duration::from_millis(10)).await.expect_err("too late");
+        assert_eq!(late.code(), tonic::Code::DeadlineExceeded);
+    }
+}

@@ -1,0 +1,218 @@
+//! Open calls end with what opened them: a revoked or expired token, a node that is no longer known, a
+//! certificate that ran out.
+//!
+//! Callers are judged when a call begins. A stream may be open for days, so each call of gRPC is looked after until it
+//! ends: also where only what its caller may do has changed. (Streams of the status page do the same for themselves.)
+
+use std::future::Future as _;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::http::{Extensions, HeaderMap, Response};
+use hyper::body::{Body as _, Frame, SizeHint};
+use runyard_replication::Truth;
+use runyard_support::wall_ms;
+use runyard_transport::{ConnectInfo, Identity};
+use runyard_types::{Digest, NodeName};
+use tokio::time::{Instant, Sleep, sleep_until};
+use tonic::Status;
+
+use super::authorization::Pass;
+
+/// How often a caller is looked up: what was revoked ends within a second.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Who opened a call, as far as it can be looked up again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Caller {
+    User(Pass),
+    Agent { node: NodeName, fingerprint: Digest, not_after_ms: Option<u64> },
+}
+
+impl Caller {
+    /// The agent whose connection it is.
+    pub(crate) fn of_connection(extensions: &Extensions) -> Option<Self> {
+        let info = extensions.get::<ConnectInfo>()?;
+        let Identity::Agent { node, fingerprint } = &info.identity else { return None };
+        let (node, fingerprint) = (node.clone(), *fingerprint);
+        Some(Self::Agent { node, fingerprint, not_after_ms: info.not_after_ms })
+    }
+
+    /// Whether the call may go on; its secret was checked when it began.
+    pub(crate) fn check(&self, replicated: &Truth, now_ms: u64) -> Result<(), Status> {
+        let view = replicated.local_view();
+        match self {
+            Self::User(pass) => pass.permit(&view.state),
+            Self::Agent { node, fingerprint, not_after_ms } => {
+                // One that was over from the start may renew: for that the service decides.
+                let is_over = not_after_ms.is_some_and(|end| now_ms > end);
+                let known = view.state.nodes.get(node);
+                if !is_over && known.is_some_and(|one| one.fingerprint == *fingerprint) {
+                    return Ok(());
+                }
+                Err(Status::unauthenticated(format!(
+                    "node {node} was removed, or its certificate ended, while the call was open"
+                )))
+            }
+        }
+    }
+
+    /// Why the call must end, once it must.
+    async fn revoked(&self, replicated: &Truth) -> Status {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if let Err(status) = self.check(replicated, wall_ms()) {
+                return status;
+            }
+        }
+    }
+}
+
+/// Looks after a call from its beginning to the end of its answer.
+pub(crate) async fn follow(
+    replicated: &Truth,
+    caller: Caller,
+    answer: impl Future<Output = Response<Body>>,
+) -> Response<Body> {
+    let response = tokio::select! {
+        // The call first: one that is answered at once costs no timer.
+        biased;
+        // Cut, it is dropped as if its client had left.
+        response = answer => response,
+        status = caller.revoked(replicated) => return status.into_http(),
+    };
+    if response.body().is_end_stream() {
+        return response;
+    }
+    response.map(|inner| {
+        let (replicated, due) = (replicated.clone(), Instant::now() + POLL_INTERVAL);
+        Body::new(Guarded { inner, caller, replicated, due, timer: None, over: false })
+    })
+}
+
+/// An answer that ends early when its caller may no longer have it.
+struct Guarded {
+    inner: Body,
+    caller: Caller,
+    replicated: Truth,
+    /// The next look at the caller.
+    due: Instant,
+    /// Wakes an answer that has nothing to say.
+    timer: Option<Pin<Box<Sleep>>>,
+    over: bool,
+}
+
+impl Guarded {
+    /// The last frame, which says why nothing follows.
+    fn end(&mut self, status: &Status) -> Result<Frame<Bytes>, axum::Error> {
+        self.over = true;
+        self.inner = Body::empty();
+        let mut trailers = HeaderMap::new();
+        status.add_header(&mut trailers).map_err(axum::Error::new)?;
+        Ok(Frame::trailers(trailers))
+    }
+}
+
+impl hyper::body::Body for Guarded {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = self.get_mut();
+        if this.over {
+            return Poll::Ready(None);
+        }
+        loop {
+            let now = Instant::now();
+            if now >= this.due {
+                // Also of an answer that never pauses.
+                (this.due, this.timer) = (now + POLL_INTERVAL, None);
+                if let Err(status) = this.caller.check(&this.replicated, wall_ms()) {
+                    return Poll::Ready(Some(this.end(&status)));
+                }
+            }
+            if let Poll::Ready(frame) = Pin::new(&mut this.inner).poll_frame(cx) {
+                return Poll::Ready(frame);
+            }
+            let due = this.due;
+            let timer = this.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
+            if timer.as_mut().poll(cx).is_pending() {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.over || self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        // It may end early.
+        SizeHint::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::future::{pending, ready};
+    use std::pin::pin;
+
+    use futures::FutureExt as _;
+    use http_body_util::BodyExt as _;
+    use tokio::time::timeout;
+    use tonic::Code;
+
+    use super::*;
+    use crate::testing::Stage;
+
+    /// No host is too slow for it: the calls have set their timers before the second begins, and timers go off in their order.
+    #[tokio::test]
+    async fn a23_what_was_revoked_ends_within_a_second() {
+        const PROMISED: Duration = Duration::from_secs(1);
+        let stage = Stage::new().await;
+        let (replicated, caller) = (stage.ctx.replicated.clone(), Caller::User(stage.pass()));
+        let mut unanswered = pin!(follow(&replicated, caller.clone(), pending()));
+        let silent = Body::from_stream(futures::stream::pending::<Result<Bytes, Infallible>>());
+        let mut silent = follow(&replicated, caller, ready(Response::new(silent))).await;
+        assert!(unanswered.as_mut().now_or_never().is_none(), "the call is open");
+        assert!(silent.frame().now_or_never().is_none(), "the stream is open");
+
+        stage.revoke().await;
+        let (answer, last) =
+            tokio::join!(timeout(PROMISED, unanswered), timeout(PROMISED, silent.frame()));
+        let answer = answer.expect("the call is open still");
+        let last = last.expect("the stream is open still").expect("a frame").expect("no error");
+        for headers in [answer.headers(), last.trailers_ref().expect("the last one")] {
+            let code = Status::from_header_map(headers).map(|status| status.code());
+            assert_eq!(code, Some(Code::Unauthenticated));
+        }
+    }
+
+    #[test]
+    fn agents_are_known_by_their_certificate() {
+        let node: NodeName = "gpu-7".parse().expect("a name");
+        let fingerprint = Digest::of(b"a key");
+        let peer_addr = "10.0.0.1:9".parse().expect("an address");
+        for (identity, known) in [
+            (Identity::Agent { node: node.clone(), fingerprint }, true),
+            (Identity::ExpiredAgent { node: node.clone(), fingerprint }, false),
+            (Identity::Anonymous, false),
+        ] {
+            let mut extensions = Extensions::new();
+            assert_eq!(Caller::of_connection(&extensions), None);
+            extensions.insert(ConnectInfo { peer_addr, identity, not_after_ms: Some(7) });
+            let expected = known.then(|| Caller::Agent {
+                node: node.clone(),
+                fingerprint,
+                not_after_ms: Some(7),
+            });
+            assert_eq!(Caller::of_connection(&extensions), expected);
+        }
+    }
+}

@@ -1,0 +1,404 @@
+//! Every row of the table, asked as the services are asked: by whoever has the role, and by whoever has not.
+
+mod audit;
+mod non_users;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{Request, Response};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, Kind, MethodDescriptor, ReflectMessage as _, Value,
+};
+use runyard_state::entity::Role;
+use runyard_state::{Command, Grant, IssueToken, SetUser};
+use runyard_transport::ConnectInfo;
+use runyard_transport::token::UserToken;
+use tokio::sync::Mutex;
+use tonic::{Code, Status};
+use tower::ServiceExt as _;
+
+use crate::rpc_policy::{CALLS, Need, ROUTES, Rule, Scope, Tell, Whom};
+use crate::startup::routes;
+use crate::testing::{HOST, Stage};
+use crate::web;
+
+const OWN: &str = "vision";
+const OTHER: &str = "speech";
+
+fn pool() -> DescriptorPool {
+    DescriptorPool::decode(runyard_proto::descriptor_set()).expect("descriptors")
+}
+
+fn method(rule: &Rule) -> MethodDescriptor {
+    let (service, name) = rule.call[1..].split_once('/').expect("a path of gRPC");
+    let service = pool().get_service_by_name(service).expect("a service");
+    let found = service.methods().find(|method| method.name() == name);
+    found.unwrap_or_else(|| panic!("{} is no method", rule.call))
+}
+
+#[test]
+fn a21_each_method_and_each_route_has_a_row_and_each_row_is_one() {
+    let methods: BTreeSet<String> = pool()
+        .services()
+        .flat_map(|service| service.methods().collect::<Vec<_>>())
+        .map(|method| format!("/{}/{}", method.parent_service().full_name(), method.name()))
+        .collect();
+    let rows: BTreeSet<String> = CALLS.iter().map(|rule| rule.call.to_owned()).collect();
+    assert_eq!(rows.len(), CALLS.len(), "one row each");
+    assert_eq!(methods, rows);
+    let routes: BTreeSet<&str> = web::paths().into_iter().collect();
+    let rows: BTreeSet<&str> = ROUTES.iter().map(|rule| rule.call).collect();
+    assert_eq!(rows.len(), ROUTES.len(), "one row each");
+    assert_eq!(routes, rows);
+}
+
+/// The door reads these fields by their numbers.
+#[test]
+fn a21_the_fields_that_rules_name_are_what_they_are_taken_for() {
+    for rule in CALLS {
+        let input = method(rule).input();
+        let (Whom::Users(need) | Whom::UsersAndAgents(need)) = rule.whom else { continue };
+        for need in [Some(need), rule.also.map(|also| also.need)].into_iter().flatten() {
+            let number = match need.scope {
+                Scope::Project => 1,
+                Scope::ProjectOrAll(number) => number,
+                Scope::All | Scope::Somewhere => continue,
+            };
+            let field = input.get_field(number).expect("a field");
+            assert_eq!((field.name(), field.kind()), ("project", Kind::String), "{}", rule.call);
+            assert!(!field.is_list());
+        }
+        if rule.subject_field > 0 {
+            let field = input.get_field(rule.subject_field).expect("a field");
+            assert_eq!((field.kind(), field.is_list()), (Kind::String, false), "{}", rule.call);
+        }
+        for tell in rule.audit_fields {
+            let (number, is_it): (u32, fn(Kind) -> bool) = match *tell {
+                Tell::Text(number, _) => (number, |kind| kind == Kind::String),
+                Tell::Number(number, _) => {
+                    (number, |kind| matches!(kind, Kind::Uint32 | Kind::Uint64))
+                }
+                Tell::Flag(number, _) => (number, |kind| kind == Kind::Bool),
+                Tell::Either(number, ..) => {
+                    (number, |kind| matches!(kind, Kind::Bool | Kind::Message(_)))
+                }
+            };
+            let field = input.get_field(number).expect("a field");
+            assert!(is_it(field.kind()), "{} of {}", field.name(), rule.call);
+            if let Tell::Text(_, word) | Tell::Number(_, word) | Tell::Flag(_, word) = tell {
+                assert_eq!(field.name(), *word, "{}", rule.call);
+            }
+        }
+        if let Some(also) = rule.also {
+            let field = input.get_field(also.field).expect("a field");
+            assert!(also.words.contains(field.name()), "{} of {}", field.name(), rule.call);
+        }
+        // What is in a project says so to everybody: no call of one passes as a call of none.
+        let has_project = input.get_field_by_name("project").is_some();
+        let looks = !matches!(need.scope, Scope::All | Scope::Somewhere);
+        assert_eq!(has_project, looks, "{}", rule.call);
+    }
+}
+
+/// A role, or none, and the project where it is held; all if that has no name.
+type Held = (Option<Role>, &'static str);
+
+/// A coordinator with people of all sorts.
+struct World {
+    stage: Stage,
+    router: Router,
+    /// By who has them.
+    tokens: Mutex<BTreeMap<String, String>>,
+}
+
+impl World {
+    async fn new() -> Self {
+        let stage = Stage::new().await;
+        let router = routes::with_auth(&stage.ctx, routes::services(&stage.ctx));
+        Self { stage, router, tokens: Mutex::default() }
+    }
+
+    /// Somebody with one role, or none, in a project or in all.
+    async fn token(&self, role: Option<Role>, place: &str) -> String {
+        let name = format!("{}.{place}", role.map_or("none", Role::as_str));
+        let name = name.trim_end_matches('.').to_owned();
+        if let Some(token) = self.tokens.lock().await.get(&name) {
+            return token.clone();
+        }
+        let project = (!place.is_empty()).then(|| place.parse().expect("a name"));
+        let grant = role.map(|role| Grant { project, role: Some(role) });
+        let principal = "ada".to_owned();
+        let set =
+            SetUser { name: name.clone(), grant, disabled: None, principal: principal.clone() };
+        self.stage.propose(Command::SetUser(set)).await;
+        let token = UserToken::generate();
+        self.stage
+            .propose(Command::IssueToken(IssueToken {
+                id: token.id.as_str().to_owned(),
+                user: name.clone(),
+                hash: token.hash(),
+                role: None,
+                project: None,
+                ttl: None,
+                principal,
+            }))
+            .await;
+        self.tokens.lock().await.insert(name, token.expose());
+        token.expose()
+    }
+
+    /// How the call of a rule ends; its message is in project `place`, and has the field `also`.
+    async fn call(&self, rule: &Rule, place: &str, also: bool, token: Option<&str>) -> Code {
+        let mut message = DynamicMessage::new(method(rule).input());
+        if message.descriptor().get_field_by_name("project").is_some() {
+            message.set_field_by_name("project", Value::String(place.to_owned()));
+        }
+        if let Some(set) = rule.also.filter(|_| also) {
+            let field = message.descriptor().get_field(set.field).expect("a field");
+            let value = if field.kind() == Kind::Bool {
+                Value::Bool(true)
+            } else {
+                Value::String("x".into())
+            };
+            message.set_field(&field, value);
+        }
+        code(&self.send(rule.call, &message, token, None).await)
+    }
+
+    /// Sends a message as a client does; `info` is of its connection.
+    async fn send(
+        &self,
+        call: &str,
+        message: &impl prost::Message,
+        token: Option<&str>,
+        info: Option<ConnectInfo>,
+    ) -> Response<Body> {
+        let message = message.encode_to_vec();
+        let mut body = vec![0];
+        body.extend((message.len() as u32).to_be_bytes());
+        body.extend(message);
+        let mut request = Request::post(call).header("content-type", "application/grpc");
+        if let Some(token) = token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        let mut request = request.body(Body::from(body)).expect("a request");
+        if let Some(info) = info {
+            request.extensions_mut().insert(info);
+        }
+        self.router.clone().oneshot(request).await.expect("it answers")
+    }
+
+    async fn visit(&self, rule: &Rule, place: &str, token: Option<&str>) -> u16 {
+        let path = rule.call.replace("{*target}", "x-1").replace(['{', '}'], "");
+        let mut request = Request::get(format!("{path}?project={place}")).header("host", HOST);
+        if let Some(token) = token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        let request = request.body(Body::empty()).expect("a request");
+        self.router.clone().oneshot(request).await.expect("it answers").status().as_u16()
+    }
+
+    /// Who is refused and who is not, for a need.
+    fn people(need: Need, is_in_project: bool) -> (Vec<Held>, Vec<Held>) {
+        let Some(role) = need.role else {
+            return (Vec::new(), vec![(None, ""), (Some(Role::Viewer), OTHER)]);
+        };
+        let below = Role::ALL.into_iter().rev().find(|other| *other < role);
+        match (need.scope, is_in_project) {
+            (Scope::Project | Scope::ProjectOrAll(_), true) => (
+                vec![(below, OWN), (below, ""), (Some(Role::Admin), OTHER)],
+                vec![(Some(role), OWN), (Some(role), ""), (Some(Role::Admin), OWN)],
+            ),
+            (Scope::Somewhere, _) => (vec![(None, "")], vec![(Some(role), OWN), (Some(role), "")]),
+            _ => (
+                vec![(below, ""), (Some(Role::Admin), OWN), (None, "")],
+                vec![(Some(role), ""), (Some(Role::Admin), "")],
+            ),
+        }
+    }
+}
+
+fn code(answer: &Response<Body>) -> Code {
+    Status::from_header_map(answer.headers()).map_or(Code::Ok, |status| status.code())
+}
+
+fn is_refused(code: Code) -> bool {
+    matches!(code, Code::PermissionDenied | Code::Unauthenticated)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a21_each_call_is_refused_below_its_role_and_elsewhere_and_allowed_with_it() {
+    let world = World::new().await;
+    let admin = world.stage.token.clone();
+    let mut asked = 0;
+    for rule in CALLS {
+        let (Whom::Users(need) | Whom::UsersAndAgents(need)) = rule.whom else {
+            // No user's token opens what is for others: see `others`, also for whom it is open.
+            if rule.whom != Whom::Newcomers {
+                let code = world.call(rule, "", false, Some(&admin)).await;
+                assert!(is_refused(code), "{code:?}: {}", rule.call);
+            }
+            continue;
+        };
+        assert_eq!(
+            world.call(rule, OWN, false, None).await,
+            Code::Unauthenticated,
+            "{}",
+            rule.call
+        );
+        let unknown = UserToken::generate().expose();
+        assert_eq!(world.call(rule, OWN, false, Some(&unknown)).await, Code::Unauthenticated);
+        let mut cases = vec![(need, OWN, false)];
+        if let Scope::ProjectOrAll(_) = need.scope {
+            cases.push((need, "", false));
+        }
+        cases.extend(rule.also.map(|also| (also.need, OWN, true)));
+        for (need, place, also) in cases {
+            let (refused, allowed) = World::people(need, !place.is_empty());
+            for (role, held) in refused {
+                let token = world.token(role, held).await;
+                let code = world.call(rule, place, also, Some(&token)).await;
+                assert_eq!(
+                    code,
+                    Code::PermissionDenied,
+                    "{} {need:?} by {role:?} in `{held}`",
+                    rule.call
+                );
+                asked += 1;
+            }
+            for (role, held) in allowed {
+                let token = world.token(role, held).await;
+                let code = world.call(rule, place, also, Some(&token)).await;
+                assert!(
+                    !is_refused(code),
+                    "{code:?}: {} {need:?} by {role:?} in `{held}`",
+                    rule.call
+                );
+                asked += 1;
+            }
+        }
+    }
+    assert!(asked > 150, "{asked}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a21_each_route_is_refused_below_its_role_and_elsewhere_and_allowed_with_it() {
+    let world = World::new().await;
+    for rule in ROUTES {
+        let Whom::Users(need) = rule.whom else {
+            assert_eq!(rule.whom, Whom::Everybody, "{}", rule.call);
+            assert_ne!(world.visit(rule, OWN, None).await, 401, "{}", rule.call);
+            continue;
+        };
+        assert_eq!(world.visit(rule, OWN, None).await, 401, "{}", rule.call);
+        let (refused, allowed) = World::people(need, true);
+        for (role, held) in refused {
+            let token = world.token(role, held).await;
+            let status = world.visit(rule, OWN, Some(&token)).await;
+            assert_eq!(status, 403, "{} by {role:?} in `{held}`", rule.call);
+        }
+        for (role, held) in allowed {
+            let token = world.token(role, held).await;
+            let status = world.visit(rule, OWN, Some(&token)).await;
+            assert!(
+                ![401, 403].contains(&status),
+                "{status}: {} by {role:?} in `{held}`",
+                rule.call
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a21_what_has_no_row_is_not_answered() {
+    let world = World::new().await;
+    for path in ["/runyard.v1.Runs/Purge", "/runyard.v1.Later/Call", "/runyard.v1.Runs//Submit"] {
+        let request = Request::post(path)
+            .header("content-type", "application/grpc")
+            .header("authorization", format!("Bearer {}", world.stage.token));
+        let request = request.body(Body::from(vec![0; 5])).expect("a request");
+        let answer = world.router.clone().oneshot(request).await.expect("it answers");
+        let code = Status::from_header_map(answer.headers()).map(|status| status.code());
+        assert_eq!(code, Some(Code::Unimplemented), "{path}: {}", answer.status());
+    }
+    // What MLflow's clients and debuggers look for, none of which is there.
+    for path in [
+        "/api/2.0/mlflow/experiments/search",
+        "/api/2.0/mlflow/runs/create",
+        "/api/2.0/mlflow-artifacts/artifacts/model",
+        "/api/3.0/mlflow/server-info",
+        "/ajax-api/2.0/mlflow/runs/search",
+        "/debug/pprof/profile",
+        "/debug/vars",
+        "/api/v1/later",
+    ] {
+        for method in ["GET", "POST", "PUT", "DELETE"] {
+            let request = Request::builder().method(method).uri(path).header("host", HOST);
+            let request = request.header("authorization", format!("Bearer {}", world.stage.token));
+            let request = request.body(Body::empty()).expect("a request");
+            let answer = world.router.clone().oneshot(request).await.expect("it answers");
+            assert_eq!(answer.status().as_u16(), 404, "{method} {path}");
+        }
+    }
+}
+
+/// `docs/reference/access.md` has the table between these.
+const BEGIN: &str = "<!-- begin: printed from coordinator/server/src/rpc_policy.rs -->\n";
+const END: &str = "<!-- end -->\n";
+
+fn printed() -> String {
+    let place = |scope: Scope| match scope {
+        Scope::Project => "the project",
+        Scope::ProjectOrAll(_) => "the project that is named, else all projects",
+        Scope::All => "all projects",
+        Scope::Somewhere => "any project",
+    };
+    let need = |need: Need| match need.role {
+        Some(role) => (role.as_str().to_owned(), place(need.scope)),
+        None => ("any user".to_owned(), ""),
+    };
+    let mut text = String::new();
+    for (title, rules) in [("Call", CALLS), ("Route", ROUTES)] {
+        text += &format!("\n| {title} | needs | in | noted |\n|---|---|---|---|\n");
+        for rule in rules {
+            let (role, place) = match rule.whom {
+                Whom::Everybody => ("nothing".to_owned(), ""),
+                Whom::Newcomers => ("a join token".to_owned(), ""),
+                Whom::Agents => ("an agent's certificate".to_owned(), ""),
+                Whom::Peers => ("a coordinator's certificate".to_owned(), ""),
+                Whom::Users(one) => need(one),
+                Whom::UsersAndAgents(one) => {
+                    let (role, place) = need(one);
+                    (format!("{role}, or an agent with work there"), place)
+                }
+            };
+            let noted = if rule.is_audited { "yes" } else { "" };
+            text += &format!("| `{}` | {role} | {place} | {noted} |\n", rule.name());
+            if let Some(also) = rule.also {
+                let (role, place) = need(also.need);
+                text +=
+                    &format!("| `{}` {} | {role} | {place} | {noted} |\n", rule.name(), also.words);
+            }
+        }
+    }
+    text + "\n"
+}
+
+#[test]
+fn the_table_is_in_the_docs_as_it_is() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/access.md");
+    let page = fs_err::read_to_string(path).expect("the page");
+    let (before, rest) = page.split_once(BEGIN).expect("where the table begins");
+    let (table, after) = rest.split_once(END).expect("where it ends");
+    if std::env::var_os("RUNYARD_UPDATE_DOCS").is_some() {
+        fs_err::write(path, format!("{before}{BEGIN}{}{END}{after}", printed())).expect("written");
+        return;
+    }
+    assert_eq!(
+        table,
+        printed(),
+        "RUNYARD_UPDATE_DOCS=1 cargo test -p runyard-server prints it anew"
+    );
+}

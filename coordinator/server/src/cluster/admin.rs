@@ -1,0 +1,415 @@
+//! The group's coordinators as operators see and change them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use runyard_consensus::{PeerId, Role, Status as PeerStatus};
+use runyard_leader::membership::allows_two;
+use runyard_pki::identity::Group;
+use runyard_proto::peer::RenewRequest;
+use runyard_proto::v1::PeerView;
+use runyard_replication::{OFF_MS_MAX, Truth, describe_skew};
+use runyard_state::entity::Peer;
+use runyard_state::{Command, RemovePeer, STATE_VERSION, State};
+use runyard_support::{VERSION, wall_ms};
+use runyard_types::TimestampMs;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::context::ClusterContext;
+use super::health::Health;
+use super::membership::want_two;
+use crate::admission::disks::OK;
+use crate::grpc_status::status;
+
+/// A peer says something several times a second.
+const SILENT_MS: u64 = 3_000;
+/// How long a removal may take before its caller is told to ask again.
+const LEAVE_MAX: Duration = Duration::from_secs(10);
+/// How long a peer may take to make new certificates.
+const RENEW_MAX: Duration = Duration::from_secs(15);
+/// Between two looks at raft's members.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What is said of one whose directory was made, and no more.
+const NOT_STARTED: &str = "it has joined and never run: start it by the second command that was printed for it, or take it out with `runyard cluster remove`";
+
+/// The id that `cluster status` lists.
+pub(crate) fn peer_id(text: &str) -> Result<u64, Status> {
+    u64::from_str_radix(text, 16).map_err(|_| {
+        Status::invalid_argument(format!(
+            "`{text}` is no coordinator's id; `runyard cluster status` lists them"
+        ))
+    })
+}
+
+/// Whether a leader hears a peer, or is that one, as far as it knows: it may lead for a moment only.
+pub(super) fn is_heard(ctx: &ClusterContext, peer: u64) -> bool {
+    let clocks = ctx.replicated.clocks();
+    peer == ctx.group.peer || clocks.silence_ms(peer, clocks.now()) <= SILENT_MS
+}
+
+/// For how long a peer was not heard that should be. Whoever leads hears all others. Whoever follows hears the leader alone,
+/// but when there is none, also those that look for the next one.
+fn silence_ms(replicated: &Truth, status: &PeerStatus, peer: u64) -> Option<u64> {
+    let clocks = replicated.clocks();
+    let silent_ms = clocks.silence_ms(peer, clocks.now());
+    let awaited_ms = match (status.role, status.leader) {
+        (Role::Leader, _) => silent_ms,
+        (Role::Follower | Role::Candidate, Some(_)) => 0,
+        (Role::Follower | Role::Candidate, None) => silent_ms.min(replicated.leaderless_ms()),
+    };
+    Some(awaited_ms).filter(|ms| *ms > SILENT_MS && PeerId(peer) != status.identity.peer)
+}
+
+fn is_led(status: &PeerStatus) -> bool {
+    status.role == Role::Leader || status.leader.is_some()
+}
+
+/// Why nobody can lead, as far as this peer hears the others, and what helps; `None` while there is a leader, or may be one
+/// in a moment.
+pub(crate) fn no_majority(replicated: &Truth) -> Option<String> {
+    let status = replicated.status();
+    let voters = &status.members.voters;
+    let is_heard = |id: &&u64| silence_ms(replicated, &status, **id).is_none();
+    let heard = voters.iter().filter(is_heard).count();
+    (!is_led(&status) && heard <= voters.len() / 2).then(|| {
+        format!(
+            "no majority: this coordinator hears {heard} of the {} that vote, itself included, and nothing can be changed; start the others again, or mend the way to them; only if they are lost for good, `runyard cluster recover` lets it go on alone",
+            voters.len()
+        )
+    })
+}
+
+/// Who does not vote before a third one can, however long it has kept up: two that vote can't do without either.
+fn waiting(replicated: &Truth, state: &State, status: &PeerStatus) -> Option<u64> {
+    let members = &status.members;
+    let is_heard = |id: &&u64| silence_ms(replicated, status, **id).is_none();
+    let mut heard = members.learners.iter().filter(is_heard);
+    let (first, second) = (heard.next()?, heard.next());
+    let waits = members.voters.len() == 1 && second.is_none() && !allows_two(state, members);
+    waits.then_some(*first)
+}
+
+/// How those of the peers are that were heard lately.
+fn healths(ctx: &ClusterContext, peers: impl Iterator<Item = u64>) -> BTreeMap<u64, Health> {
+    let now = Instant::now();
+    let of = |id: u64| match (&ctx.links, id == ctx.group.peer) {
+        (_, true) => Some(Health::own(&ctx.replicated.status(), &ctx.disks)),
+        (Some(links), false) => links.told().of(id, now),
+        (None, false) => None,
+    };
+    peers.filter_map(|id| Some((id, of(id)?))).collect()
+}
+
+/// All that ever were in the group, by id.
+pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
+    let (view, status) = (ctx.replicated.local_view(), ctx.replicated.status());
+    let clocks = ctx.replicated.clocks();
+    let wall = TimestampMs(wall_ms());
+    let offsets = clocks.offsets(ctx.group.peer, clocks.now());
+    let mut peers = view.state.peers.clone();
+    if !peers.contains_key(&ctx.group.peer) {
+        peers.insert_mut(ctx.group.peer, alone(&ctx.group));
+    }
+    let staying = peers.iter().filter(|(_, peer)| !peer.removed);
+    let healths = healths(ctx, staying.map(|(id, _)| *id));
+    let waiting = waiting(&ctx.replicated, &view.state, &status);
+    let newest = healths.values().map(|health| health.applied_index).max().unwrap_or_default();
+    let silence_ms = |id: u64, peer: &Peer| {
+        let is_awaited = !peer.removed && peer.halted_at == 0;
+        is_awaited.then(|| silence_ms(&ctx.replicated, &status, id)).flatten()
+    };
+    let role = |id: u64, peer: &Peer| match (peer.removed, status.members.has(PeerId(id))) {
+        // Its vote may still be needed: who reads that it is gone may stop it.
+        (true, true) => "leaving",
+        (true, false) => "removed",
+        (false, _) if peer.halted_at > 0 => "halted",
+        (false, false) => "joining",
+        (false, true) if status.leader == Some(PeerId(id)) => "leader",
+        (false, true) if status.members.deciding().contains(&id) => "voter",
+        (false, true) => "learner",
+    };
+    let is_put_back = |id| ctx.links.as_ref().is_some_and(|links| links.heard().is_behind(id));
+    let is_untimely = |id| ctx.links.as_ref().is_some_and(|links| links.is_untimely(id));
+    // A token that nobody used in time lets nobody in any more.
+    let replacement = |peer: &Peer| {
+        let replacement = peer.replacement.clone()?;
+        let token = view.state.tokens.get(&replacement.token);
+        let may_come = token.is_some_and(|token| token.why_over(wall).is_none());
+        (replacement.by.is_some() || may_come).then_some(replacement)
+    };
+    let shown = |(id, peer): (&u64, &Peer)| {
+        let (silent_ms, replacement) = (silence_ms(*id, peer), replacement(peer));
+        let (off_ms, health) = (offsets.get(id).copied(), healths.get(id));
+        let place = place(*id, replacement.is_some());
+        PeerView {
+            id: format!("{id:016x}"),
+            role: role(*id, peer).to_owned(),
+            address: peer.address.clone(),
+            addresses: peer.addresses.clone(),
+            version: peer.version.clone(),
+            state_version: peer.known_version(),
+            clock_off_ms: off_ms.filter(|_| !peer.removed && silent_ms.is_none()),
+            trouble: match silent_ms {
+                _ if !peer.removed && is_put_back(*id) => put_back(&place),
+                Some(silent_ms) if is_untimely(*id) => untimely(silent_ms),
+                // It says where it is as soon as it runs.
+                Some(_) if peer.addresses.is_empty() => NOT_STARTED.to_owned(),
+                Some(silent_ms) if is_led(&status) => lost(silent_ms, &place),
+                // What helps is said once, of the group: see `no_majority`.
+                Some(silent_ms) => format!("it has not been heard for {} s", silent_ms / 1_000),
+                None => trouble(peer, off_ms.unwrap_or_default(), health, &place),
+            },
+            silent_ms,
+            applied_index: health.map(|health| health.applied_index),
+            behind: health.map(|health| newest - health.applied_index),
+            log_disk: health.and_then(|health| health.log_disk.clone()),
+            blobs_disk: health.and_then(|health| health.blobs_disk.clone()),
+            successor: replacement.map(|replacement| {
+                replacement.by.map(|by| format!("{by:016x}")).unwrap_or_default()
+            }),
+            waits_for: if waiting == Some(*id) { "a third".to_owned() } else { String::new() },
+        }
+    };
+    peers.iter().map(shown).collect()
+}
+
+/// A coordinator that was always alone, which the state does not name.
+fn alone(group: &Group) -> Peer {
+    let (addresses, version) = (group.addresses.clone(), VERSION.to_owned());
+    Peer { addresses, version, state_version: STATE_VERSION, ..Peer::default() }
+}
+
+/// How another one takes a peer's place, or that one is about to.
+fn place(id: u64, is_replaced: bool) -> String {
+    match is_replaced {
+        true => "another one is to take its place".to_owned(),
+        false => format!("`runyard cluster replace {id:016x}` puts another one in its place"),
+    }
+}
+
+fn put_back(place: &str) -> String {
+    format!("its disk was put back to an older state, so it takes part no more: {place}")
+}
+
+fn lost(silence_ms: u64, place: &str) -> String {
+    let seconds = silence_ms / 1_000;
+    format!("it has not been heard for {seconds} s: start it again; if its disk is lost, {place}")
+}
+
+/// It may be well: whoever replaced it would lose a healthy one.
+fn untimely(silence_ms: u64) -> String {
+    format!(
+        "it has not been heard for {} s, because a certificate is not good at this time: compare its clock with the others' before you replace it, see docs/guide/recover.md, \"One with a wrong clock\"",
+        silence_ms / 1_000
+    )
+}
+
+/// What is wrong with a peer, and what helps.
+fn trouble(peer: &Peer, off_ms: i64, health: Option<&Health>, place: &str) -> String {
+    if peer.removed {
+        return String::new();
+    }
+    if peer.halted_at > 0 {
+        return format!(
+            "it has stopped, because its state was not that of the others at entry {}: {place}",
+            peer.halted_at
+        );
+    }
+    let clock = (off_ms.abs() > OFF_MS_MAX).then(|| {
+        format!(
+            "its clock is {}: it leaves leading to them until that is put right, where most agree on the time; see whether NTP works on its host",
+            describe_skew(off_ms)
+        )
+    });
+    let room = health.and_then(|health| health.log_disk.as_ref());
+    let disk = room.filter(|room| room.state != OK).map(|_| {
+        "the disk of its log is full: make room there, and it goes on by itself".to_owned()
+    });
+    [clock, disk].into_iter().flatten().collect::<Vec<_>>().join("; ")
+}
+
+/// Why the others can't do without a voter: too few of them are heard, and so nothing could be changed any more, neither could
+/// another one be let in.
+fn wanted(replicated: &Truth, peer: u64, wants_two: bool) -> Option<String> {
+    let status = replicated.status();
+    let (leaving, stay): (Vec<u64>, Vec<u64>) =
+        status.members.voters.iter().partition(|voter| **voter == peer);
+    if stay.len() == 2 && !wants_two {
+        // The one that leads votes alone from then on.
+        return None;
+    }
+    let silent = stay.iter().find(|id| silence_ms(replicated, &status, **id).is_some())?;
+    let heard = stay.iter().filter(|id| silence_ms(replicated, &status, **id).is_none()).count();
+    (!leaving.is_empty() && heard <= stay.len() / 2).then(|| {
+        format!(
+            "of the {} others that vote only {heard} would be heard, and they could agree on nothing any more; start {silent:016x} first, or take that one out",
+            stay.len()
+        )
+    })
+}
+
+/// Takes a peer out of the group, for ever. When it has answered, the peer may be stopped: until then its vote may be
+/// needed, as that of one of two is. Asked again, it goes on waiting. Of two that are left, both vote only if that is wanted.
+pub(crate) async fn remove(
+    ctx: &ClusterContext,
+    id: &str,
+    wants_two: bool,
+    principal: String,
+) -> Result<(), Status> {
+    let peer = peer_id(id)?;
+    let command = Command::RemovePeer(RemovePeer { peer, principal: principal.clone() });
+    if peer == ctx.group.peer {
+        // Only a leader can tell when it is done.
+        let members = ctx.replicated.status().members;
+        match members.voters.len() < 2 && members.learners.iter().any(|id| is_heard(ctx, *id)) {
+            // Who follows gets a vote when the state says that the only one that has any leaves.
+            true => drop(ctx.replicated.propose(command).await.map_err(status)?),
+            false => transfer(ctx, &format!("{peer:016x}"), "")?,
+        }
+        return Err(Status::unavailable(
+            "another coordinator must lead before this one can leave; try again",
+        ));
+    }
+    if let Some(why) = wanted(&ctx.replicated, peer, wants_two) {
+        return Err(Status::failed_precondition(format!(
+            "coordinator {id} can't leave now: {why}"
+        )));
+    }
+    want_two(ctx, wants_two, &principal).await?;
+    ctx.replicated.propose(command).await.map_err(status)?;
+    let left = async {
+        while ctx.replicated.status().members.has(PeerId(peer)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(LEAVE_MAX, left).await.map_err(|_| {
+        Status::unavailable(format!(
+            "a majority of the coordinators has not agreed yet that {id} leaves: let it run, and try again"
+        ))
+    })
+}
+
+/// Lets the coordinator `to` lead, or if that is empty, another than `from`. Asked again after it worked, it changes
+/// nothing.
+pub(crate) fn transfer(ctx: &ClusterContext, from: &str, to: &str) -> Result<(), Status> {
+    if !to.is_empty() {
+        return transfer_to(ctx, peer_id(to)?);
+    }
+    if ctx.replicated.status().members.voters.len() < 2 {
+        return Err(Status::failed_precondition("no other coordinator could lead"));
+    }
+    if from != format!("{:016x}", ctx.group.peer) {
+        return Ok(());
+    }
+    ctx.replicated.consensus().hand_over();
+    Ok(())
+}
+
+fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
+    if peer == ctx.group.peer {
+        return Ok(());
+    }
+    let id = format!("{peer:016x}");
+    let refused =
+        |why: &str| Status::failed_precondition(format!("coordinator {id} can't lead now: {why}"));
+    match views(ctx).into_iter().find(|view| view.id == id) {
+        None => Err(unknown(&id)),
+        Some(view) if view.role != "voter" => {
+            Err(refused(&format!("it does not vote, but is {}", view.role)))
+        }
+        Some(view) if !view.trouble.is_empty() => Err(refused(&view.trouble)),
+        Some(_) => {
+            ctx.replicated.consensus().hand_over_to(PeerId(peer));
+            Ok(())
+        }
+    }
+}
+
+/// Has a coordinator make itself new certificates. Until when they hold.
+pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result<u64, Status> {
+    let peer = peer_id(id)?;
+    if peer == ctx.group.peer {
+        return ctx.group.certificates.renew().await.map_err(|why| {
+            Status::failed_precondition(format!("coordinator {id} made no new certificates: {why}"))
+        });
+    }
+    let is_here = |known: &Peer| !known.removed;
+    let view = ctx.replicated.local_view();
+    let links = ctx.links.as_ref().filter(|_| view.state.peers.get(&peer).is_some_and(is_here));
+    let mut client = links.ok_or_else(|| unknown(id))?.client(peer)?;
+    let answer = tokio::time::timeout(RENEW_MAX, client.renew(RenewRequest {})).await;
+    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it does not answer")));
+    answer.map(|renewed| renewed.into_inner().until_ms).map_err(|status| match status.code() {
+        Code::Unimplemented => Status::failed_precondition(format!(
+            "coordinator {id} has an older version, which makes new certificates only when it is started: restart it"
+        )),
+        _ => Status::failed_precondition(format!(
+            "coordinator {id} made no new certificates: {}; try again when `runyard cluster status` finds nothing wrong with it",
+            status.message()
+        )),
+    })
+}
+
+fn unknown(id: &str) -> Status {
+    Status::not_found(format!(
+        "there is no coordinator {id} in the group; `runyard cluster status` lists them"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use runyard_consensus::{Envelope, Transport as _};
+    use runyard_transport::ca::Ca;
+    use runyard_transport::{Audience, listen};
+
+    use super::*;
+    use crate::cluster::handshake::Own;
+    use crate::cluster::raft_transport::Links;
+    use crate::cluster::testing::until;
+    use crate::testing::Stage;
+
+    #[tokio::test]
+    async fn one_that_was_always_alone_is_listed_and_wants_no_majority() {
+        let ctx = Stage::new().await.ctx;
+        let listed = views(&ctx.cluster_context());
+        let [own] = listed.as_slice() else { panic!("{listed:?}") };
+        assert_eq!((own.role.as_str(), own.trouble.as_str()), ("leader", ""));
+        assert_eq!((&own.addresses, own.behind), (&ctx.group.addresses, Some(0)));
+        assert_eq!(no_majority(&ctx.replicated), None);
+    }
+
+    #[tokio::test]
+    async fn f21_one_that_a_wrong_clock_keeps_silent_is_not_taken_for_lost() {
+        let mut state = State::default();
+        let known = Peer { addresses: vec!["b:7443".to_owned()], ..Peer::default() };
+        state.peers.insert_mut(2, known);
+        let stage = Stage::going_on(state, tempfile::tempdir().expect("a folder")).await;
+        let (mut ctx, home) = (stage.ctx, tempfile::tempdir().expect("a folder"));
+        let now = SystemTime::now();
+        let ca = Ca::create("test", now).expect("a CA");
+        let ahead = ca.issue_peer(2, now + Duration::from_secs(3 * 86_400)).expect("issued");
+        let any = "127.0.0.1:0".parse().expect("an address");
+        let other = listen(any, Audience::Peers, &ahead).await.expect("a port");
+        let own = Own { group: 7, generation: 1, peer: 1, address: String::new() };
+        let links = Links::new(own, ca.issue_peer(1, now).expect("issued"), home.path());
+        links.attach(&ctx.replicated, &ctx.disks);
+        links.book().note(2, &other.local_addr().to_string());
+        ctx.links = Some(links.clone());
+        let trouble = until("it to be silent for a reason", || {
+            let (to, bytes) = (PeerId(2), Vec::new());
+            links.send(Envelope { to, bytes, names_snapshot: false, brings_entries: false });
+            let other =
+                views(&ctx.cluster_context()).into_iter().find(|peer| peer.role != "leader")?;
+            Some(other.trouble).filter(|trouble| trouble.contains("certificate"))
+        });
+        let trouble = trouble.await;
+        assert!(
+            trouble.contains("compare its clock") && !trouble.contains("start it"),
+            "{trouble}"
+        );
+    }
+}

@@ -1,0 +1,152 @@
+//! Applies a rotated certificate authority or encryption key when it appears in the replicated state.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_pki::identity::Group;
+use runyard_replication::Truth;
+use runyard_support::error_chain;
+use tokio_util::sync::CancellationToken;
+
+/// Between two tries to go by others.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Between two looks at the state: under load it changes all the time, and each look wakes a thread.
+const REST: Duration = Duration::from_millis(100);
+
+/// Goes by what the state says, until the coordinator stops: with each change, it shows other certificates.
+pub(crate) async fn follow(
+    replicated: Truth,
+    group: Arc<Group>,
+    dir: PathBuf,
+    stop: CancellationToken,
+) {
+    let (mut changes, mut is_shown) = (replicated.watch(), true);
+    loop {
+        changes.mark_unchanged();
+        let taken = take_over(&replicated, &group, &dir, is_shown).await;
+        is_shown = taken.is_ok();
+        let change = async {
+            match taken {
+                Ok(()) => {
+                    tokio::time::sleep(REST).await;
+                    changes.changed().await.is_ok()
+                }
+                Err(why) => {
+                    tracing::error!(%why, "the group's new authority or sealing key is not taken up yet");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    true
+                }
+            }
+        };
+        // Cancel-safe: a clock, and a value that is observed.
+        if stop.run_until_cancelled(change).await != Some(true) {
+            return;
+        }
+    }
+}
+
+/// Takes up what is newer, and has certificates made of new authorities unless these are shown.
+async fn take_over(
+    replicated: &Truth,
+    group: &Group,
+    dir: &Path,
+    is_shown: bool,
+) -> Result<(), String> {
+    let (held, state) = (group.authorities(), Arc::clone(&replicated.local_view().state));
+    let sealing_key = group.sealing_key_of(&state).map_err(|error| error_chain(&error))?;
+    let newer = held.newer(&state, dir, &group.id, &sealing_key);
+    match newer.map_err(|error| error_chain(&error))? {
+        Some(newer) => group.authorities.store(Arc::new(newer)),
+        None if is_shown => return Ok(()),
+        None => {}
+    }
+    group.certificates.renew().await?;
+    tracing::info!(pins = ?group.authorities().pins(), "the group has other authorities");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use runyard_encryption::SealingKey;
+    use runyard_leader::requeue::Pass;
+    use runyard_pki::authority::Authorities;
+    use runyard_pki::error::AuthorityError;
+    use runyard_state::State;
+    use runyard_state::entity::{self, Sealing};
+    use runyard_transport::Pin;
+    use runyard_transport::ca::Ca;
+
+    use crate::controllers::agent_certificates::{NEXT_AGENTS, pass};
+    use crate::testing::Stage;
+
+    /// Where one authority follows the other, step by step.
+    struct Rotation {
+        old: Ca,
+        new: Ca,
+        key: SealingKey,
+    }
+
+    fn made() -> Ca {
+        Ca::create("test", SystemTime::now()).expect("a CA")
+    }
+
+    impl Rotation {
+        fn new() -> Self {
+            Self { old: made(), new: made(), key: SealingKey::generate().expect("random bytes") }
+        }
+
+        fn state(&self, revision: u64) -> State {
+            let sealed = |ca: &Ca| entity::Authority {
+                certificates: ca.to_pem(),
+                key: Sealing(self.key.seal("group", ca.key_der()).expect("sealed")),
+            };
+            let (old, new) = (sealed(&self.old), sealed(&self.new));
+            let authorities = match revision {
+                1 => entity::Authorities { revision, shown: old, next: Some(new), last: None },
+                2 => entity::Authorities { revision, shown: new, next: None, last: Some(old) },
+                _ => entity::Authorities { revision, shown: new, next: None, last: None },
+            };
+            let mut state = State::default();
+            state.authorities = Some(authorities.into());
+            state
+        }
+    }
+
+    #[test]
+    fn f42_a_coordinator_goes_on_with_the_newest_authorities_that_it_has_ever_heard_of() {
+        let rotation = Rotation::new();
+        let (old, new) = (rotation.old.pin(), rotation.new.pin());
+        let (folder, key) = (tempfile::tempdir().expect("a folder"), &rotation.key);
+        let kept = || Authorities::kept(folder.path(), made(), "group", key).expect("read");
+        let steps: [(Pin, Pin, usize); 3] = [(old, new, 2), (new, new, 2), (new, new, 1)];
+        for (revision, (shown, signs, trusted)) in (1..).zip(steps) {
+            let state = rotation.state(revision);
+            let newer = kept().newer(&state, folder.path(), "group", key).expect("it opens");
+            for held in [newer.expect("it is newer"), kept()] {
+                let pins = (held.shown.pin(), held.newest().pin(), held.all().count());
+                assert_eq!(pins, (shown, signs, trusted));
+            }
+        }
+        // After a power cut its log may end before what others had heard of it.
+        for revision in 1..=3 {
+            let state = rotation.state(revision);
+            let older = kept().newer(&state, folder.path(), "group", key).expect("it opens");
+            assert!(older.is_none(), "{revision}");
+        }
+        let other = SealingKey::generate().expect("random bytes");
+        let refused = Authorities::kept(folder.path(), made(), "group", &other).err();
+        assert!(matches!(refused, Some(AuthorityError::Sealed)), "{refused:?}");
+    }
+
+    #[tokio::test]
+    async fn agents_are_looked_at_again_soon_while_the_leader_has_yet_to_take_up_new_authorities() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let stage = Stage::going_on(Rotation::new().state(1), folder).await;
+        let again = pass(stage.ctx.controller_context()).await.expect("it leads");
+        // By the authorities of before nobody is behind, and the next look would be a late one.
+        assert!(matches!(again, Pass::After(pause) if pause == NEXT_AGENTS));
+    }
+}

@@ -1,0 +1,291 @@
+//! A coordinator that has its blobs to itself moves them to a folder that others will see, while it serves.
+//!
+//! Almost all is copied first. Then its directory remembers the new folder, and the coordinator begins anew: what came since is
+//! copied by its start, when nobody writes. Where that finds no room, they stay where they were.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use runyard_blobs::store::{Copied, Copying};
+use runyard_datadir::blob_dir::{is_same, prepare, remember};
+use runyard_datadir::shared_blob_dir::{Sharer, coming, moved};
+use runyard_proto::v1::MoveBlobsResponse;
+use runyard_support::error_chain;
+use runyard_transport::task;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use super::context::ClusterContext;
+
+/// What is left to be copied while the coordinator does not serve.
+const REST_MAX: u64 = 256 << 20;
+/// Where more than that comes in each round, it does not get less.
+const ROUNDS_MAX: usize = 8;
+/// Between two words of how far it is.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The move of one coordinator's blobs, if there is any.
+#[derive(Debug)]
+pub(crate) struct Moving {
+    home: PathBuf,
+    /// Where other coordinators are to be answered then.
+    peer_listen: SocketAddr,
+    /// Stops the coordinator.
+    stop: CancellationToken,
+    way: Mutex<Option<Way>>,
+    is_done: AtomicBool,
+}
+
+#[derive(Debug, Clone)]
+struct Way {
+    to: PathBuf,
+    copied: Copied,
+    /// Why it broke off; told once.
+    failed: Option<String>,
+}
+
+impl Moving {
+    pub(crate) fn new(home: PathBuf, peer_listen: SocketAddr, stop: CancellationToken) -> Self {
+        Self { home, peer_listen, stop, way: Mutex::default(), is_done: AtomicBool::new(false) }
+    }
+
+    /// The same after a start that could not copy the rest to a folder, for a reason of which whoever asked for it is told.
+    pub(crate) fn after(self, stayed: Option<(PathBuf, String)>) -> Self {
+        let way = stayed.map(|(to, why)| Way { to, copied: Copied::default(), failed: Some(why) });
+        Self { way: Mutex::new(way), ..self }
+    }
+
+    /// Whether the coordinator has stopped to begin anew, with its blobs elsewhere.
+    pub(crate) fn is_done(&self) -> bool {
+        self.is_done.load(Ordering::Acquire)
+    }
+
+    fn way(&self) -> MutexGuard<'_, Option<Way>> {
+        self.way.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether nothing is under way, as it is from now on.
+    fn begin(&self, to: &Path) -> bool {
+        let mut way = self.way();
+        let is_first = way.is_none();
+        let (to, copied) = (to.to_owned(), Copied::default());
+        way.get_or_insert(Way { to, copied, failed: None });
+        is_first
+    }
+
+    /// Notes how far it is; whether it goes on.
+    fn note(&self, copied: Copied) -> bool {
+        if let Some(way) = self.way().as_mut() {
+            way.copied = copied;
+        }
+        !self.stop.is_cancelled()
+    }
+
+    /// Copies until little is left, and has the coordinator begin anew.
+    fn carry(&self, from: &Path, to: &Path) -> Result<(), String> {
+        let copying = Copying { from, to, making: &coming(to), in_use: true };
+        for _ in 0..ROUNDS_MAX {
+            let copied =
+                copying.run(|copied| self.note(copied)).map_err(|error| error_chain(&error))?;
+            if copied < REST_MAX || self.stop.is_cancelled() {
+                break;
+            }
+        }
+        // Stopped by somebody else, it is as if nobody had asked.
+        if !self.stop.is_cancelled() {
+            remember(&self.home, to).map_err(|error| error_chain(&error))?;
+            tracing::info!(to = %to.display(), "the blobs are copied; beginning anew with them there");
+            self.is_done.store(true, Ordering::Release);
+            self.stop.cancel();
+        }
+        Ok(())
+    }
+}
+
+/// Moves the blobs to the folder `dir`, and tells how far that is until it is done or its caller leaves: it goes on without him.
+/// Asked again after it broke off, it goes on from there.
+pub(crate) async fn follow(
+    ctx: ClusterContext,
+    dir: String,
+) -> Result<mpsc::Receiver<Result<MoveBlobsResponse, Status>>, Status> {
+    let (send, receive) = mpsc::channel(1);
+    let mut next = Ok(ask(&ctx, &dir).await?);
+    drop(task::spawn("blobs-told", async move {
+        loop {
+            let is_last = next.as_ref().map_or(true, |told| told.is_done);
+            if send.send(next).await.is_err() || is_last {
+                return;
+            }
+            tokio::select! {
+                // Both cancel-safe: a token and a clock. Its caller asks again, and is answered by the next start.
+                () = ctx.blob_migration.stop.cancelled() => return,
+                () = tokio::time::sleep(PROGRESS_INTERVAL) => next = ask(&ctx, &dir).await,
+            }
+        }
+    }));
+    Ok(receive)
+}
+
+async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Status> {
+    let to = PathBuf::from(dir);
+    if !to.is_absolute() {
+        return Err(Status::invalid_argument(format!(
+            "`{dir}` is no absolute path of a folder, as the coordinator's host sees it"
+        )));
+    }
+    let (moving, from) = (&ctx.blob_migration, ctx.store.dir().to_owned());
+    if ctx.store.is_shared() {
+        if !is_same(&from, &to) {
+            return Err(Status::failed_precondition(format!(
+                "the blobs lie in {} already, which all coordinators share; how they get to another folder stands in docs/guide/recover.md, under `A disk is full`",
+                from.display()
+            )));
+        }
+        let left = Some(moved(&moving.home)).filter(|left| left.exists());
+        let left = left.map_or_else(String::new, |left| left.display().to_string());
+        return Ok(MoveBlobsResponse { is_done: true, left, ..Default::default() });
+    }
+    if to.starts_with(&from) {
+        return Err(Status::invalid_argument(format!(
+            "`{dir}` lies in the folder that the blobs are to leave; name one elsewhere"
+        )));
+    }
+    let known = moving.way().clone();
+    match known {
+        Some(Way { failed: Some(why), .. }) => {
+            moving.way().take();
+            return Err(Status::failed_precondition(format!(
+                "the blobs stay where they are: {why}; asked again, it goes on from there"
+            )));
+        }
+        Some(way) if way.to != to => {
+            return Err(Status::failed_precondition(format!(
+                "the blobs are on their way to {} already",
+                way.to.display()
+            )));
+        }
+        Some(Way { copied: Copied { there, all }, .. }) => {
+            return Ok(MoveBlobsResponse {
+                copied_bytes: there,
+                all_bytes: all,
+                ..Default::default()
+            });
+        }
+        None => {}
+    }
+    check(ctx, &to).await?;
+    // Of two who ask at once, one begins it.
+    if moving.begin(&to) {
+        drop(task::spawn("move-blobs", carry(Arc::clone(moving), from, to)));
+    }
+    Ok(MoveBlobsResponse::default())
+}
+
+async fn carry(moving: Arc<Moving>, from: PathBuf, to: PathBuf) {
+    let carrying = Arc::clone(&moving);
+    let carried = spawn_blocking(move || carrying.carry(&from, &to)).await;
+    let carried = carried.unwrap_or_else(|_| Err("copying them was cut off".to_owned()));
+    if let Err(why) = carried {
+        tracing::warn!(%why, "the blobs could not be moved");
+        if let Some(way) = moving.way().as_mut() {
+            way.failed = Some(why);
+        }
+    }
+}
+
+/// What would keep the coordinator from starting with its blobs there is found while it serves.
+async fn check(ctx: &ClusterContext, to: &Path) -> Result<(), Status> {
+    let (to, group) = (to.to_owned(), ctx.group.id.clone());
+    let moving = Arc::clone(&ctx.blob_migration);
+    let checked = spawn_blocking(move || {
+        // A typing error, or a file server that is not mounted, would become a folder on a local disk.
+        if let Some(above) = to.parent().filter(|above| !above.is_dir()) {
+            return Err(format!(
+                "there is no folder {} on the coordinator's host: mount what is to be there, or make it first",
+                above.display()
+            ));
+        }
+        std::net::TcpListener::bind(moving.peer_listen).map_err(|error| {
+            format!(
+                "other coordinators could not be answered at {}: {error}; start this one with another --peer-listen",
+                moving.peer_listen
+            )
+        })?;
+        let (home, is_alone, has_blobs) = (&moving.home, true, true);
+        let sharer = Sharer { home, group: &group, is_alone, has_blobs };
+        // Its own disk may be full, or be so once all is copied.
+        prepare(home, &to).map_err(|error| error_chain(&error))?;
+        sharer.claim(&to).map_err(|error| error_chain(&error))
+    });
+    let checked = checked.await.map_err(|_| Status::aborted("it was cut off"))?;
+    checked.map_err(Status::failed_precondition)
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_blobs::LocalStore;
+    use runyard_datadir::blob_dir::remembered;
+    use runyard_datadir::directory::{load, store_dir};
+    use runyard_datadir::init::init;
+    use runyard_types::ProjectName;
+
+    use super::*;
+    use crate::config::ServerConfig;
+    use crate::startup::{Ended, start};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn f8_blobs_that_find_no_room_at_last_stay_and_whoever_asked_is_told() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (home, shared) = (dir.path().join("home"), dir.path().join("shared"));
+        init(&home).expect("a group");
+        let own = LocalStore::open(store_dir(&home)).expect("a store");
+        own.put_blob(&ProjectName::default_project(), "from before").expect("written");
+        drop(own);
+        // As it is left by one that begins anew. What is in the way stands for a disk that takes no more.
+        let (identity, _) = load(&home).expect("it is there");
+        let sharer =
+            Sharer { home: &home, group: &identity.group, is_alone: true, has_blobs: true };
+        sharer.claim(&shared).expect("it is empty");
+        remember(&home, &shared).expect("written");
+        let in_the_way = shared.join("projects");
+        fs_err::write(&in_the_way, "no folder").expect("written");
+
+        let any: SocketAddr = "127.0.0.1:0".parse().expect("an address");
+        let config = ServerConfig {
+            dir: home.clone(),
+            listen: any,
+            hosts: vec!["127.0.0.1".into()],
+            program: "/bin/false".into(),
+            memory_bytes: None,
+            blobs: None,
+            peer_listen: any,
+            node_timeouts: Default::default(),
+        };
+        let started = start(config, CancellationToken::new()).await.expect("it serves");
+        let ctx = started.ctx();
+        assert!(!ctx.store.is_shared(), "it has them to itself");
+        assert_eq!(remembered(&home).expect("read"), None, "nor does the next start try it");
+
+        let to = shared.display().to_string();
+        let told = ask(&ctx.cluster_context(), &to).await.expect_err("they are not there");
+        let parts = ["the blobs stay where they are", &to];
+        assert!(parts.iter().all(|part| told.message().contains(part)), "{told}");
+        // Nor is anything copied while its own disk has no room to remember where.
+        let own = home.join("blobs.tmp");
+        fs_err::create_dir(&own).expect("made");
+        let told = ask(&ctx.cluster_context(), &to).await.expect_err("nothing can be written");
+        assert!(told.message().contains("blobs.new"), "{told}");
+        // Once there is room, it goes on from there.
+        fs_err::remove_dir(own).expect("removed");
+        fs_err::remove_file(in_the_way).expect("removed");
+        ask(&ctx.cluster_context(), &to).await.expect("it begins");
+        drop(ctx);
+        assert_eq!(started.wait().await.expect("it stops"), Ended::BeginsAnew);
+        assert_eq!(remembered(&home).expect("read"), Some(shared));
+    }
+}

@@ -1,0 +1,285 @@
+//! The server's own certificates: made anew at each start, and while it runs once a third of them is left.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use runyard_pki::authority::Authorities;
+use runyard_pki::identity::Group;
+use runyard_pki::own_certificates::{Held, PEERS, USERS};
+use runyard_transport::ca::CaError;
+use runyard_transport::server_tls::TlsConfigError;
+use runyard_transport::{Pin, PinError, Reloader, RoleError, TlsIdentity, Validity};
+use tokio_util::sync::CancellationToken;
+
+use super::raft_transport::Links;
+
+/// The clock is looked at this often: it may be set, as soon after a start, and the host may sleep.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after a renewal that failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Why the server's own certificate was not renewed.
+#[derive(Debug, thiserror::Error)]
+pub enum RenewError {
+    #[error("cannot make the server's certificate")]
+    Make(#[from] CaError),
+    #[error("the server's own certificate cannot be read")]
+    Read(#[from] RoleError),
+    #[error("the server's own certificate cannot be read")]
+    Key(#[from] PinError),
+    #[error("the listener does not take the server's new certificate")]
+    Take(#[from] TlsConfigError),
+}
+
+/// Whom a certificate is for.
+#[derive(Debug)]
+pub(crate) enum Holder {
+    /// The port for users and agents, by its hosts.
+    Server(Vec<String>),
+    /// This coordinator among others: it shows the same one when it calls them.
+    Peer(Links),
+}
+
+/// The certificate of a listener.
+#[derive(Debug)]
+pub(crate) struct Certificate {
+    holder: Holder,
+    reloader: Reloader,
+    validity: Validity,
+    /// What is told of it.
+    held: Held,
+}
+
+impl Certificate {
+    /// The one that the listener has now: `identity`, made for `holder`.
+    pub(crate) fn new(
+        holder: Holder,
+        reloader: Reloader,
+        identity: &TlsIdentity,
+    ) -> Result<Self, RenewError> {
+        Ok(Self { holder, reloader, validity: validity(identity)?, held: held(identity)? })
+    }
+
+    /// Renews it if it is due at `now`. True: it was.
+    pub(crate) fn tend(
+        &mut self,
+        authorities: &Authorities,
+        now: SystemTime,
+    ) -> Result<bool, RenewError> {
+        // One that is not good yet was made while the clock was ahead.
+        let begins = UNIX_EPOCH + Duration::from_millis(self.validity.not_before_ms);
+        if (begins..self.due()).contains(&now) {
+            return Ok(false);
+        }
+        self.renew(authorities, now).map(|()| true)
+    }
+
+    /// New connections get the new one. Open ones live on, but for those of other coordinators where an authority is trusted
+    /// no more: what they showed may be from that one.
+    pub(crate) fn renew(
+        &mut self,
+        authorities: &Authorities,
+        now: SystemTime,
+    ) -> Result<(), RenewError> {
+        let identity = match &self.holder {
+            Holder::Server(hosts) => authorities.issue_server(hosts, now)?,
+            Holder::Peer(links) => authorities.issue_peer(links.own().peer, now)?,
+        };
+        let (validity, held) = (validity(&identity)?, held(&identity)?);
+        self.reloader.replace(&identity)?;
+        if let Holder::Peer(links) = &self.holder {
+            links.show(identity);
+            if self.held.trusted.iter().any(|pin| !held.trusted.contains(pin)) {
+                self.reloader.end_roaming();
+            }
+        }
+        (self.validity, self.held) = (validity, held);
+        Ok(())
+    }
+
+    /// Notes until when it holds, what its renewal came to, and how many have asked for that.
+    fn tell(&self, group: &Group, trouble: Option<String>, answers: u64) {
+        let kind = match &self.holder {
+            Holder::Server(_) => USERS,
+            Holder::Peer(_) => PEERS,
+        };
+        group.certificates.note(kind, Held { trouble, answers, ..self.held.clone() });
+    }
+
+    fn due(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.validity.renew_at_ms())
+    }
+}
+
+fn validity(identity: &TlsIdentity) -> Result<Validity, RoleError> {
+    Validity::of(identity.chain.first().ok_or(RoleError::Unreadable)?)
+}
+
+fn held(identity: &TlsIdentity) -> Result<Held, RenewError> {
+    let pin = |certificate| Pin::of(certificate).map(|pin| pin.to_string());
+    // Its authority comes behind it.
+    let [own, authority, ..] = identity.chain.as_slice() else {
+        return Err(RoleError::Unreadable.into());
+    };
+    Ok(Held {
+        until_ms: Validity::of(own)?.not_after_ms,
+        fingerprint: pin(own)?,
+        authority: pin(authority)?,
+        trusted: identity.client_roots.iter().map(pin).collect::<Result<_, _>>()?,
+        ..Held::default()
+    })
+}
+
+/// Tends it until the server stops, and makes another whenever somebody asks for it.
+pub(crate) async fn run(mut certificate: Certificate, group: Arc<Group>, stop: CancellationToken) {
+    let (mut answered, mut pause) = (0, POLL_INTERVAL);
+    certificate.tell(&group, None, answered);
+    loop {
+        let asked = tokio::select! {
+            // Cancel-safe: a clock, a value that is observed, and a token.
+            () = tokio::time::sleep(pause) => answered,
+            asked = group.certificates.asked(answered) => asked,
+            () = stop.cancelled() => return,
+        };
+        let now = SystemTime::now();
+        let tended = match std::mem::replace(&mut answered, asked) < asked {
+            true => certificate.renew(&group.authorities(), now).map(|()| true),
+            false => certificate.tend(&group.authorities(), now),
+        };
+        let trouble = match tended {
+            Ok(true) => {
+                tracing::info!("the server's certificate was renewed");
+                None
+            }
+            Ok(false) => None,
+            Err(error) => {
+                let cause = std::error::Error::source(&error).map(ToString::to_string);
+                tracing::error!(%error, cause, "the server's certificate was not renewed");
+                Some(
+                    [Some(error.to_string()), cause]
+                        .into_iter()
+                        .flatten()
+                        .collect::<Vec<_>>()
+                        .join(": "),
+                )
+            }
+        };
+        pause = if trouble.is_some() { RETRY_INTERVAL } else { POLL_INTERVAL };
+        certificate.tell(&group, trouble, answered);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use runyard_transport::ca::{Ca, SERVER_LIFETIME};
+    use runyard_transport::{Audience, Target, Trust, listen, task};
+    use rustls::pki_types::CertificateDer;
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+    use crate::cluster::handshake::Own;
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    /// The certificate that a new client is shown.
+    async fn shown(target: &Target) -> Vec<u8> {
+        let stream = target.dial().await.expect("connected");
+        let chain = stream.get_ref().1.peer_certificates().expect("a chain");
+        chain[0].to_vec()
+    }
+
+    #[tokio::test]
+    async fn f42_the_servers_certificate_is_renewed_while_it_runs() {
+        let now = SystemTime::now();
+        let ca = Ca::create("test", now - SERVER_LIFETIME).expect("a CA");
+        let hosts = vec!["localhost".to_owned()];
+        // Less than a third of it is left, and it is good still.
+        let begun = now - SERVER_LIFETIME / 3 * 2 - DAY;
+        let old = ca.issue_server(&hosts, begun).expect("issued");
+        let any = "127.0.0.1:0".parse().expect("an address");
+        let mut listener = listen(any, Audience::UsersAndAgents, &old).await.expect("a port");
+        let address = [listener.local_addr().to_string()];
+        let reloader = listener.reloader();
+        drop(task::spawn("test-accept", async move {
+            let mut open = Vec::new();
+            while let Some(conn) = listener.accept().await {
+                open.push(conn);
+            }
+        }));
+        let target = Target::user(&address, Trust::Pin(ca.pin())).expect("a target");
+        let mut certificate =
+            Certificate::new(Holder::Server(hosts), reloader, &old).expect("readable");
+        let ca = Authorities::alone(ca);
+        assert!(!certificate.tend(&ca, now - DAY * 2).expect("tended"), "too early");
+        assert_eq!(shown(&target).await, old.chain[0].to_vec());
+        assert!(certificate.tend(&ca, now).expect("tended"), "less than a third is left");
+        let new = CertificateDer::from(shown(&target).await);
+        let (was, is) = (validity(&old).expect("dates"), Validity::of(&new).expect("dates"));
+        assert!(is.not_after_ms >= was.not_after_ms + 2 * 130 * 86_400_000, "{was:?} {is:?}");
+        assert!(!certificate.tend(&ca, now + DAY).expect("tended"), "it is new");
+        assert!(certificate.tend(&ca, now + 4_000 * DAY).expect("tended"), "a clock that jumped");
+        assert!(certificate.tend(&ca, now).expect("tended"), "it is put right");
+        assert!(!certificate.tend(&ca, now + DAY).expect("tended"), "and all is as before");
+    }
+
+    #[tokio::test]
+    async fn f42_a_peers_certificate_is_renewed_where_it_answers_and_where_it_calls() {
+        let now = SystemTime::now();
+        let ca = Ca::create("test", now - SERVER_LIFETIME).expect("a CA");
+        let begun = now - SERVER_LIFETIME / 3 * 2 - DAY;
+        let old = ca.issue_peer(3, begun).expect("issued");
+        let any = "127.0.0.1:0".parse().expect("an address");
+        let mut listener = listen(any, Audience::Peers, &old).await.expect("a port");
+        let address = [listener.local_addr().to_string()];
+        let reloader = listener.reloader();
+        drop(task::spawn("test-accept", async move {
+            let mut open = Vec::new();
+            while let Some(conn) = listener.accept().await {
+                open.push(conn);
+            }
+        }));
+        let dir = tempfile::tempdir().expect("a folder");
+        let own = Own { group: 7, generation: 1, peer: 3, address: address[0].clone() };
+        let links = Links::new(own, old.clone(), dir.path());
+        let holder = Holder::Peer(links.clone());
+        let mut certificate = Certificate::new(holder, reloader, &old).expect("readable");
+        let ca = Authorities::alone(ca);
+        assert!(certificate.tend(&ca, now).expect("tended"), "less than a third is left");
+        let shows = links.identity().chain[0].to_vec();
+        assert_ne!(shows, old.chain[0].to_vec());
+        let other = ca.issue_peer(4, now).expect("issued");
+        let target = Target::peer(&address, &other).expect("a target");
+        assert_eq!(shown(&target).await, shows, "a peer is believed by it, at both ends");
+    }
+
+    #[tokio::test]
+    async fn f42_when_an_authority_goes_so_do_connections_of_peers_that_showed_it() {
+        let now = SystemTime::now();
+        let made = || Ca::create("test", now).expect("a CA");
+        let (ca, next) = (made(), made());
+        let old = ca.issue_peer(3, now).expect("issued");
+        let stolen = ca.issue_peer(4, now).expect("issued");
+        let any = "127.0.0.1:0".parse().expect("an address");
+        let mut listener = listen(any, Audience::Peers, &old).await.expect("a port");
+        let address = listener.local_addr().to_string();
+        let (reloader, dir) = (listener.reloader(), tempfile::tempdir().expect("a folder"));
+        let own = Own { group: 7, generation: 1, peer: 3, address: address.clone() };
+        let links = Links::new(own, old.clone(), dir.path());
+        let mut certificate =
+            Certificate::new(Holder::Peer(links), reloader, &old).expect("readable");
+        let thief = Target::peer(&[address], &stolen).expect("a target");
+        let _open = thief.dial().await.expect("connected");
+        let mut served = listener.accept().await.expect("a connection");
+
+        let mut both = Authorities::alone(next);
+        both.last = Some(ca);
+        certificate.renew(&both, now).expect("renewed");
+        let mut byte = [0];
+        assert!(served.read(&mut byte).now_or_never().is_none(), "it is open, and says nothing");
+        both.last = None;
+        certificate.renew(&both, now).expect("renewed");
+        let cut = served.read(&mut byte).await.expect_err("it is cut");
+        assert_eq!(cut.kind(), std::io::ErrorKind::ConnectionAborted);
+    }
+}

@@ -1,0 +1,85 @@
+//! What the group's coordinators show, as each says of itself.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use futures::future::join_all;
+use runyard_proto::peer::{CertificatesRequest, ShownCertificates};
+use runyard_state::entity::Peer;
+use runyard_support::error_chain;
+use tonic::{Code, Status};
+
+use super::context::ClusterContext;
+
+/// How long a coordinator may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// A coordinator, and what it shows, or why nobody can tell.
+#[derive(Debug)]
+pub(crate) struct Showing {
+    pub(crate) id: String,
+    /// For users and agents.
+    pub(crate) address: String,
+    pub(crate) peer_address: String,
+    pub(crate) shown: Result<ShownCertificates, String>,
+}
+
+/// All that have not left.
+pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<Showing> {
+    let view = ctx.replicated.local_view();
+    let mut peers = view.state.peers.clone();
+    if !peers.contains_key(&ctx.group.peer) {
+        // It was always alone.
+        let addresses = ctx.group.addresses.clone();
+        peers.insert_mut(ctx.group.peer, Peer { addresses, ..Peer::default() });
+    }
+    let staying = peers.iter().filter(|(_, peer)| !peer.removed);
+    let asked = staying.map(|(id, peer)| async move {
+        Showing {
+            id: format!("{id:016x}"),
+            address: peer.addresses.first().cloned().unwrap_or_default(),
+            peer_address: peer.address.clone(),
+            shown: ask(ctx, *id).await.map_err(|status| match status.code() {
+                Code::Unimplemented => "it has an older version: upgrade it".to_owned(),
+                _ => format!("it does not answer: {}", why(&status)),
+            }),
+        }
+    });
+    join_all(asked).await
+}
+
+/// Of a connection that broke, the status itself says only that.
+fn why(status: &Status) -> String {
+    match status.source() {
+        Some(cause) if status.code() == Code::Unknown => error_chain(cause),
+        _ => status.message().to_owned(),
+    }
+}
+
+async fn ask(ctx: &ClusterContext, peer: u64) -> Result<ShownCertificates, Status> {
+    let Some(links) = ctx.links.as_ref().filter(|_| peer != ctx.group.peer) else {
+        return Ok(ctx.group.certificates.shown());
+    };
+    let mut client = links.client(peer)?;
+    let answer = tokio::time::timeout(ANSWER_MAX, client.certificates(CertificatesRequest {}));
+    match answer.await {
+        Ok(answer) => Ok(answer?.into_inner()),
+        Err(_) => Err(Status::deadline_exceeded(format!("nothing came within {ANSWER_MAX:?}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn f21_what_the_other_end_said_of_a_certificate_is_told() {
+        let mut broken = Status::unknown("transport error");
+        broken.set_source(Arc::new(io::Error::other("received fatal alert: CertificateExpired")));
+        assert!(why(&broken).ends_with("CertificateExpired"), "{broken:?}");
+        assert_eq!(why(&Status::unavailable("it is stopping")), "it is stopping");
+    }
+}

@@ -1,0 +1,81 @@
+//! What peers tell each other of their wall clocks, and what one does whose own is wrong.
+//!
+//! Each message says what its sender's clock shows. A peer that follows hears the leader only, so that one adds what it
+//! hears of the others.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use runyard_proto::peer::{Envelope, PeerClock};
+use runyard_replication::{Clocks, Truth, describe_skew};
+
+/// Between two times that a leader tells a peer of the others.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Adds the time to what goes to a peer.
+#[derive(Debug)]
+pub(super) struct Telling {
+    clocks: Arc<Clocks>,
+    to: u64,
+    last: Option<Instant>,
+}
+
+impl Telling {
+    pub(super) fn new(clocks: Arc<Clocks>, to: u64) -> Self {
+        Self { clocks, to, last: None }
+    }
+
+    pub(super) fn add(&mut self, envelope: &mut Envelope, leads: bool) {
+        let now = self.clocks.now();
+        envelope.wall_ms = now.wall_ms.unsigned_abs();
+        if leads && self.last.is_none_or(|last| last.elapsed() >= INTERVAL) {
+            self.last = Some(Instant::now());
+            let others = self.clocks.direct(now).into_iter().filter(|(peer, _)| *peer != self.to);
+            envelope.clocks = others.map(|(peer, wall_ms)| PeerClock { peer, wall_ms }).collect();
+        }
+    }
+}
+
+/// Takes in what others say of the time, and leaves leading to them while this peer's clock is wrong.
+#[derive(Debug, Clone)]
+pub(super) struct Hearing {
+    replicated: Truth,
+    is_wrong: Arc<AtomicBool>,
+}
+
+impl Hearing {
+    pub(super) fn new(replicated: Truth) -> Self {
+        Self { replicated, is_wrong: Arc::default() }
+    }
+
+    pub(super) fn hear(&self, peer: u64, envelope: &Envelope) {
+        let clocks = self.replicated.clocks();
+        let now = clocks.now();
+        let mut is_news = clocks.note(peer, envelope.wall_ms, true, now);
+        for other in &envelope.clocks {
+            is_news |= clocks.note(other.peer, other.wall_ms, false, now);
+        }
+        if is_news {
+            self.judge();
+        }
+    }
+
+    fn judge(&self) {
+        let wrong = self.replicated.wrong_clock();
+        let consensus = self.replicated.consensus();
+        if self.is_wrong.swap(wrong.is_some(), Ordering::Relaxed) != wrong.is_some() {
+            consensus.abstain(wrong.is_some());
+            match wrong {
+                Some(off_ms) => tracing::error!(
+                    "the clock of this coordinator is {}: it leaves leading to them until its clock is right; see whether NTP works on this host",
+                    describe_skew(off_ms)
+                ),
+                None => tracing::info!("the clock of this coordinator is right again"),
+            }
+        }
+        if wrong.is_some() {
+            consensus.hand_over();
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The leader's comparison of the peers' states: one that has another than most stops, and the others go on.
+//!
+//! `apply` makes the same of the same log everywhere, unless a program or a machine is broken. Nobody would notice from
+//! outside: each peer would answer by what it has, and one day lead.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use runyard_proto::peer::DigestRequest;
+use runyard_replication::{Denied, state_digest};
+use runyard_state::{Command, HaltPeer};
+use runyard_support::VERSION;
+use runyard_transport::retry;
+use runyard_types::Digest;
+use tokio_util::sync::CancellationToken;
+
+use super::context::ClusterContext;
+use super::raft_transport::Links;
+
+/// Between two comparisons, if anything was written in between.
+const INTERVAL: Duration =
+    if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(300) };
+/// How long a peer may take for its digest. A large state takes a minute.
+const ANSWER_MAX: Duration = Duration::from_secs(300);
+
+/// Compares as long as this peer leads.
+pub(crate) async fn run(ctx: ClusterContext, links: Links, stop: CancellationToken) {
+    let mut changes = ctx.replicated.watch();
+    let mut compared = ctx.replicated.local_view().index;
+    loop {
+        tokio::select! {
+            // All cancel-safe: a token, a clock and a value that is observed.
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
+        tokio::select! {
+            () = stop.cancelled() => return,
+            changed = changes.wait_for(|index| *index > compared) => if changed.is_err() { return },
+        }
+        let halt = |peer, index| Command::HaltPeer(HaltPeer { peer, index });
+        let others = ctx.replicated.status().members.voters.len() > 1;
+        // Until all know what follows from it, there is no use in it.
+        if !others || ctx.replicated.local_view().state.admits(&halt(0, 0)).is_err() {
+            compared = ctx.replicated.local_view().index;
+            continue;
+        }
+        let looked = tokio::select! {
+            // Given up, it is as if it had not been begun.
+            () = stop.cancelled() => return,
+            looked = compare(&ctx, &links) => looked,
+        };
+        match looked {
+            Ok(Some((index, verdict))) => {
+                compared = index;
+                act(&ctx, index, verdict, halt).await;
+            }
+            Ok(None) => {}
+            Err(error) => tracing::debug!(%error, "the coordinators' states are not compared now"),
+        }
+    }
+}
+
+/// What comes of a comparison.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Equal,
+    /// These have another state than most of the group.
+    Odd(BTreeSet<u64>),
+    /// They differ, and no majority has the same: nobody can say who is right.
+    Open,
+}
+
+/// Has all peers make a digest at the same entry.
+async fn compare(ctx: &ClusterContext, links: &Links) -> Result<Option<(u64, Verdict)>, Denied> {
+    let Some(marked) = ctx.replicated.snapshot_at_marker().await? else { return Ok(None) };
+    let (own, index, members) = (ctx.group.peer, marked.index, ctx.replicated.status().members);
+    let all = members.voters.iter().chain(&members.learners);
+    let others = all.filter(|peer| **peer != own);
+    let asked = join_all(others.map(async |peer| Some((*peer, ask(links, *peer, index).await?))));
+    let made = tokio::task::spawn_blocking(move || state_digest(&marked.state));
+    // Whoever does not answer is away, or begins anew; the next time tells.
+    let (own_digest, answers) = tokio::join!(made, asked);
+    let Ok(own_digest) = own_digest else { return Ok(None) };
+    let mut digests: BTreeMap<u64, Digest> = answers.into_iter().flatten().collect();
+    digests.insert(own, own_digest);
+    let verdict = judge(&members.voters, &digests);
+    tracing::debug!(
+        index,
+        peers = digests.len(),
+        ?verdict,
+        "the coordinators' states are compared"
+    );
+    Ok(Some((index, verdict)))
+}
+
+/// A peer's digest, if it can be compared with this one's.
+async fn ask(links: &Links, peer: u64, index: u64) -> Option<Digest> {
+    let mut client = links.client(peer).ok()?;
+    let answer = client.digest(retry::request(DigestRequest { index }, ANSWER_MAX)).await;
+    let answer = answer.ok()?.into_inner();
+    // Another version of the program may write the same state in another way.
+    let is_same = answer.version == VERSION;
+    let bytes: [u8; 32] = answer.digest.as_ref().try_into().ok()?;
+    is_same.then(|| Digest::from_bytes(bytes))
+}
+
+/// Only a majority of all who vote is right: so most of the group goes on, whoever is halted.
+fn judge(voters: &[u64], digests: &BTreeMap<u64, Digest>) -> Verdict {
+    let votes = |digest: &Digest| voters.iter().filter(|p| digests.get(p) == Some(digest)).count();
+    let Some(right) = digests.values().max_by_key(|digest| votes(digest)) else {
+        return Verdict::Equal;
+    };
+    let odd = digests.iter().filter(|(_, digest)| *digest != right).map(|(peer, _)| *peer);
+    let odd: BTreeSet<u64> = odd.collect();
+    match votes(right) * 2 > voters.len() {
+        _ if odd.is_empty() => Verdict::Equal,
+        true => Verdict::Odd(odd),
+        false => Verdict::Open,
+    }
+}
+
+async fn act(
+    ctx: &ClusterContext,
+    index: u64,
+    verdict: Verdict,
+    halt: impl Fn(u64, u64) -> Command,
+) {
+    match verdict {
+        Verdict::Equal => {}
+        Verdict::Open => tracing::error!(
+            index,
+            "the coordinators have different states, and no majority has the same, so that none can be halted; keep a backup of each, and look at what they answer"
+        ),
+        Verdict::Odd(odd) => {
+            // This one last: it stops before the entry that says so.
+            let (own, others): (Vec<u64>, Vec<u64>) =
+                odd.into_iter().partition(|peer| *peer == ctx.group.peer);
+            for peer in others.into_iter().chain(own) {
+                tracing::error!(
+                    peer = format_args!("{peer:016x}"),
+                    index,
+                    "the state of a coordinator is not that of the others: it is halted"
+                );
+                if let Err(error) = ctx.replicated.propose(halt(peer, index)).await {
+                    tracing::warn!(%error, "it is halted when it is found again");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+use runyard_consensus::Role;
+use runyard_datadir::init::init;
+use runyard_state::entity::TokenKind;
+use runyard_state::{CreateToken, EventKind, STATE_VERSION};
+use runyard_transport::token::JoinToken;
+use runyard_types::DurationMs;
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::*;
+use crate::cluster::admin::views;
+use crate::cluster::join::join;
+use crate::cluster::testing::{DEADLINE, serve, until};
+use crate::context::Core;
+use crate::startup::Started;
+
+fn peer(number: u8) -> u64 {
+    u64::from(number)
+}
+
+fn digests(said: &[(u8, &str)]) -> BTreeMap<u64, Digest> {
+    said.iter().map(|(number, state)| (peer(*number), Digest::of(state.as_bytes()))).collect()
+}
+
+#[test]
+fn f11_only_a_majority_of_all_who_vote_can_say_who_is_wrong() {
+    let odd = |peers: &[u8]| Verdict::Odd(peers.iter().copied().map(peer).collect());
+    for (voters, said, verdict) in [
+        (3, vec![(1, "a"), (2, "a"), (3, "a")], Verdict::Equal),
+        (3, vec![(1, "a")], Verdict::Equal),
+        (3, vec![(1, "b"), (2, "a"), (3, "a")], odd(&[1])),
+        (3, vec![(1, "a"), (2, "b"), (3, "a")], odd(&[2])),
+        (3, vec![(1, "a"), (2, "b")], Verdict::Open),
+        (3, vec![(1, "a"), (2, "b"), (3, "c")], Verdict::Open),
+        (2, vec![(1, "a"), (2, "b")], Verdict::Open),
+        // Four and five only learn: they are judged, and have no vote.
+        (3, vec![(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "b")], odd(&[4, 5])),
+        (3, vec![(1, "a"), (2, "b"), (4, "b"), (5, "b")], Verdict::Open),
+        (5, vec![(1, "b"), (2, "b"), (3, "a"), (4, "a"), (5, "a")], odd(&[1, 2])),
+    ] {
+        let voters: Vec<u64> = (1..=voters).map(peer).collect();
+        assert_eq!(judge(&voters, &digests(&said)), verdict, "{voters:?}: {said:?}");
+    }
+}
+
+/// Changes something by whoever leads.
+async fn write(peers: &[(Core, Option<Started>)], id: &str, kind: TokenKind, hash: Digest) {
+    let (id, name, principal) = (id.to_owned(), "ada".to_owned(), "test".to_owned());
+    let ttl = Some(DurationMs(3_600_000));
+    let command = Command::CreateToken(CreateToken { id, kind, name, hash, ttl, principal });
+    let end = Instant::now() + DEADLINE;
+    loop {
+        for (ctx, _) in peers {
+            if ctx.replicated.propose(command.clone()).await.is_ok() {
+                return;
+            }
+        }
+        assert!(Instant::now() < end, "nobody takes a command");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Three real coordinators in this process.
+async fn three(root: &TempDir) -> Vec<(Core, Option<Started>)> {
+    let (first, blobs) = (root.path().join("1"), root.path().join("blobs"));
+    let made = init(&first).expect("a group");
+    let started = serve(&first, &blobs, "127.0.0.1").await.expect("starts");
+    let addresses = [started.address.to_string()];
+    let mut peers = vec![(started.ctx(), Some(started))];
+    // It begins with the newest version, unless somebody was quicker.
+    until("a new group", || {
+        (peers[0].0.replicated.local_view().state.version == STATE_VERSION).then_some(())
+    })
+    .await;
+    for number in ["2", "3"] {
+        let token = JoinToken::generate(made.pin.parse().expect("a pin"));
+        write(&peers, token.id.as_str(), TokenKind::PeerJoin, token.hash()).await;
+        let home = root.path().join(number);
+        join(&home, &token, &addresses).await.expect("enters");
+        let started = serve(&home, &blobs, "127.0.0.1").await.expect("starts");
+        peers.push((started.ctx(), Some(started)));
+    }
+    until("three that vote", || {
+        let all =
+            peers.iter().all(|(ctx, _)| ctx.replicated.status().members.deciding().len() == 3);
+        all.then_some(())
+    })
+    .await;
+    peers
+}
+
+async fn one_goes_wrong(is_leader: bool) {
+    let root = tempfile::tempdir().expect("a folder");
+    let mut peers = three(&root).await;
+    let at = until("a leader", || {
+        let leads = |(ctx, _): &(Core, _)| ctx.replicated.status().role == Role::Leader;
+        peers.iter().position(|one| leads(one) == is_leader)
+    })
+    .await;
+    let (ctx, started) = &mut peers[at];
+    let (odd, started) = (ctx.group.peer, started.take().expect("it runs"));
+    ctx.replicated.go_wrong();
+    write(&peers, "one", TokenKind::AgentJoin, Digest::of(b"one")).await;
+    let ended = timeout(DEADLINE, started.wait()).await.expect("it stops");
+    let why = ended.expect_err("not in order").to_string();
+    for part in ["at entry ", "was not that of the others", &format!("cluster replace {odd:016x}")]
+    {
+        assert!(why.contains(part), "`{part}` is missing in {why}");
+    }
+
+    // The others go on, and say what became of it.
+    drop(peers.remove(at));
+    write(&peers, "two", TokenKind::AgentJoin, Digest::of(b"two")).await;
+    for (ctx, _) in &peers {
+        until("the other two to know", || {
+            let views = views(&ctx.cluster_context());
+            let halted = views.iter().filter(|view| view.role == "halted");
+            let halted: Vec<_> = halted.map(|view| (&view.id, view.trouble.is_empty())).collect();
+            (halted == [(&format!("{odd:016x}"), false)]).then_some(())
+        })
+        .await;
+        let view = ctx.replicated.local_view();
+        let halts = view.state.events.values().filter(|event| match event.kind {
+            EventKind::PeerHalted { peer, at_index } => peer == odd && at_index > 0,
+            _ => false,
+        });
+        assert_eq!(halts.count(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f11_a_follower_whose_state_is_another_stops_for_good_and_the_others_go_on() {
+    one_goes_wrong(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f11_a_leader_whose_state_is_another_stops_for_good_and_the_others_go_on() {
+    one_goes_wrong(true).await;
+}

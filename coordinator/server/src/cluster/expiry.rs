@@ -1,0 +1,118 @@
+//! Lists when the certificates of the CA, this coordinator and the nodes expire.
+
+use std::collections::BTreeMap;
+
+use runyard_leader::soft_state::Live;
+use runyard_pki::expiry::{DAY_MS, of_group};
+use runyard_pki::identity::Group;
+use runyard_proto::v1::EndingCertificate;
+use runyard_replication::Truth;
+use runyard_state::entity::{Grants, Liveness};
+use runyard_transport::ca::Ca;
+
+/// A node's certificate is renewed ten days before its end. With so much left, that has failed for days.
+const NODE_MS: u64 = 5 * DAY_MS;
+
+/// Until when each certificate holds that this coordinator knows of: kind, name, and its last instant.
+pub(crate) fn ends(
+    replicated: &Truth,
+    live: &Live,
+    group: &Group,
+) -> Vec<(&'static str, String, u64)> {
+    let authorities = group.authorities();
+    // Of two that have one name, a series for each would be refused by whoever collects them.
+    let ends: BTreeMap<String, u64> = authorities.all().filter_map(Ca::first_end).collect();
+    let mut all: Vec<_> = ends.into_iter().map(|(name, end)| ("authority", name, end)).collect();
+    let (own, name) = (group.certificates.all(), format!("{:016x}", group.peer));
+    all.extend(own.into_iter().map(|(kind, held)| (kind, name.clone(), held.until_ms)));
+    all.extend(nodes(replicated, live).map(|(name, end)| ("node", name, end)));
+    all
+}
+
+/// Nodes that are connected, and until when their certificates hold.
+fn nodes(replicated: &Truth, live: &Live) -> impl Iterator<Item = (String, u64)> {
+    let view = replicated.local_view();
+    let ready = view.state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
+    let ends: Vec<_> = ready
+        .map(|node| (node.name.to_string(), live.certificate_until_ms(&node.name)))
+        .filter(|(_, end)| *end > 0)
+        .collect();
+    ends.into_iter()
+}
+
+/// All that end soon, or were not renewed. Those of nodes are for who may list nodes.
+pub(crate) fn ending(
+    replicated: &Truth,
+    live: &Live,
+    group: &Group,
+    grants: &Grants,
+    now_ms: u64,
+) -> Vec<EndingCertificate> {
+    let mut ending = of_group(group, now_ms);
+    if grants.highest().is_none() {
+        return ending;
+    }
+    let late = nodes(replicated, live).filter(|(_, end)| *end < now_ms + NODE_MS);
+    ending.extend(late.map(|(name, until_ms)| EndingCertificate {
+        kind: "node".into(),
+        remedy: format!(
+            "its agent could not renew it: `runyard cert rotate {name}` tries again, `runyard logs --system {name}` says why"
+        ),
+        name,
+        until_ms,
+    }));
+    ending
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_pki::expiry::describe;
+    use runyard_pki::own_certificates::{Held, USERS};
+    use runyard_support::wall_ms;
+    use runyard_transport::ca::CA_LIFETIME;
+
+    use super::*;
+    use crate::testing::Stage;
+
+    #[tokio::test]
+    async fn f42_an_authority_that_ends_within_a_month_and_a_failed_renewal_are_told_of() {
+        let ctx = Stage::new().await.ctx;
+        let now = wall_ms();
+        let end = now + u64::try_from(CA_LIFETIME.as_millis()).expect("fits");
+        let note = |until_ms, trouble: Option<&str>| {
+            let trouble = trouble.map(str::to_owned);
+            ctx.group.certificates.note(USERS, Held { until_ms, trouble, ..Held::default() });
+        };
+        note(now + 300 * DAY_MS, None);
+        assert_eq!(
+            ending(&ctx.replicated, &ctx.live, &ctx.group, &Grants::default(), end - 31 * DAY_MS),
+            [],
+            "there is time"
+        );
+        let soon = ending(
+            &ctx.replicated,
+            &ctx.live,
+            &ctx.group,
+            &Grants::default(),
+            end - 12 * DAY_MS - DAY_MS / 2,
+        );
+        assert_eq!(soon.len(), 1, "{soon:?}");
+        assert!(soon[0].kind == "authority" && soon[0].name.contains("test"), "{soon:?}");
+        assert!(describe(&soon[0], soon[0].until_ms - 12 * DAY_MS).ends_with("ends in 12 days"));
+        assert!(describe(&soon[0], end + DAY_MS).ends_with("has ended"));
+
+        note(now + 100 * DAY_MS, Some("no random bytes"));
+        let failed = ending(&ctx.replicated, &ctx.live, &ctx.group, &Grants::default(), now);
+        assert!(failed.len() == 1 && failed[0].remedy.contains("no random bytes"), "{failed:?}");
+        note(now + 397 * DAY_MS, None);
+        assert_eq!(
+            ending(&ctx.replicated, &ctx.live, &ctx.group, &Grants::default(), now),
+            [],
+            "it is renewed"
+        );
+        let known = ends(&ctx.replicated, &ctx.live, &ctx.group);
+        assert!(
+            known.iter().any(|(kind, _, at)| *kind == "authority" && at.abs_diff(end) < DAY_MS)
+        );
+    }
+}

@@ -1,0 +1,181 @@
+//! Reads that a peer answers though it does not lead.
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{HeaderName, Request, Response};
+use runyard_replication::Truth;
+use runyard_types::DurationMs;
+use tonic::Status;
+use tower::ServiceExt as _;
+
+use super::membership::has_left;
+use super::removed_members;
+use crate::grpc_status::status;
+use crate::metrics::METRICS;
+use crate::rpc_policy::{self, ReadConsistency};
+
+/// Says that an old answer will do.
+pub(crate) const STALE: HeaderName = HeaderName::from_static("runyard-stale");
+
+/// How old a state may be that says whose token is good: one that was revoked where nobody here hears of it must not read on
+/// for ever. A group that has no leader for so long has to be mended first.
+const AGE_MS_MAX: u64 = 86_400_000;
+
+/// The services over a core that has sessions with nobody.
+#[derive(Debug, Clone)]
+pub(crate) struct Reads {
+    pub(crate) replicated: Truth,
+    /// This peer.
+    own: u64,
+    /// They take this peer's view as it is.
+    pub(crate) services: Router,
+    /// What it tells of itself.
+    metrics: Router,
+}
+
+impl Reads {
+    /// `services` and `metrics` must answer from this coordinator's local state; `own` is its peer id.
+    pub(crate) fn new(replicated: Truth, own: u64, services: Router, metrics: Router) -> Self {
+        Self { replicated, own, services, metrics }
+    }
+
+    /// The answer, if one can be had here; else the request, to be handed on.
+    pub(super) async fn answer(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Request<Body>> {
+        let path = request.uri().path();
+        if path == METRICS {
+            return Ok(ask(&self.metrics, request).await);
+        }
+        let will_do = request.headers().contains_key(STALE);
+        let is_read_here = match rpc_policy::for_path(path).map(|rule| rule.consistency) {
+            Some(ReadConsistency::AnyCoordinator) => true,
+            Some(ReadConsistency::LeaderOrStale) => will_do,
+            Some(ReadConsistency::Leader) | None => false,
+        };
+        if !is_read_here {
+            return Err(request);
+        }
+        if will_do && let Err(refusal) = self.check_age(path) {
+            return Ok(refusal.into_http());
+        }
+        // Before anybody looks at the caller: his token may be newer than this peer's view, or revoked since.
+        if !will_do && let Err(denied) = self.replicated.linearizable_view().await {
+            return Ok(status(denied).into_http());
+        }
+        Ok(self.ask(request).await)
+    }
+
+    /// Whether this peer may still say who is let in, and to what.
+    fn check_age(&self, path: &str) -> Result<(), Status> {
+        if has_left(&self.replicated, self.own) {
+            return Err(removed_members::elsewhere(&self.replicated.local_view().state, self.own));
+        }
+        let age_ms = self.replicated.age_ms();
+        if is_too_old(path, age_ms) {
+            // No use in asking again at once, as what is unavailable for a moment is.
+            return Err(Status::failed_precondition(format!(
+                "this coordinator has heard no leader for {}, and does not know whose token is good now; ask another one, or wait for a leader without --stale",
+                DurationMs(age_ms)
+            )));
+        }
+        Ok(())
+    }
+
+    /// What is known here, however old that is.
+    pub(super) async fn ask(&self, request: Request<Body>) -> Response<Body> {
+        ask(&self.services, request).await
+    }
+}
+
+async fn ask(of: &Router, request: Request<Body>) -> Response<Body> {
+    match of.clone().oneshot(request).await {
+        Ok(response) => response,
+        Err(never) => match never {},
+    }
+}
+
+/// Whether a call is not answered from a state of that age.
+fn is_too_old(path: &str, age_ms: u64) -> bool {
+    age_ms > AGE_MS_MAX && !rpc_policy::for_path(path).is_some_and(|rule| rule.is_for_recovery)
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_consensus::PeerId;
+    use runyard_state::{Command, RemovePeer, SetPeer};
+    use runyard_transport::token::UserToken;
+
+    use super::*;
+    use crate::startup::routes::follower_reads;
+    use crate::testing::{Stage, coordinator};
+
+    #[tokio::test]
+    async fn a23_one_that_was_removed_answers_nobody_by_what_it_knew() {
+        let stage = Stage::new().await;
+        // Two, since the last one can't leave.
+        for peer in [8, 9] {
+            let address = format!("10.0.0.{peer}:1");
+            let (addresses, version) = (vec![address.clone()], "test".to_owned());
+            let set = SetPeer { peer, address, addresses, version, state_version: 1 };
+            stage.propose(Command::SetPeer(set)).await;
+        }
+        let reads = Reads { own: 9, ..follower_reads(&stage.ctx) };
+        let ask = async || {
+            let request = Request::post("/runyard.v1.Runs/List")
+                .header("content-type", "application/grpc")
+                .header("authorization", format!("Bearer {}", stage.token))
+                .header(STALE, "1")
+                .body(Body::from(vec![0; 5]))
+                .expect("a request");
+            let answer = reads.answer(request).await.expect("it is answered here");
+            Status::from_header_map(answer.headers()).map(|status| status.code())
+        };
+        assert_eq!(ask().await, None, "it is well");
+        let remove = RemovePeer { peer: 9, principal: "ada".into() };
+        stage.propose(Command::RemovePeer(remove)).await;
+        assert_eq!(ask().await, Some(tonic::Code::FailedPrecondition));
+    }
+
+    #[test]
+    fn a23_an_old_state_lets_nobody_read_for_ever() {
+        for (path, age_ms, is_refused) in [
+            ("/runyard.v1.Fleet/ListTokens", 80_000_000, false),
+            ("/runyard.v1.Fleet/ListTokens", 90_000_000, true),
+            ("/runyard.v1.Fleet/Audit", 90_000_000, true),
+            ("/runyard.v1.Runs/List", 60_000, false),
+            ("/runyard.v1.Runs/Logs", 80_000_000, false),
+            ("/runyard.v1.Runs/Logs", 90_000_000, true),
+            ("/runyard.v1.Blobs/ReadChunks", 90_000_000, true),
+            ("/runyard.v1.Fleet/Status", 90_000_000, false),
+            ("/runyard.v1.Fleet/ListUsers", 90_000_000, true),
+            ("/runyard.v1.Fleet/Backup", 90_000_000, false),
+            ("/runyard.v1.Fleet/ListBackups", 90_000_000, false),
+        ] {
+            assert_eq!(is_too_old(path, age_ms), is_refused, "{path} after {age_ms} ms");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_token_that_may_be_newer_than_the_view_is_not_refused_by_it() {
+        // The other one has never been heard: whatever was made there is not known here.
+        let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
+        let reads = follower_reads(&ctx);
+        let token = format!("Bearer {}", UserToken::generate().expose());
+        let ask = async |takes_old: bool| {
+            let mut request = Request::post("/runyard.v1.Runs/List")
+                .header("content-type", "application/grpc")
+                .header("authorization", &token);
+            if takes_old {
+                request = request.header(STALE, "1");
+            }
+            // An empty message.
+            let request = request.body(Body::from(vec![0; 5])).expect("a request");
+            let answer = reads.answer(request).await.expect("it is answered here");
+            answer.headers()["grpc-status"].to_str().expect("a number").to_owned()
+        };
+        assert_eq!(ask(false).await, "14", "unavailable: to be asked again");
+        assert_eq!(ask(true).await, "16", "unauthenticated, as far as is known here");
+    }
+}

@@ -1,0 +1,316 @@
+//! Handing a call on to the leader, whole: its streams, its trailers, and who made it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use axum::body::Body;
+use axum::http::{Request, Response};
+use runyard_transport::retry::is_undone;
+use runyard_transport::{ConnectInfo, Identity, TlsIdentity};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tonic::transport::Channel;
+use tower::ServiceExt as _;
+
+use super::forwarded_caller;
+use super::raft_transport::Links;
+use super::scoped_response::{is_grpc, unavailable, unavailable_not_executed, until};
+use crate::rpc_policy::{self, TrafficClass};
+
+/// Which connection a call takes. Answers that nobody reads fill the window of theirs, and all others on it wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    /// What tells that agents live, and what they are to do.
+    Pulse,
+    /// Bytes that the leader takes as they come.
+    Bulk,
+    Rest,
+    /// A stream that goes as slowly as who reads it likes: these share connections that are made for it.
+    Slow,
+    /// What agents send to users, on others: it waits for these.
+    ToUsers,
+    /// What agents fetch, on others again: whatever users leave unread.
+    Inputs,
+}
+
+/// Connections for slow streams, which take them in turn. There are few, however many streams there are: the leader
+/// lets go of those who knock when too many do, and raft knocks there as well.
+const SLOW_LANES: usize = 4;
+/// Streams that nobody reads before they hold up others on the same connection. What is under way of them lies in
+/// this peer's memory.
+const UNREAD_MAX: u32 = 128;
+
+impl Lane {
+    fn of<B>(request: &Request<B>) -> Self {
+        let info = request.extensions().get::<ConnectInfo>();
+        let is_agents = matches!(info.map(|info| &info.identity), Some(Identity::Agent { .. }));
+        let rule = rpc_policy::for_path(request.uri().path());
+        match rule.map_or(TrafficClass::Default, |rule| rule.traffic) {
+            TrafficClass::Default => Self::Rest,
+            TrafficClass::Control => Self::Pulse,
+            TrafficClass::Bulk => Self::Bulk,
+            TrafficClass::Download if is_agents => Self::Inputs,
+            TrafficClass::Stream if is_agents => Self::ToUsers,
+            TrafficClass::Download | TrafficClass::Stream => Self::Slow,
+        }
+    }
+}
+
+/// A leader, and the connections to it.
+#[derive(Debug)]
+struct Known {
+    leader: u64,
+    address: Option<String>,
+    /// What is shown to it.
+    identity: Arc<TlsIdentity>,
+    /// By lane.
+    channels: [Channel; 3],
+    /// Of users, to users, and inputs.
+    slow: [[Channel; SLOW_LANES]; 3],
+    /// Slow streams so far.
+    streams: usize,
+}
+
+impl Known {
+    fn take(&mut self, lane: Lane) -> Channel {
+        let shared = match lane {
+            Lane::Pulse | Lane::Bulk | Lane::Rest => return self.channels[lane as usize].clone(),
+            Lane::Slow => &self.slow[0],
+            Lane::ToUsers => &self.slow[1],
+            Lane::Inputs => &self.slow[2],
+        };
+        self.streams = self.streams.wrapping_add(1);
+        shared[self.streams % SLOW_LANES].clone()
+    }
+}
+
+/// The way to the leader. Connections to it are kept apart from raft's: bulk holds up no heartbeat.
+#[derive(Debug, Clone)]
+pub(crate) struct Forwarder {
+    links: Links,
+    /// The leader that was last called.
+    known: Arc<Mutex<Option<Known>>>,
+}
+
+impl Forwarder {
+    pub(crate) fn new(links: Links) -> Self {
+        Self { links, known: Arc::default() }
+    }
+
+    fn channel(&self, leader: u64, lane: Lane) -> Result<Channel, Status> {
+        let (address, identity) = (self.links.book().address(leader), self.links.identity());
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = known.as_mut()
+            && (known.leader, &known.address) == (leader, &address)
+            && Arc::ptr_eq(&known.identity, &identity)
+        {
+            return Ok(known.take(lane));
+        }
+        let open = || self.links.channel(leader);
+        let one = || self.links.channel_for(leader, UNREAD_MAX);
+        let shared = || Ok::<_, Status>([one()?, one()?, one()?, one()?]);
+        let (channels, slow) = ([open()?, open()?, open()?], [shared()?, shared()?, shared()?]);
+        let new = Known { leader, address, identity, channels, slow, streams: 0 };
+        // Streams that began on the connections before go on there.
+        Ok(known.insert(new).take(lane))
+    }
+
+    /// The leader's answer; it ends early when `over` is cancelled.
+    pub(super) async fn forward(
+        &self,
+        leader: u64,
+        mut request: Request<Body>,
+        over: &CancellationToken,
+    ) -> Response<Body> {
+        let is_grpc = is_grpc(request.headers());
+        let lane = Lane::of(&request);
+        let channel =
+            match forwarded_caller::write(&mut request).and_then(|()| self.channel(leader, lane)) {
+                Ok(channel) => channel,
+                Err(status) => return unavailable_not_executed(is_grpc, status.message()),
+            };
+        let answer = channel.oneshot(request.map(tonic::body::Body::new));
+        let answer = tokio::select! {
+            // Dropped, the call is as if its caller had left.
+            answer = answer => answer,
+            () = over.cancelled() => {
+                return unavailable(is_grpc, "another coordinator leads now; try again");
+            }
+        };
+        let silent = answer.is_err().then_some(leader);
+        self.links.silent().send_if_modified(|last| std::mem::replace(last, silent) != silent);
+        match answer {
+            Ok(response) => until(response.map(Body::new), over),
+            Err(error) => {
+                tracing::info!(leader = format_args!("{leader:016x}"), %error, "the leader does not answer");
+                let why = "the leader does not answer; another will be elected; try again";
+                match is_undone(&Status::from_error(Box::new(error))) {
+                    // Nobody took the connection.
+                    true => unavailable_not_executed(is_grpc, why),
+                    false => unavailable(is_grpc, why),
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::net::SocketAddr;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::{Duration, SystemTime};
+
+    use axum::Router;
+    use axum::body::Bytes;
+    use axum::routing::post;
+    use futures::StreamExt as _;
+    use futures::future::join_all;
+    use futures::stream::{pending, repeat_with};
+    use http_body_util::BodyExt as _;
+    use runyard_transport::ca::Ca;
+    use runyard_transport::limits::{STREAM_WINDOW_BYTES, server};
+    use runyard_transport::{Audience, listen, task};
+    use runyard_types::Digest;
+
+    use super::*;
+    use crate::cluster::handshake::Own;
+
+    const LEADER: u64 = 1;
+    const PIECE: usize = 64 << 10;
+    const DEADLINE: Duration = Duration::from_secs(60);
+
+    /// What a leader saw whose blobs have no end, whose logs rest, and who answers heartbeats.
+    #[derive(Debug, Clone, Default)]
+    struct Seen {
+        /// Pieces of blobs that it gave.
+        given: Arc<AtomicUsize>,
+        /// Connections by which logs were asked for.
+        connections: Arc<Mutex<BTreeSet<SocketAddr>>>,
+    }
+
+    async fn leader(ca: &Ca) -> (String, Seen) {
+        let identity = ca.issue_peer(LEADER, SystemTime::now()).expect("issued");
+        let any = "127.0.0.1:0".parse().expect("an address");
+        let listener = listen(any, Audience::Peers, &identity).await.expect("a port");
+        let address = listener.local_addr().to_string();
+        let seen = Seen::default();
+        let (given, connections) = (Arc::clone(&seen.given), Arc::clone(&seen.connections));
+        let blobs = move || {
+            let counted = Arc::clone(&given);
+            let piece = move || {
+                counted.fetch_add(1, Ordering::Relaxed);
+                Ok::<_, std::io::Error>(Bytes::from_static(&[0; PIECE]))
+            };
+            async move { Body::from_stream(repeat_with(piece)) }
+        };
+        let logs = move |request: Request<Body>| {
+            let by = request.extensions().get::<ConnectInfo>().expect("a connection").peer_addr;
+            connections.lock().expect("nobody panics").insert(by);
+            async { Body::from_stream(pending::<Result<Bytes, std::io::Error>>()) }
+        };
+        let router = Router::new()
+            .route("/runyard.v1.Blobs/ReadChunks", post(blobs))
+            .route("/runyard.v1.Runs/Logs", post(logs))
+            .route("/runyard.v1.Blobs/FindMissing", post(async || "heard"))
+            .route("/runyard.agent.v1.Agent/Heartbeat", post(async || "heard"));
+        let routes = tonic::service::Routes::from(router);
+        drop(task::spawn("test-leader", async move {
+            server().add_routes(routes).serve_with_incoming(listener).await
+        }));
+        (address, seen)
+    }
+
+    /// A follower's way to a leader.
+    struct Way {
+        _dir: tempfile::TempDir,
+        forwarder: Forwarder,
+        seen: Seen,
+        over: CancellationToken,
+    }
+
+    impl Way {
+        async fn open() -> Self {
+            let dir = tempfile::tempdir().expect("a folder");
+            let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+            let (address, seen) = leader(&ca).await;
+            let own = Own { group: 7, generation: 1, peer: 2, address: String::new() };
+            let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
+            let links = Links::new(own, identity, dir.path());
+            links.book().note(LEADER, &address);
+            let forwarder = Forwarder::new(links);
+            Self { _dir: dir, forwarder, seen, over: CancellationToken::new() }
+        }
+
+        async fn call(&self, path: &str) -> Response<Body> {
+            self.call_as(Identity::Anonymous, path).await
+        }
+
+        async fn call_as(&self, identity: Identity, path: &str) -> Response<Body> {
+            let mut request = Request::post(path).body(Body::empty()).expect("a request");
+            let peer_addr = "10.0.0.7:4711".parse().expect("an address");
+            let info = ConnectInfo { peer_addr, identity, not_after_ms: None };
+            request.extensions_mut().insert(info);
+            self.forwarder.forward(LEADER, request, &self.over).await
+        }
+    }
+
+    /// Reads more than what may be under way.
+    async fn goes_on(unread: Response<Body>) {
+        let mut pieces = unread.into_body().into_data_stream();
+        let mut left = 2 * STREAM_WINDOW_BYTES as usize;
+        let read = async {
+            while left > 0 {
+                let piece = pieces.next().await.expect("there is more").expect("a piece");
+                left = left.saturating_sub(piece.len());
+            }
+        };
+        tokio::time::timeout(DEADLINE, read).await.expect("it goes on");
+    }
+
+    #[tokio::test]
+    async fn downloads_that_nobody_reads_hold_up_nobody() {
+        let way = Way::open().await;
+        // As many on each connection as its window has room for unless it is made for them.
+        let mut unread = Vec::new();
+        for _ in 0..2 * SLOW_LANES {
+            unread.push(way.call("/runyard.v1.Blobs/ReadChunks").await);
+        }
+        let full = async {
+            let windows = unread.len() * STREAM_WINDOW_BYTES as usize;
+            while way.seen.given.load(Ordering::Relaxed) * PIECE < windows {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(DEADLINE, full).await.expect("all that may be under way");
+        for other in ["/runyard.v1.Blobs/FindMissing", "/runyard.agent.v1.Agent/Heartbeat"] {
+            let heard = way.call(other).await.into_body().collect();
+            let heard = tokio::time::timeout(DEADLINE, heard).await.expect("it waits for nobody");
+            assert_eq!(heard.expect("an answer").to_bytes(), "heard");
+        }
+        for _ in 0..SLOW_LANES {
+            goes_on(way.call("/runyard.v1.Blobs/ReadChunks").await).await;
+        }
+        // And so do those that stood still, once they are read.
+        goes_on(unread.swap_remove(0)).await;
+    }
+
+    /// The leader lets go of the oldest where too many knock at once, whoever that is.
+    #[tokio::test]
+    async fn many_streams_at_once_take_few_connections() {
+        let way = Way::open().await;
+        let asked = join_all((0..200).map(|_| way.call("/runyard.v1.Runs/Logs")));
+        let open = tokio::time::timeout(DEADLINE, asked).await.expect("all are answered");
+        assert!(open.iter().all(|response| response.status().is_success()));
+        let of_users = way.seen.connections.lock().expect("nobody panics").clone();
+        assert!((1..=SLOW_LANES).contains(&of_users.len()), "{} connections", of_users.len());
+        // What they leave unread holds up no agent.
+        let agent = Identity::Agent {
+            node: "gpu-7".parse().expect("a name"),
+            fingerprint: Digest::of(b"a key"),
+        };
+        way.seen.connections.lock().expect("nobody panics").clear();
+        let _open = way.call_as(agent, "/runyard.v1.Runs/Logs").await;
+        let of_agents = way.seen.connections.lock().expect("nobody panics").clone();
+        assert!(of_agents.len() == 1 && of_agents.is_disjoint(&of_users), "{of_agents:?}");
+    }
+}

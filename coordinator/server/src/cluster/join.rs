@@ -1,0 +1,251 @@
+//! Entering a group: the new peer's side, and the leader's.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_datadir::address_book;
+use runyard_datadir::blob_dir::remember;
+use runyard_datadir::error::InitError;
+use runyard_datadir::init::{self, Entry, clear_unfinished};
+use runyard_encryption::SealingKey;
+use runyard_proto::peer::group_client::GroupClient;
+use runyard_proto::peer::group_server::Group;
+use runyard_proto::peer::{EnterRequest, EnterResponse, KnownPeer};
+use runyard_state::entity::{Newcomer, Token, TokenKind};
+use runyard_state::{Command, EnterPeer, STATE_VERSION};
+use runyard_support::VERSION;
+use runyard_transport::retry::{self, Backoff};
+use runyard_transport::token::JoinToken;
+use runyard_transport::{CallKey, DialError, Target, Trust, certificate_to_pem, fetch_ca};
+use runyard_types::{decode, encode};
+use rustls::pki_types::CertificateDer;
+use tonic::{Request, Response, Status};
+
+use super::context::ClusterContext;
+use crate::admission;
+use crate::auth::join_token::{Door, Shown, Visitor};
+use crate::grpc_status::status;
+use crate::proposals::with_key;
+
+/// How long the group may take to answer; it may have to elect a leader.
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+
+/// In the directory of a coordinator that is about to enter: the key of its call.
+const KEY: &str = "entering.key";
+
+/// Why a coordinator did not enter a group.
+#[derive(Debug, thiserror::Error)]
+pub enum EnterError {
+    #[error(transparent)]
+    Init(#[from] InitError),
+    #[error("cannot reach the group")]
+    Dial(#[from] DialError),
+    #[error("the group does not let this coordinator in: {}", .0.message())]
+    Refused(Box<Status>),
+    #[error(
+        "the coordinator there is alone and has its blobs on its own disk; `runyard cluster move-blobs DIR` moves them to a folder that all coordinators will share"
+    )]
+    Alone,
+}
+
+/// What was made of a directory.
+#[derive(Debug)]
+pub struct Entered {
+    /// The group.
+    pub group: String,
+    /// This coordinator's id in it.
+    pub peer: u64,
+}
+
+/// Makes `dir` the directory of a new peer of the group whose token it is. Its start does the rest.
+pub async fn join(
+    dir: &Path,
+    token: &JoinToken,
+    addresses: &[String],
+) -> Result<Entered, EnterError> {
+    // A token is not spent on a directory that can't be used.
+    init::prepare(dir)?;
+    clear_unfinished(dir)?;
+    let ca = fetch_ca(addresses, token.pin).await?;
+    let channel = Target::user(addresses, Trust::Ca(ca.clone()))?.connect().await?;
+    // Kept until this coordinator is in, so that the token serves again if the answer is lost, and it alone.
+    let path = dir.join(KEY);
+    let key =
+        CallKey::kept(&path).map_err(|source| InitError::Secret { path: path.clone(), source })?;
+    let request = EnterRequest {
+        token_id: token.id.as_str().to_owned(),
+        token_secret: token.secret.expose().to_owned(),
+        version: VERSION.to_owned(),
+        state_version: STATE_VERSION,
+    };
+    let answer = retry::retry(Backoff::default(), || {
+        let mut request = retry::request(request.clone(), ANSWER_MAX);
+        key.write(request.metadata_mut());
+        let mut group = GroupClient::new(channel.clone());
+        async move { group.enter(request).await }
+    });
+    let answer = answer.await.map_err(|status| match status.code() {
+        tonic::Code::Unimplemented => EnterError::Alone,
+        _ => EnterError::Refused(Box::new(status)),
+    })?;
+    let answer = answer.into_inner();
+    let known: BTreeMap<u64, String> =
+        answer.peers.into_iter().map(|known| (known.peer, known.address)).collect();
+    // A group that is older than sealing keys comes to this one by itself.
+    let older = SealingKey::of_older_group(&answer.ca_key_der);
+    let sealing_key = SealingKey::parse(&answer.sealing_key).unwrap_or(older);
+    let ca_pem = match answer.ca_pem {
+        // From a version that knows no authorities above one.
+        none if none.is_empty() => {
+            certificate_to_pem(&CertificateDer::from(answer.ca_der.to_vec()))
+        }
+        all => all,
+    };
+    // A version before this one does not say; then its start has to be told.
+    if !answer.blobs.is_empty() {
+        remember(dir, Path::new(&answer.blobs))?;
+    }
+    let book: PathBuf = address_book::path(dir);
+    address_book::write(&book, &known)
+        .map_err(|source| InitError::Secret { path: book, source })?;
+    init::found(
+        dir,
+        &Entry {
+            group: &answer.group,
+            peer: answer.peer,
+            generation: answer.generation,
+            founders: &answer.founders,
+            ca_pem,
+            ca_key: &answer.ca_key_der,
+            first_token: None,
+            sealing_key: &sealing_key,
+            // There are none while the group has the one that it began with.
+            authorities: decode("the group's authorities", &answer.authorities).ok().as_ref(),
+            state: None,
+        },
+    )?;
+    // Left behind, it opens nothing once the coordinator has started.
+    let _ = fs_err::remove_file(&path);
+    Ok(Entered { group: answer.group, peer: answer.peer })
+}
+
+/// The id of a peer that enters with this key: the same each time that it asks.
+fn peer_of(key: &CallKey) -> u64 {
+    let digest = key.digest();
+    digest.as_bytes().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)).max(1)
+}
+
+/// Lets coordinators in.
+#[derive(Debug)]
+pub(crate) struct EnterService {
+    ctx: ClusterContext,
+    door: Door,
+    founders: Vec<u64>,
+    /// Where this peer is reached: the state may not say it yet.
+    address: String,
+}
+
+impl EnterService {
+    pub(crate) fn new(ctx: ClusterContext, founders: Vec<u64>, address: String) -> Self {
+        let door =
+            Door::new(ctx.replicated.clone(), Arc::clone(&ctx.auth_failures), TokenKind::PeerJoin);
+        Self { ctx, door, founders, address }
+    }
+
+    /// The answer to a token that is over. A coordinator whose answer was lost asks again with the same key, and gets it;
+    /// anybody else is refused, and that is told.
+    fn again(
+        &self,
+        token: &Token,
+        visitor: Visitor,
+        key: Option<CallKey>,
+    ) -> Result<Response<EnterResponse>, Status> {
+        let view = self.ctx.replicated.local_view();
+        let came_in = |key: &CallKey| {
+            let peer = peer_of(key);
+            // One that has told where it is has its answer.
+            let waits =
+                view.state.peers.get(&peer).is_some_and(|p| !p.removed && p.address.is_empty());
+            waits
+                && token.used_by == Some(Newcomer::Peer(peer))
+                && view.state.has_answered(&key.digest())
+        };
+        match key.filter(came_in) {
+            Some(key) if !token.revoked => self.welcome(peer_of(&key)),
+            _ => Err(self.door.alarm(token, visitor)),
+        }
+    }
+
+    /// All that the new peer has to know.
+    fn welcome(&self, peer: u64) -> Result<Response<EnterResponse>, Status> {
+        let view = self.ctx.replicated.local_view();
+        let known = view.state.peers.iter().filter(|(_, peer)| !peer.address.is_empty());
+        let mut peers: BTreeMap<u64, String> =
+            known.map(|(id, peer)| (*id, peer.address.clone())).collect();
+        peers.insert(self.ctx.group.peer, self.address.clone());
+        let group = &self.ctx.group;
+        let authorities = group.authorities_of(&view.state);
+        let authorities = authorities.map_err(|error| Status::internal(error.to_string()))?;
+        let sealing_key = group.sealing_key_of(&view.state);
+        let sealing_key = sealing_key.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(EnterResponse {
+            group: group.id.clone(),
+            generation: group.generation,
+            peer,
+            founders: self.founders.clone(),
+            ca_der: authorities.shown.certificate().to_vec().into(),
+            ca_key_der: authorities.shown.key_der().to_vec().into(),
+            peers: peers.into_iter().map(|(peer, address)| KnownPeer { peer, address }).collect(),
+            sealing_key: sealing_key.expose(),
+            ca_pem: authorities.shown.to_pem(),
+            blobs: self.ctx.store.dir().display().to_string(),
+            authorities: view.state.authorities.as_deref().map(encode).unwrap_or_default().into(),
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl Group for EnterService {
+    async fn enter(
+        &self,
+        request: Request<EnterRequest>,
+    ) -> Result<Response<EnterResponse>, Status> {
+        let visitor = Visitor::of(&request, None);
+        let from = admission::address(request.extensions());
+        let key = CallKey::of(request.metadata(), &request.get_ref().token_id)?;
+        let request = request.into_inner();
+        let shown = Shown::read(&request.token_id, &request.token_secret, from)?;
+        // Looked at before anything is proposed: this call is open to everybody.
+        if let Some(token) = self.door.look(&shown)? {
+            return self.again(&token, visitor, key);
+        }
+        let wanted = self.ctx.replicated.local_view().state.version;
+        if request.state_version.max(1) < wanted {
+            return Err(Status::failed_precondition(format!(
+                "it runs version {} of runyard, which does not know the group's state version {wanted}; install the group's version there, the token is good still",
+                request.version
+            )));
+        }
+        let peer = key.as_ref().map_or_else(init::new_peer, peer_of);
+        let (token, secret_hash) = (shown.id.as_str().to_owned(), shown.hash);
+        let command = Command::EnterPeer(EnterPeer { peer, token, secret_hash });
+        if let Err(denied) =
+            self.ctx.replicated.propose(with_key(&self.ctx.replicated, key, command)?).await
+        {
+            // Two may come with one token at the same moment, or one twice.
+            let own = Some(Newcomer::Peer(peer));
+            return match self.door.look(&shown)? {
+                Some(token) if token.used_by != own => self.again(&token, visitor, key),
+                Some(_) | None => Err(status(denied)),
+            };
+        }
+        tracing::info!(
+            peer = format_args!("{peer:016x}"),
+            version = request.version,
+            "a peer enters"
+        );
+        self.welcome(peer)
+    }
+}

@@ -1,0 +1,152 @@
+//! The leader's reconciler of the group itself: raft's members are to be the peers that the state names.
+
+use std::time::Duration;
+
+use runyard_consensus::{Change, PeerId, ProposeError};
+use runyard_leader::membership::{allows_two, replaced_peers, successors};
+use runyard_replication::Truth;
+use runyard_state::{Command, SetSettings};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use super::admin::is_heard;
+use super::context::ClusterContext;
+use crate::agents::service::welcome;
+use crate::grpc_status::status;
+use crate::proposals::with_key;
+
+/// Between two looks.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Changes one member at a time, as long as this peer leads.
+pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
+    let replicated = ctx.replicated.clone();
+    let mut changes = replicated.watch();
+    let mut told = ctx.group.cluster_addresses(&ctx.replicated.local_view().state);
+    loop {
+        changes.mark_unchanged();
+        let addresses = ctx.group.cluster_addresses(&ctx.replicated.local_view().state);
+        if addresses != told {
+            notify_agents(&ctx);
+            told = addresses;
+        }
+        relieve(&ctx).await;
+        let allows_two = allows_two(&replicated.local_view().state, &replicated.status().members);
+        replicated.consensus().allow_two(allows_two);
+        let due = next(&replicated);
+        if due == Some(Change::Remove(replicated.status().identity.peer)) {
+            // Whoever leads next removes this one.
+            replicated.consensus().hand_over();
+        } else if let Some(change) = due {
+            let (send, receive) = oneshot::channel();
+            let done = Box::new(move |changed: Result<_, _>| drop(send.send(changed.map(drop))));
+            replicated.consensus().change_members(change, done);
+            match receive.await {
+                Ok(Ok(())) => tracing::info!(?change, "the group's members changed"),
+                // Another one is under way, or so new that some may not know of it.
+                Ok(Err(ProposeError::Busy)) | Err(_) => {}
+                Ok(Err(error)) => {
+                    tracing::warn!(?change, %error, "the group's members did not change")
+                }
+            }
+        }
+        tokio::select! {
+            // Cancel-safe: a token and a clock.
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
+        // Whether a new one votes by now is no news of the state.
+        if due.is_none() && successors(&replicated.local_view().state).next().is_none() {
+            tokio::select! {
+                // Cancel-safe: a token and a value that is observed.
+                () = stop.cancelled() => return,
+                changed = changes.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+}
+
+/// Notes whether an admin wants two to vote.
+pub(crate) async fn want_two(
+    ctx: &ClusterContext,
+    wants: bool,
+    principal: &str,
+) -> Result<(), Status> {
+    let settings = ctx.replicated.linearizable_view().await.map_err(status)?.state.settings;
+    if settings.allows_two == wants {
+        return Ok(());
+    }
+    let command = SetSettings {
+        backups: settings.backups,
+        oldest_agent: settings.oldest_agent,
+        allows_two: wants,
+        expected_revision: settings.revision,
+        principal: principal.to_owned(),
+    };
+    let command = with_key(&ctx.replicated, None, Command::SetSettings(command))?;
+    ctx.replicated.propose(command).await.map(drop).map_err(status)
+}
+
+/// Takes out whose place another one has taken that is there.
+async fn relieve(ctx: &ClusterContext) {
+    let relieved =
+        replaced_peers(&ctx.replicated.local_view().state, &ctx.replicated.status().members);
+    for (by, remove) in relieved.into_iter().filter(|(by, _)| is_heard(ctx, *by)) {
+        let peer = format!("{:016x}", remove.peer);
+        match ctx.replicated.propose(Command::RemovePeer(remove)).await {
+            Ok(_) => tracing::info!(peer, by = format_args!("{by:016x}"), "a peer is replaced"),
+            Err(error) => {
+                tracing::warn!(peer, %error, "a peer that was replaced does not leave yet")
+            }
+        }
+    }
+}
+
+/// Agents that joined before a peer did must find it when this one is lost.
+fn notify_agents(ctx: &ClusterContext) {
+    for node in ctx.replicated.local_view().state.nodes.keys() {
+        if let Some(session) = ctx.live.session(node) {
+            // One whose queue is full hears it with its next session.
+            let _ =
+                session.send.try_send(Box::new(welcome(&ctx.replicated, &ctx.group, session.id)));
+        }
+    }
+}
+
+/// Whether a peer was removed, and raft does without it. Until then its vote may be needed, even for its own leave.
+pub(super) fn has_left(replicated: &Truth, peer: u64) -> bool {
+    replicated.local_view().state.peers.get(&peer).is_some_and(|known| known.removed)
+        && !replicated.status().members.has(PeerId(peer))
+}
+
+fn next(replicated: &Truth) -> Option<Change> {
+    let (view, status) = (replicated.local_view(), replicated.status());
+    let members = &status.members;
+    let mut peers = view.state.peers.iter();
+    peers.find_map(|(id, peer)| {
+        let id = PeerId(*id);
+        match (peer.removed, members.has(id)) {
+            (true, true) => Some(Change::Remove(id)),
+            (false, false) if !peer.address.is_empty() => Some(Change::Add(id)),
+            (true | false, _) => None,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Stage;
+
+    #[tokio::test]
+    async fn what_an_older_coordinator_could_not_read_never_gets_into_its_log() {
+        let stage = Stage::new().await;
+        let index = || stage.ctx.replicated.local_view().index;
+        let before = index();
+        let refused =
+            want_two(&stage.ctx.cluster_context(), true, "ada").await.expect_err("it is too early");
+        assert!(refused.message().contains("cluster finalize"), "{refused}");
+        assert_eq!(index(), before);
+    }
+}

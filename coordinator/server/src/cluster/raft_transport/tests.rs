@@ -1,0 +1,49 @@
+use std::pin::pin;
+use std::time::SystemTime;
+
+use futures::poll;
+use runyard_transport::ca::Ca;
+
+use super::*;
+
+fn links() -> (Links, tempfile::TempDir) {
+    let dir = tempfile::tempdir().expect("a folder");
+    let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+    let own = Own { group: 7, generation: 1, peer: 1, address: String::new() };
+    (Links::new(own, ca.issue_peer(1, SystemTime::now()).expect("issued"), dir.path()), dir)
+}
+
+#[tokio::test]
+async fn f1_a_peer_whose_port_is_closed_a_moment_after_its_connections_is_known_to_be_gone() {
+    let (links, _dir) = links();
+    let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    links.book().note(2, &port.local_addr().expect("its address").to_string());
+    // On this one thread, the port is closed before any clock is looked at again.
+    let ends = async move { drop(port.accept().await) };
+    tokio::join!(biased; ends, links.look_after(2));
+    assert!(links.is_gone(2));
+}
+
+#[tokio::test]
+async fn what_waited_for_a_peer_that_has_started_again_is_sent_and_not_given_up() {
+    let (links, _dir) = links();
+    let (send, queue) = mpsc::channel(QUEUE_MAX);
+    let mut keep = pin!(links.clone().keep(2, Lane::Pulse, queue));
+    // It is not known where that one is: each try takes one, and fails at once.
+    (0..3).for_each(|_| send.try_send(Vec::new()).expect("there is room"));
+    let waiting = || send.max_capacity() - send.capacity();
+    assert!(poll!(&mut keep).is_pending());
+    assert_eq!(waiting(), 2);
+    links.note_started();
+    assert!(poll!(&mut keep).is_pending());
+    assert_eq!(waiting(), 1, "one more try, without a pause");
+}
+
+#[tokio::test]
+async fn messages_wait_for_the_start_unless_it_will_never_come() {
+    let (links, _dir) = links();
+    let mut waiting = pin!(links.until_inlet());
+    assert!(poll!(&mut waiting).is_pending());
+    links.heed(&rollback_detection::refusal("it has less".into()));
+    assert!(matches!(poll!(waiting), std::task::Poll::Ready(None)));
+}

@@ -1,0 +1,216 @@
+//! How far the other coordinators had their logs when they were last heard, kept in a file beside the log.
+//!
+//! A disk that was put back to an older state looks whole to whoever starts from it. Only those who heard that peer before
+//! know that it lacks what it once acknowledged. That outlives their own restart, and once the peer is told, its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use super::handshake::{Heard, Refused};
+
+/// Between two writes of the file. What was heard since the last one is lost with this process.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Says in a refusal that the disk of the peer which called was put back.
+const PUT_BACK: &str = "runyard-put-back";
+
+/// What this coordinator has heard of others' logs. Its own word on its own log is worth nothing there.
+#[derive(Debug)]
+pub(crate) struct HeardLogs {
+    path: PathBuf,
+    known: Mutex<Known>,
+    /// Held by whoever writes the file, so that it never goes back.
+    writes: Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    kept: Kept,
+    /// Whether the file says less.
+    is_newer: bool,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct Kept {
+    /// The group's. What was heard before a restore or a recovery says nothing of the logs since.
+    generation: u64,
+    peers: BTreeMap<u64, Heard>,
+    /// Those that were last heard with less than they had before.
+    behind: BTreeSet<u64>,
+    /// Why this coordinator takes part no more: others have heard more of its log than it has.
+    put_back: Option<String>,
+}
+
+impl HeardLogs {
+    /// What is known in the coordinator's directory `dir` of a group of this generation. A file that is not there or not readable
+    /// is empty: damage is no reason not to start.
+    pub(super) fn open(dir: &Path, generation: u64) -> Self {
+        let path = dir.join("heard.json");
+        let kept = match fs_err::read(&path) {
+            Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|error| {
+                tracing::warn!(path = %path.display(), %error, "what was heard of other coordinators is unreadable");
+                Kept::default()
+            }),
+            Err(_) => Kept::default(),
+        };
+        let kept = match kept.generation == generation {
+            true => kept,
+            false => Kept { generation, ..Kept::default() },
+        };
+        Self { path, known: Mutex::new(Known { kept, is_newer: false }), writes: Mutex::default() }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes in a peer's hello as `judge` finds it, given what was heard of that peer before.
+    pub(super) fn greet(
+        &self,
+        peer: u64,
+        judge: impl FnOnce(Option<Heard>) -> Result<Heard, Refused>,
+    ) -> Result<(), Refused> {
+        let mut known = self.known();
+        let judged = judge(known.kept.peers.get(&peer).copied());
+        let mut is_news = false;
+        match &judged {
+            Ok(heard) => {
+                known.kept.behind.remove(&peer);
+                known.kept.peers.insert(peer, *heard);
+            }
+            Err(Refused::Behind { .. }) => is_news = known.kept.behind.insert(peer),
+            Err(_) => return judged.map(drop),
+        }
+        known.is_newer = true;
+        drop(known);
+        // It may not come again: whoever looks after the group is told from here.
+        if is_news {
+            self.save();
+        }
+        judged.map(drop)
+    }
+
+    /// A peer has more on its disk by now.
+    pub(super) fn note(&self, peer: u64, kept_index: u64) {
+        let mut known = self.known();
+        if let Some(heard) = known.kept.peers.get_mut(&peer)
+            && heard.kept_index < kept_index
+        {
+            heard.kept_index = kept_index;
+            known.is_newer = true;
+        }
+    }
+
+    /// Whether a peer came back with less than it had.
+    pub(super) fn is_behind(&self, peer: u64) -> bool {
+        self.known().kept.behind.contains(&peer)
+    }
+
+    /// Why this coordinator takes part no more, if it was told so.
+    pub(super) fn put_back(&self) -> Option<String> {
+        self.known().kept.put_back.clone()
+    }
+
+    /// Others have heard more of this coordinator's log than it has. That outlives the process once it is [saved](Self::save).
+    pub(super) fn note_put_back(&self, why: &str) {
+        let mut known = self.known();
+        known.kept.put_back = Some(why.to_owned());
+        known.is_newer = true;
+    }
+
+    /// Writes the file if it says less than is known. One that can't be written is tried again the next time.
+    pub(super) fn save(&self) {
+        let _alone = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known();
+        if !std::mem::take(&mut known.is_newer) {
+            return;
+        }
+        let text = serde_json::to_string_pretty(&known.kept)
+            .expect("numbers and strings have a JSON form");
+        drop(known);
+        if let Err(error) = runyard_transport::write_secret(&self.path, &text) {
+            tracing::warn!(path = %self.path.display(), %error, "what was heard of other coordinators was not kept");
+            self.known().is_newer = true;
+        }
+    }
+
+    /// Keeps the file at what is known, until `stop` and once more then.
+    pub(crate) async fn keep(self: Arc<Self>, stop: CancellationToken) {
+        loop {
+            let is_over =
+                stop.run_until_cancelled(tokio::time::sleep(SAVE_INTERVAL)).await.is_none();
+            let logs = Arc::clone(&self);
+            // It fails only where the runtime ends.
+            let _ = tokio::task::spawn_blocking(move || logs.save()).await;
+            if is_over {
+                return;
+            }
+        }
+    }
+}
+
+/// The refusal of a peer that came back with less than it had.
+pub(super) fn refusal(why: String) -> Status {
+    let mut status = Status::permission_denied(why);
+    status.metadata_mut().insert(PUT_BACK, MetadataValue::from_static("1"));
+    status
+}
+
+/// Whether these come with such a refusal.
+pub(super) fn is_refusal(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(PUT_BACK)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BEFORE: Heard = Heard { start_count: 3, term: 9, kept_index: 500 };
+
+    fn behind(before: Option<Heard>) -> Result<Heard, Refused> {
+        let now = Heard { kept_index: 400, ..BEFORE };
+        Err(Refused::Behind { peer: 2, before: before.expect("it is known"), now })
+    }
+
+    #[test]
+    fn f6_what_was_heard_of_a_peer_outlives_a_restart() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let logs = HeardLogs::open(dir.path(), 1);
+        logs.greet(2, |_| Ok(BEFORE)).expect("heard");
+        logs.note(2, 600);
+        logs.note(2, 550);
+        logs.save();
+
+        let again = HeardLogs::open(dir.path(), 1);
+        let known = Heard { kept_index: 600, ..BEFORE };
+        let refused = again.greet(2, |before| {
+            assert_eq!(before, Some(known));
+            behind(before)
+        });
+        assert!(refused.is_err() && again.is_behind(2));
+        assert!(HeardLogs::open(dir.path(), 1).is_behind(2));
+        // A group that began anew has other logs.
+        let anew = HeardLogs::open(dir.path(), 2);
+        anew.greet(2, |before| before.map_or(Ok(BEFORE), |known| panic!("{known:?}")))
+            .expect("heard");
+    }
+
+    #[test]
+    fn f6_one_whose_disk_was_put_back_remembers_it_until_the_group_begins_anew() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let logs = HeardLogs::open(dir.path(), 1);
+        logs.note_put_back("it has less");
+        logs.save();
+        assert_eq!(HeardLogs::open(dir.path(), 1).put_back().as_deref(), Some("it has less"));
+        assert_eq!(HeardLogs::open(dir.path(), 2).put_back(), None);
+        fs_err::write(dir.path().join("heard.json"), "{").expect("written");
+        assert_eq!(HeardLogs::open(dir.path(), 1).put_back(), None);
+    }
+}

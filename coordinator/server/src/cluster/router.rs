@@ -1,0 +1,403 @@
+//! Who answers a call here: this peer while it leads, the leader otherwise.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use axum::Router;
+use axum::body::Body;
+use axum::http::{Request, Response};
+use runyard_consensus::{CoreStatus, Role};
+use runyard_pki::identity::Group;
+use runyard_replication::Truth;
+use runyard_transport::{ConnectInfo, Identity};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt as _;
+
+use super::admin::no_majority;
+use super::context::ClusterContext;
+use super::follower_reads::Reads;
+use super::forward::Forwarder;
+use super::forwarded_caller;
+use super::membership::has_left;
+use super::raft_transport::Links;
+use super::removed_members::{self, Removal};
+use super::scoped_response::{is_grpc, refused, unavailable, unavailable_not_executed, until};
+use crate::admission::Load;
+use crate::admission::disks::Disks;
+use crate::admission::readiness::readiness;
+use crate::http_error::refuse;
+use crate::rpc_policy::gives_back;
+
+/// Who leads, as raft last said.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Leader {
+    pub(crate) term: u64,
+    pub(crate) peer: Option<u64>,
+    pub(crate) is_own: bool,
+}
+
+impl From<&CoreStatus> for Leader {
+    fn from(status: &CoreStatus) -> Self {
+        let peer = status.leader.map(|peer| peer.0);
+        Self { term: status.term, peer, is_own: status.role == Role::Leader }
+    }
+}
+
+/// What becomes of a call.
+#[derive(Clone)]
+pub(crate) enum Seat {
+    /// This peer leads.
+    Local(Router),
+    /// Another one does.
+    Forward(u64),
+    /// Nobody does, or whoever does is not ready yet.
+    Unavailable(&'static str),
+}
+
+impl std::fmt::Debug for Seat {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Local(_) => f.write_str("Leads"),
+            Self::Forward(peer) => write!(f, "Follows({peer:016x})"),
+            Self::Unavailable(why) => write!(f, "Waits({why})"),
+        }
+    }
+}
+
+/// Answers all calls by the seat of the moment.
+#[derive(Debug, Clone)]
+pub(crate) struct Switch {
+    /// With what ends the calls that were begun under it.
+    seat: Arc<ArcSwap<(Seat, CancellationToken)>>,
+    forwarder: Forwarder,
+    links: Links,
+    reads: Reads,
+    replicated: Truth,
+    admission: Arc<Load>,
+    disks: Arc<Disks>,
+    group: Arc<Group>,
+    /// For calls that wait for a leader.
+    places: Arc<Semaphore>,
+}
+
+/// How long a call waits for the next leader. Whoever is sent away comes back too early, or too late.
+const NEXT_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a connection may take to end whose caller is sent to other coordinators.
+const DISCONNECT_DELAY: Duration = Duration::from_secs(1);
+/// Calls that may wait at once; further ones are sent away.
+const WAITING_MAX: usize = 8_192;
+
+impl Switch {
+    pub(crate) fn new(links: Links, reads: Reads, ctx: &ClusterContext) -> Self {
+        let seat =
+            (Seat::Unavailable("the coordinator is starting; try again"), CancellationToken::new());
+        Self {
+            seat: Arc::new(ArcSwap::from_pointee(seat)),
+            forwarder: Forwarder::new(links.clone()),
+            links,
+            reads,
+            replicated: ctx.replicated.clone(),
+            admission: Arc::clone(&ctx.admission),
+            disks: Arc::clone(&ctx.disks),
+            group: Arc::clone(&ctx.group),
+            places: Arc::new(Semaphore::new(WAITING_MAX)),
+        }
+    }
+
+    /// Takes another seat: calls begun under the one before are cut.
+    pub(crate) fn take(&self, seat: Seat) {
+        tracing::info!(?seat, "calls are answered anew");
+        let before = self.seat.swap(Arc::new((seat, CancellationToken::new())));
+        before.1.cancel();
+    }
+
+    /// The service on both ports: peers hand calls on to the one between them.
+    pub(crate) fn router(&self) -> Router {
+        let switch = Arc::new(self.clone());
+        Router::new().fallback_service(tower::service_fn(move |request: Request<Body>| {
+            let switch = Arc::clone(&switch);
+            async move { Ok::<_, Infallible>(switch.answer(request).await) }
+        }))
+    }
+
+    async fn answer(&self, mut request: Request<Body>) -> Response<Body> {
+        let is_grpc = is_grpc(request.headers());
+        let info = request.extensions().get::<ConnectInfo>();
+        let by = match info.map(|info| &info.identity) {
+            Some(Identity::Peer { id, .. }) => Some(*id),
+            _ => None,
+        };
+        let is_user = matches!(info.map(|info| &info.identity), Some(Identity::Anonymous));
+        let is_handed_on = by.is_some();
+        let read = match by {
+            Some(id) if has_left(&self.replicated, id) => Err(removed_members::refusal(
+                "the coordinator that was asked has left the group".into(),
+            )),
+            Some(_) => forwarded_caller::read(&mut request),
+            None => {
+                forwarded_caller::clear(&mut request);
+                Ok(())
+            }
+        };
+        if let Err(status) = read {
+            return refused(is_grpc, &status);
+        }
+        match request.uri().path() {
+            // Of this peer, not of the leader.
+            "/healthz" => return Response::new(Body::from("ok\n")),
+            "/readyz" => {
+                return match readiness(&self.replicated.status(), &self.disks, &self.group) {
+                    Ok(words) => Response::new(Body::from(words)),
+                    Err(reason) => unavailable(false, reason.trim_end()),
+                };
+            }
+            _ => {}
+        }
+        let mut removal = None;
+        let leads = matches!(self.seat.load().0, Seat::Local(_));
+        if !is_handed_on && !leads {
+            // What passes through costs memory here, too. Agents are heard all the same.
+            if is_user
+                && !gives_back(request.uri().path())
+                && let Err(status) = self.admission.check_memory()
+            {
+                return if is_grpc { status.into_http() } else { refuse(status) };
+            }
+            removal = Removal::read(&mut request).await;
+            // An old answer would not do either: it may never get newer.
+            if let Some(removed_member_response) =
+                self.removed_member_response(removal.as_ref(), is_grpc).await
+            {
+                return removed_member_response;
+            }
+            request = match self.reads.answer(request).await {
+                Ok(response) => return response,
+                Err(request) => request,
+            };
+        }
+        let seat = self.settled().await;
+        let (seat, over) = (&seat.0, &seat.1);
+        match seat {
+            Seat::Local(router) => {
+                let answer = router.clone().oneshot(request);
+                tokio::select! {
+                    // Dropped, the call is as if its caller had left.
+                    answer = answer => match answer {
+                        Ok(response) => until(response, over),
+                        Err(never) => match never {},
+                    },
+                    () = over.cancelled() => {
+                        unavailable(is_grpc, "another coordinator leads now; try again")
+                    }
+                }
+            }
+            // Two peers that take each other for the leader must not play ball with a call.
+            Seat::Forward(_) if is_handed_on => unavailable_not_executed(
+                is_grpc,
+                "this coordinator does not lead any more; try again",
+            ),
+            Seat::Forward(leader) => {
+                let response = self.forwarder.forward(*leader, request, over).await;
+                if removed_members::is_refusal(response.headers()) {
+                    self.links.note_left();
+                }
+                // Its way may be cut by the very removal that it is about.
+                match response.headers().contains_key("grpc-status") {
+                    true => self
+                        .removed_member_response(removal.as_ref(), is_grpc)
+                        .await
+                        .unwrap_or(response),
+                    false => response,
+                }
+            }
+            Seat::Unavailable(why) if is_handed_on => unavailable_not_executed(is_grpc, why),
+            Seat::Unavailable(why) => {
+                let removed_member_response =
+                    self.removed_member_response(removal.as_ref(), is_grpc).await;
+                removed_member_response.unwrap_or_else(|| {
+                    unavailable_not_executed(
+                        is_grpc,
+                        no_majority(&self.replicated).as_deref().unwrap_or(why),
+                    )
+                })
+            }
+        }
+    }
+
+    /// The seat of the moment, or the next one if nobody leads now and somebody soon will.
+    async fn settled(&self) -> Arc<(Seat, CancellationToken)> {
+        let (give_up, mut place) = (Instant::now() + NEXT_LEADER_TIMEOUT, None);
+        loop {
+            let seat = self.seat.load_full();
+            let is_vacant = match seat.0 {
+                Seat::Local(_) => false,
+                Seat::Forward(leader) => self.links.is_gone(leader),
+                Seat::Unavailable(_) => true,
+            };
+            if !is_vacant {
+                return seat;
+            }
+            place = place.or_else(|| self.places.try_acquire().ok());
+            if place.is_none() {
+                return seat;
+            }
+            tokio::select! {
+                // All cancel-safe: tokens and a clock.
+                () = seat.1.cancelled() => {}
+                () = self.links.left().cancelled() => return seat,
+                () = sleep_until(give_up) => return seat,
+            }
+        }
+    }
+
+    /// What this peer answers by itself, because it knows of a removal that is done: perhaps its own.
+    async fn removed_member_response(
+        &self,
+        removal: Option<&Removal>,
+        is_grpc: bool,
+    ) -> Option<Response<Body>> {
+        let own = self.links.own().peer;
+        let has_left = |peer| {
+            has_left(&self.replicated, peer) || (peer == own && self.links.left().is_cancelled())
+        };
+        match removal {
+            Some(removal) if has_left(removal.peer) => {
+                Some(self.reads.ask(removal.as_status()).await)
+            }
+            _ if has_left(own) => {
+                // The door sends away whoever knows other coordinators. His connection ends before he is refused here, and
+                // his call is answered by them.
+                self.links.note_left();
+                sleep(DISCONNECT_DELAY).await;
+                Some(refused(
+                    is_grpc,
+                    &removed_members::elsewhere(&self.replicated.local_view().state, own),
+                ))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// How long others may take to take over before this one stops.
+const HAND_OVER_MAX: Duration = Duration::from_secs(3);
+/// Asked again after so long: for a moment raft may know of nobody who is there.
+const HAND_OVER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Lets another peer lead, if there is one that can.
+pub(crate) async fn hand_over(replicated: &Truth, leader: &mut watch::Receiver<Leader>) {
+    let others = replicated.status().members.voters.len() > 1;
+    if !others || !leader.borrow().is_own {
+        return;
+    }
+    let give_up = tokio::time::Instant::now() + HAND_OVER_MAX;
+    // Where consensus has stopped, others hear no leader and take over.
+    while tokio::time::Instant::now() < give_up && !replicated.status().stopped {
+        replicated.consensus().hand_over();
+        // Whoever steps down does not know the next one yet.
+        let led = leader.wait_for(|now| !now.is_own && now.peer.is_some());
+        match tokio::time::timeout(HAND_OVER_RETRY_INTERVAL, led).await {
+            Ok(Ok(now)) => {
+                let peer = now.peer.unwrap_or_default();
+                let peer = format_args!("{peer:016x}");
+                tracing::info!(%peer, "another coordinator leads now, so this one can stop");
+                return;
+            }
+            // Consensus has stopped: there is nothing left to wait for.
+            Ok(Err(_)) => return,
+            Err(_) => {}
+        }
+    }
+    tracing::warn!("no other coordinator took over");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::time::SystemTime;
+
+    use http_body_util::BodyExt as _;
+    use runyard_consensus::PeerId;
+    use runyard_transport::ca::Ca;
+
+    use super::*;
+    use crate::cluster::follower_reads::STALE;
+    use crate::cluster::handshake::Own;
+    use crate::context::Core;
+    use crate::startup::routes;
+    use crate::testing::{Stage, coordinator};
+
+    /// That of one of two, the other of which was never heard.
+    async fn switch() -> (Switch, tempfile::TempDir) {
+        let (ctx, dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
+        (switch_of(&ctx, dir.path()), dir)
+    }
+
+    fn switch_of(ctx: &Core, dir: &Path) -> Switch {
+        let own = Own { group: 7, generation: 1, peer: 1, address: String::new() };
+        let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+        let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
+        let links = Links::new(own, identity, dir);
+        Switch::new(links, routes::follower_reads(ctx), &ctx.cluster_context())
+    }
+
+    fn call() -> Request<Body> {
+        let call = Request::post("/runyard.v1.Runs/Submit");
+        call.header("content-type", "application/grpc").body(Body::empty()).expect("a request")
+    }
+
+    #[tokio::test]
+    async fn f12_a_call_that_finds_no_leader_is_answered_by_the_next_one() {
+        let (switch, _dir) = switch().await;
+        for before in [Seat::Unavailable("nobody leads"), Seat::Forward(2)] {
+            switch.take(before);
+            // Its process has ended, which is known before another one leads.
+            switch.links.note_gone(2);
+            let next = async {
+                switch.take(Seat::Unavailable("this one takes over"));
+                tokio::task::yield_now().await;
+                switch.take(Seat::Local(Router::new().fallback(async || "led")));
+            };
+            // The call comes first.
+            let (answer, ()) = tokio::join!(biased; switch.answer(call()), next);
+            let answer = answer.into_body().collect().await.expect("an answer").to_bytes();
+            assert_eq!(answer, "led");
+        }
+    }
+
+    #[tokio::test]
+    async fn each_tells_of_itself_whoever_leads_and_whoever_asks_needs_a_token() {
+        let (stage, dir) = (Stage::new().await, tempfile::tempdir().expect("a folder"));
+        let switch = switch_of(&stage.ctx, dir.path());
+        let ask = async |token: &str| {
+            let call = Request::get("/metrics").header("authorization", format!("Bearer {token}"));
+            switch.answer(call.body(Body::empty()).expect("a request")).await
+        };
+        // The one that it follows does not answer.
+        for seat in [Seat::Forward(2), Seat::Unavailable("nobody leads")] {
+            switch.take(seat);
+            let told = ask(&stage.token).await;
+            assert_eq!(told.status(), 200);
+            let told = told.into_body().collect().await.expect("an answer").to_bytes();
+            assert!(String::from_utf8_lossy(&told).contains("runyard_raft_applied_index"));
+            assert_eq!(ask("runyard_0_0").await.status(), 401);
+        }
+    }
+
+    #[tokio::test]
+    async fn f18_one_that_was_removed_tells_callers_so_at_once() {
+        let (switch, _dir) = switch().await;
+        switch.links.note_left();
+        let mut stale = Request::post("/runyard.v1.Runs/List").body(Body::empty()).expect("a call");
+        stale.headers_mut().insert("content-type", "application/grpc".parse().expect("a value"));
+        stale.headers_mut().insert(STALE, "1".parse().expect("a value"));
+        for call in [call(), stale] {
+            let answer = switch.answer(call).await;
+            assert_eq!(answer.headers()["grpc-status"], "9", "a failed precondition");
+        }
+    }
+}

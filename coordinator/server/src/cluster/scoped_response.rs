@@ -1,0 +1,160 @@
+//! Answers that end with what gives them: a leader's with its leadership, a handed-on one with the leader.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::body::{Body, Bytes};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, Response, StatusCode};
+use hyper::body::{Body as _, Frame, SizeHint};
+use runyard_transport::retry::undone;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::Status;
+
+pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// What a caller is told who may try again soon. What he wanted may be done.
+pub(super) fn unavailable(is_grpc: bool, why: &str) -> Response<Body> {
+    for_now(is_grpc, Status::unavailable(why))
+}
+
+/// The same where nothing was done for the call.
+pub(super) fn unavailable_not_executed(is_grpc: bool, why: &str) -> Response<Body> {
+    for_now(is_grpc, undone(why))
+}
+
+fn for_now(is_grpc: bool, status: Status) -> Response<Body> {
+    if is_grpc {
+        return status.into_http();
+    }
+    let mut response = Response::new(Body::from(format!("{}\n", status.message())));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response
+}
+
+/// What a caller is told who is not to try again.
+pub(super) fn refused(is_grpc: bool, status: &Status) -> Response<Body> {
+    if is_grpc {
+        return status.clone().into_http();
+    }
+    let mut response = Response::new(Body::from(format!("{}\n", status.message())));
+    *response.status_mut() = StatusCode::FORBIDDEN;
+    response
+}
+
+/// The answer, cut when `over` is cancelled or its source is lost: gRPC's callers are then told that they may
+/// try again.
+pub(super) fn until(response: Response<Body>, over: &CancellationToken) -> Response<Body> {
+    if response.body().is_end_stream() {
+        return response;
+    }
+    let is_grpc = is_grpc(response.headers());
+    let over = Box::pin(over.clone().cancelled_owned());
+    response.map(|inner| Body::new(Until { inner, over, is_grpc, ended: false }))
+}
+
+struct Until {
+    inner: Body,
+    over: Pin<Box<WaitForCancellationFutureOwned>>,
+    is_grpc: bool,
+    ended: bool,
+}
+
+impl Until {
+    fn cut(&mut self, why: &str) -> Result<Frame<Bytes>, axum::Error> {
+        self.ended = true;
+        self.inner = Body::empty();
+        if !self.is_grpc {
+            return Err(axum::Error::new(std::io::Error::other(why.to_owned())));
+        }
+        let mut trailers = HeaderMap::new();
+        Status::unavailable(why).add_header(&mut trailers).map_err(axum::Error::new)?;
+        Ok(Frame::trailers(trailers))
+    }
+}
+
+impl hyper::body::Body for Until {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = self.get_mut();
+        if this.ended {
+            return Poll::Ready(None);
+        }
+        match Pin::new(&mut this.inner).poll_frame(cx) {
+            Poll::Ready(Some(Err(error))) => {
+                let why = format!("the leader was lost in the middle of the answer: {error}");
+                Poll::Ready(Some(this.cut(&why)))
+            }
+            Poll::Ready(frame) => Poll::Ready(frame),
+            Poll::Pending => {
+                std::task::ready!(this.over.as_mut().poll(cx));
+                Poll::Ready(Some(this.cut("another coordinator leads now; try again")))
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.ended || self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        // It may end early.
+        SizeHint::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt as _;
+    use http_body_util::BodyExt as _;
+    use tokio::sync::mpsc;
+    use tokio_stream::wrappers::ReceiverStream;
+
+    use super::*;
+
+    type Frames = mpsc::Sender<Result<Bytes, std::io::Error>>;
+
+    fn answer(kind: &str, over: &CancellationToken) -> (Frames, Response<Body>) {
+        let (send, receive) = mpsc::channel(4);
+        let body = Body::from_stream(ReceiverStream::new(receive).boxed());
+        let response = Response::builder().header(CONTENT_TYPE, kind).body(body).expect("made");
+        (send, until(response, over))
+    }
+
+    #[tokio::test]
+    async fn f17_a_stream_that_loses_its_leader_says_that_it_can_be_asked_again() {
+        for by_leader in [true, false] {
+            let over = CancellationToken::new();
+            let (send, mut response) = answer("application/grpc", &over);
+            send.send(Ok(Bytes::from_static(b"one"))).await.expect("taken");
+            let first = response.body_mut().frame().await.expect("a frame").expect("good");
+            assert_eq!(first.into_data().expect("data"), "one");
+            if by_leader {
+                over.cancel();
+            } else {
+                send.send(Err(std::io::Error::other("reset"))).await.expect("taken");
+            }
+            let last = response.body_mut().frame().await.expect("a frame").expect("good");
+            let trailers = last.into_trailers().expect("trailers");
+            assert_eq!(trailers["grpc-status"], "14");
+            assert!(response.body_mut().frame().await.is_none());
+        }
+    }
+
+    #[tokio::test]
+    async fn other_streams_break_so_that_nobody_takes_them_for_whole() {
+        let over = CancellationToken::new();
+        let (_send, mut response) = answer("text/event-stream", &over);
+        over.cancel();
+        assert!(response.body_mut().frame().await.expect("a frame").is_err());
+        assert_eq!(unavailable(false, "no leader").status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(unavailable(true, "no leader").headers()["grpc-status"], "14");
+    }
+}

@@ -1,0 +1,193 @@
+//! What other peers call.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_pki::identity::Group;
+use runyard_proto::peer::peer_server::Peer;
+use runyard_proto::peer::{
+    Announced, Announcement, CertificatesRequest, Delivered, DigestRequest, Envelope, ReachRequest,
+    Reached, RenewRequest, Renewed, ShownCertificates, SnapshotChunk, SnapshotRequest, StateDigest,
+};
+use runyard_proto::v1::{AuditEntry, AuditRequest};
+use runyard_replication::{Truth, state_digest};
+use runyard_state::{Command, SetPeer};
+use runyard_support::VERSION;
+use runyard_transport::{ConnectInfo, Identity};
+use tokio::time::{Instant, timeout};
+use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::clock_gossip::Hearing;
+use super::context::ClusterContext;
+use super::handshake::Refused;
+use super::membership::has_left;
+use super::raft_transport::Links;
+use super::{removed_members, rollback_detection, snapshots};
+use crate::audit::Audit;
+use crate::audit::stream::of_folder;
+use crate::grpc_status::status;
+
+/// How long this peer may take to come as far as the leader, before it has no copy of its state to compare.
+const MARK_MAX: Duration = Duration::from_secs(30);
+
+/// The service on the peers' port.
+#[derive(Debug, Clone)]
+pub(crate) struct PeerService {
+    links: Links,
+    replicated: Truth,
+    clock: Hearing,
+    audit: Arc<Audit>,
+    group: Arc<Group>,
+}
+
+impl PeerService {
+    pub(crate) fn new(links: Links, ctx: &ClusterContext) -> Self {
+        let (replicated, audit, group) = (ctx.replicated.clone(), &ctx.audit, &ctx.group);
+        let clock = Hearing::new(replicated.clone());
+        Self { links, replicated, clock, audit: Arc::clone(audit), group: Arc::clone(group) }
+    }
+
+    /// The peer whose certificate was shown, unless it has left the group.
+    fn caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
+        let info = ConnectInfo::of(request);
+        let Some(ConnectInfo { identity: Identity::Peer { id, .. }, .. }) = info else {
+            return Err(Status::permission_denied("only peers of the group are answered here"));
+        };
+        if has_left(&self.replicated, *id) {
+            return Err(refuse(&Refused::Removed { peer: *id }));
+        }
+        Ok(*id)
+    }
+
+    fn greet(&self, hello: &Envelope, peer: u64) -> Result<(), Refused> {
+        let is_removed = has_left(&self.replicated, peer);
+        let judge = |before| self.links.own().judge(hello, peer, before, is_removed);
+        self.links.heard().greet(peer, judge)?;
+        self.links.note_back(peer);
+        self.links.book().note(peer, &hello.address);
+        Ok(())
+    }
+}
+
+fn refuse(why: &Refused) -> Status {
+    tracing::error!(%why, "a peer is refused");
+    match why {
+        Refused::Removed { .. } => removed_members::refusal(why.to_string()),
+        Refused::Behind { .. } => rollback_detection::refusal(why.to_string()),
+        _ => Status::permission_denied(why.to_string()),
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
+
+    type AuditStream = ReceiverStream<Result<AuditEntry, Status>>;
+
+    async fn audit(
+        &self,
+        request: Request<AuditRequest>,
+    ) -> Result<Response<Self::AuditStream>, Status> {
+        self.caller(&request)?;
+        let entries = of_folder(self.audit.dir(), self.links.own().peer, request.get_ref())?;
+        Ok(Response::new(ReceiverStream::new(entries)))
+    }
+
+    async fn deliver(
+        &self,
+        request: Request<Streaming<Envelope>>,
+    ) -> Result<Response<Delivered>, Status> {
+        let peer = self.caller(&request)?;
+        let mut envelopes = request.into_inner();
+        let hello = envelopes.message().await?.ok_or_else(|| refuse(&Refused::NoHello))?;
+        self.greet(&hello, peer).map_err(|why| refuse(&why))?;
+        if !hello.is_second {
+            // What it answered before may have been lost with the last stream.
+            self.links.unreachable(peer);
+        }
+        let mut received = 0;
+        while let Some(envelope) = envelopes.message().await? {
+            // This one may still be greeting others. Sent away, the caller would pause before he comes again.
+            let inlet = self.links.until_inlet().await;
+            let inlet = inlet.ok_or_else(|| Status::unavailable("it takes no part"))?;
+            // It may have left since it said hello, and not know it: nobody sends it anything.
+            if has_left(&self.replicated, peer) {
+                return Err(refuse(&Refused::Removed { peer }));
+            }
+            if !hello.is_second {
+                self.links.heard().note(peer, envelope.kept_index);
+                self.clock.hear(peer, &envelope);
+                self.links.told().note(peer, &envelope, Instant::now());
+            }
+            inlet.receive(envelope.message.into());
+            received += 1;
+        }
+        // A hello alone is said once, at a start.
+        if received == 0 {
+            self.links.note_started();
+        }
+        Ok(Response::new(Delivered { received }))
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<SnapshotRequest>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        let peer = self.caller(&request)?;
+        let chunks = snapshots::serve(self.links.clone(), peer, request.get_ref())?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
+    }
+
+    async fn announce(
+        &self,
+        request: Request<Announcement>,
+    ) -> Result<Response<Announced>, Status> {
+        let peer = self.caller(&request)?;
+        let Announcement { address, addresses, version, state_version } = request.into_inner();
+        let command = SetPeer { peer, address, addresses, version, state_version };
+        self.replicated.propose(Command::SetPeer(command)).await.map_err(status)?;
+        Ok(Response::new(Announced {}))
+    }
+
+    async fn digest(
+        &self,
+        request: Request<DigestRequest>,
+    ) -> Result<Response<StateDigest>, Status> {
+        self.caller(&request)?;
+        let index = request.get_ref().index;
+        let marked =
+            timeout(MARK_MAX, self.replicated.marked_snapshots().take(index)).await.ok().flatten();
+        let marked = marked.ok_or_else(|| {
+            Status::unavailable(format!("there is no copy of the state at entry {index} here"))
+        })?;
+        let made = tokio::task::spawn_blocking(move || state_digest(&marked.state)).await;
+        let digest = made.map_err(|_| Status::internal("making the digest broke off"))?;
+        let (digest, version) = (digest.as_bytes().to_vec().into(), VERSION.to_owned());
+        Ok(Response::new(StateDigest { digest, version }))
+    }
+
+    async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Renewed>, Status> {
+        self.caller(&request)?;
+        let until_ms = self.group.certificates.renew().await.map_err(Status::unavailable)?;
+        Ok(Response::new(Renewed { until_ms }))
+    }
+
+    async fn certificates(
+        &self,
+        request: Request<CertificatesRequest>,
+    ) -> Result<Response<ShownCertificates>, Status> {
+        self.caller(&request)?;
+        Ok(Response::new(self.group.certificates.shown()))
+    }
+
+    async fn reach(&self, request: Request<ReachRequest>) -> Result<Response<Reached>, Status> {
+        self.caller(&request)?;
+        match self.links.can_lead(&self.replicated.status().members.voters) {
+            true => Ok(Response::new(Reached {})),
+            false => Err(Status::unavailable("this coordinator could not lead either")),
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Real coordinators in the tests' own process.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::ServerConfig;
+use crate::startup::{ServerError, Started, start};
+
+/// What is waited for comes within this on any machine, or never.
+pub(super) const DEADLINE: Duration = Duration::from_secs(120);
+
+/// Starts one that others know by the address `host`.
+pub(super) async fn serve(home: &Path, blobs: &Path, host: &str) -> Result<Started, ServerError> {
+    let config = ServerConfig {
+        dir: home.to_owned(),
+        listen: "127.0.0.1:0".parse().expect("an address"),
+        hosts: vec![host.to_owned()],
+        program: PathBuf::from("/bin/false"),
+        memory_bytes: None,
+        blobs: Some(blobs.to_owned()),
+        peer_listen: "127.0.0.1:0".parse().expect("an address"),
+        node_timeouts: Default::default(),
+    };
+    start(config, CancellationToken::new()).await
+}
+
+pub(super) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let end = Instant::now() + DEADLINE;
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(Instant::now() < end, "waited in vain for {what}");
+        sleep(Duration::from_millis(20)).await;
+    }
+}

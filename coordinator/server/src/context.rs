@@ -1,0 +1,181 @@
+//! The full set of a coordinator's handles.
+//!
+//! Only `api`, `web` and `startup` use [`Core`]. Every other part takes the handles it needs, or a small context of its own,
+//! which the methods here derive.
+
+use std::sync::Arc;
+
+use runyard_blobs::LocalStore;
+use runyard_history::context::HistoryContext;
+use runyard_history::lookup;
+use runyard_history::read_model::store::ReadModel;
+use runyard_leader::soft_state::Live;
+use runyard_pki::identity::Group;
+use runyard_proto::agent::{CacheReport, CheckReport};
+use runyard_proto::v1::LogPart;
+use runyard_replication::Truth;
+use tonic::Status;
+
+use crate::admission::Load;
+use crate::admission::disks::Disks;
+use crate::agents::callbacks::Tickets;
+use crate::agents::connectivity::Neighbours;
+use crate::agents::context::{LogReaderContext, SessionContext};
+use crate::agents::exec_tunnel::Arrival;
+use crate::agents::input_lookup::Surveys;
+use crate::audit::Audit;
+use crate::auth::context::AuthContext;
+use crate::auth::failure_limiter::Guesses;
+use crate::cluster::blob_migration::Moving;
+use crate::cluster::context::ClusterContext;
+use crate::cluster::raft_transport::Links;
+use crate::controllers::context::ControllerContext;
+use crate::metrics::counters::Tally;
+
+/// Handles to everything; cloned freely.
+#[derive(Debug, Clone)]
+pub(crate) struct Core {
+    pub(crate) replicated: Truth,
+    pub(crate) live: Arc<Live>,
+    pub(crate) store: Arc<LocalStore>,
+    /// Readers of logs whose end an agent has.
+    pub(crate) tails: Arc<Tickets<LogPart>>,
+    /// Who waits for what an agent finds on its host.
+    pub(crate) checkups: Arc<Tickets<CheckReport>>,
+    /// Who waits for what an agent keeps.
+    pub(crate) caches: Arc<Tickets<CacheReport>>,
+    /// Users who wait for an agent to let them into a worker.
+    pub(crate) exec_tunnels: Arc<Tickets<Arrival>>,
+    /// What mounts hold.
+    pub(crate) surveys: Arc<Surveys>,
+    /// Whether nodes reach each other.
+    pub(crate) connectivity: Arc<Neighbours>,
+    pub(crate) read_model: Arc<ReadModel>,
+    pub(crate) group: Arc<Group>,
+    /// Who asked this coordinator for what.
+    pub(crate) audit: Arc<Audit>,
+    /// The way to the other coordinators, where there may be any.
+    pub(crate) links: Option<Links>,
+    /// What it takes on at once.
+    pub(crate) admission: Arc<Load>,
+    /// What its disks have left.
+    pub(crate) disks: Arc<Disks>,
+    /// Wrong tokens that it was shown.
+    pub(crate) auth_failures: Arc<Guesses>,
+    /// What has happened since it began.
+    pub(crate) counters: Arc<Tally>,
+    /// The way of its blobs to a folder that others share.
+    pub(crate) blob_migration: Arc<Moving>,
+}
+
+impl Core {
+    /// Returns the subset of handles that makes up a [`HistoryContext`].
+    pub(crate) fn history_context(&self) -> HistoryContext {
+        HistoryContext {
+            replicated: self.replicated.clone(),
+            store: Arc::clone(&self.store),
+            read_model: Arc::clone(&self.read_model),
+        }
+    }
+
+    /// Returns the subset of handles that makes up an [`AuthContext`].
+    pub(crate) fn auth_context(&self) -> AuthContext {
+        AuthContext {
+            replicated: self.replicated.clone(),
+            audit: Arc::clone(&self.audit),
+            admission: Arc::clone(&self.admission),
+            auth_failures: Arc::clone(&self.auth_failures),
+            counters: Arc::clone(&self.counters),
+        }
+    }
+
+    /// Returns the subset of handles that makes up a `ReportContext`.
+    #[cfg(test)]
+    pub(crate) fn report_context(&self) -> crate::agents::context::ReportContext {
+        crate::agents::context::ReportContext {
+            replicated: self.replicated.clone(),
+            live: Arc::clone(&self.live),
+            store: Arc::clone(&self.store),
+            counters: Arc::clone(&self.counters),
+        }
+    }
+
+    /// Returns the subset of handles that makes up a [`LogReaderContext`].
+    pub(crate) fn log_reader_context(&self) -> LogReaderContext {
+        LogReaderContext {
+            replicated: self.replicated.clone(),
+            live: Arc::clone(&self.live),
+            store: Arc::clone(&self.store),
+            tails: Arc::clone(&self.tails),
+        }
+    }
+
+    /// Returns the subset of handles that makes up a [`SessionContext`].
+    pub(crate) fn session_context(&self) -> SessionContext {
+        SessionContext {
+            replicated: self.replicated.clone(),
+            live: Arc::clone(&self.live),
+            store: Arc::clone(&self.store),
+            tails: Arc::clone(&self.tails),
+            checkups: Arc::clone(&self.checkups),
+            caches: Arc::clone(&self.caches),
+            exec_tunnels: Arc::clone(&self.exec_tunnels),
+            surveys: Arc::clone(&self.surveys),
+            group: Arc::clone(&self.group),
+            audit: Arc::clone(&self.audit),
+            auth_failures: Arc::clone(&self.auth_failures),
+            counters: Arc::clone(&self.counters),
+        }
+    }
+
+    /// Returns the subset of handles that makes up a [`ClusterContext`].
+    pub(crate) fn cluster_context(&self) -> ClusterContext {
+        ClusterContext {
+            replicated: self.replicated.clone(),
+            live: Arc::clone(&self.live),
+            store: Arc::clone(&self.store),
+            group: Arc::clone(&self.group),
+            audit: Arc::clone(&self.audit),
+            links: self.links.clone(),
+            admission: Arc::clone(&self.admission),
+            disks: Arc::clone(&self.disks),
+            auth_failures: Arc::clone(&self.auth_failures),
+            blob_migration: Arc::clone(&self.blob_migration),
+        }
+    }
+
+    /// Returns the subset of handles that makes up a [`ControllerContext`].
+    pub(crate) fn controller_context(&self) -> ControllerContext {
+        ControllerContext {
+            replicated: self.replicated.clone(),
+            live: Arc::clone(&self.live),
+            store: Arc::clone(&self.store),
+            checkups: Arc::clone(&self.checkups),
+            surveys: Arc::clone(&self.surveys),
+            connectivity: Arc::clone(&self.connectivity),
+            read_model: Arc::clone(&self.read_model),
+            group: Arc::clone(&self.group),
+            counters: Arc::clone(&self.counters),
+        }
+    }
+}
+
+impl Core {
+    /// Returns a copy whose views of the state also hold the archived run or replicas that `target` names.
+    pub(crate) async fn with_archived(&self, project: &str, target: &str) -> Result<Self, Status> {
+        let replicated = lookup::load_archived(&self.history_context(), project, target).await?;
+        Ok(Self { replicated, ..self.clone() })
+    }
+
+    /// Returns a copy whose views of the state also hold the archived run that produced a model version.
+    pub(crate) async fn with_model_origin(
+        &self,
+        project: &str,
+        model: &str,
+        selector: &str,
+    ) -> Result<Self, Status> {
+        let replicated =
+            lookup::load_model_origin(&self.history_context(), project, model, selector).await?;
+        Ok(Self { replicated, ..self.clone() })
+    }
+}

@@ -1,0 +1,242 @@
+//! The archive controller: writes finished runs and old events to the archive, then removes them from the state.
+
+mod deleted;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_history::archive::write::append;
+use runyard_leader::requeue::Pass;
+use runyard_leader::retention::{Kept, Leaving, leaving};
+use runyard_replication::Denied;
+use runyard_state::Command;
+use runyard_support::wall_ms;
+use tonic::Status;
+
+use super::context::ControllerContext;
+use crate::grpc_status;
+
+const KEPT: Kept = Kept { tasks: 4_000, tasks_batch: 1_000, events_batch: 10_000 };
+/// Between two tries while something is in the way.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Moves what is old, one part of a project after the other. One that can't go now does not hold up the others.
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+    let mut stuck = BTreeSet::new();
+    let mut view = ctx.replicated.local_view();
+    while let Some(leaving) = leaving(&view.state, &stuck, KEPT) {
+        drop(view);
+        let project = leaving.project.clone();
+        if !move_out(&ctx, leaving).await? {
+            stuck.insert(project);
+        }
+        view = ctx.replicated.linearizable_view().await.map_err(grpc_status::status)?;
+    }
+    let again = (!stuck.is_empty()).then_some(RETRY_INTERVAL);
+    let again = again.into_iter().chain(deleted::drop_all(&ctx, &view.state).await?).min();
+    Ok(again.map_or(Pass::OnChange, Pass::After))
+}
+
+/// Whether it has left the state.
+async fn move_out(ctx: &ControllerContext, leaving: Leaving) -> Result<bool, Status> {
+    let leaving = Arc::new(leaving);
+    let (store, part) = (Arc::clone(&ctx.store), Arc::clone(&leaving));
+    let written = tokio::task::spawn_blocking(move || {
+        let at_ms = wall_ms();
+        append(&store, &part.project, &part.archive, part.parts(), at_ms)
+    });
+    let written = written.await.map_err(|_| Status::internal("archiving was cut off"))?;
+    let (project, runs) = (&leaving.project, leaving.runs.len());
+    let written = match written {
+        Ok(written) => written,
+        Err(error) => {
+            let cause = std::error::Error::source(&error).map(ToString::to_string);
+            tracing::warn!(%project, %error, cause, "finished runs stay in the state for now");
+            return Ok(false);
+        }
+    };
+    let to = written.end;
+    match ctx.replicated.propose(Command::ArchiveRuns(leaving.command(written))).await {
+        Ok(_) => {
+            tracing::info!(%project, runs, to, "finished runs left the state for the archive");
+            Ok(true)
+        }
+        // One of them was retried meanwhile.
+        Err(Denied::Refused(refusal)) => {
+            tracing::info!(%project, %refusal, "finished runs stay in the state for now");
+            Ok(false)
+        }
+        Err(denied) => Err(grpc_status::status(denied)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt as _;
+    use runyard_blobs::LocalStore;
+    use runyard_blobs::segment::{Manifest, Record, SegmentRef, SegmentWriter};
+    use runyard_history::archive::replicas::replica_at;
+    use runyard_proto::v1::LogsRequest;
+    use runyard_proto::v1::runs_server::Runs as _;
+    use runyard_state::{
+        ArchiveRuns, CancelRun, RemoveDeployment, RevisionStep, STATE_VERSION, Seal, SealChannel,
+    };
+    use runyard_test_state::{Env, submission, task};
+    use runyard_types::{AttemptKey, Digest, Outcome, ProjectName, RunName, Uid, WorkerKey};
+
+    use super::*;
+    use crate::api::runs::RunsService;
+    use crate::testing::Stage;
+
+    /// A thousand tasks.
+    const GRID: &str = "version: 1\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { a: [A], b: [B] } } }\n";
+
+    #[test]
+    fn old_attempts_of_a_replica_that_is_started_anew_again_and_again_leave() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = LocalStore::open(dir.path()).expect("a store");
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.model();
+        env.deploy(0, None);
+        env.advance(1, RevisionStep::Serving);
+        let key = task("digits@1/replica[0]");
+        let (mut most, mut parts) = (0, 0);
+        for _ in 0..2_500 {
+            // Longer than any wait before it is tried again.
+            env.pass(100_000);
+            let attempt = env.place(&key.to_string(), &["n1"]);
+            env.finish(attempt, Outcome::Succeeded, 0, Default::default());
+            most = most.max(env.state.tasks[&key].attempts.len());
+            if let Some(leaving) = leaving(&env.state, &BTreeSet::new(), KEPT) {
+                let written =
+                    append(&store, &leaving.project, &leaving.archive, leaving.parts(), 7);
+                let command = leaving.command(written.expect("it is written"));
+                env.ok(Command::ArchiveRuns(command));
+                parts += 1;
+            }
+        }
+        assert!(most <= 1_001 && parts == 2, "{most} attempts at once, {parts} parts");
+        let left = env.state.tasks[&key].earlier.clone().expect("some left");
+        let archive = env.state.archives.first().expect("an archive").1;
+        let found = replica_at(&store, &key.project, archive, left.offset).expect("it is whole");
+        let numbers: Vec<u32> = found.attempts.iter().map(|attempt| attempt.number).collect();
+        assert_eq!(numbers, (1..=left.attempts).collect::<Vec<_>>());
+    }
+
+    /// Seals what a worker wrote, all of it.
+    fn seal(env: &mut Env, store: &LocalStore, attempt: &AttemptKey, text: &'static str) {
+        let mut writer = SegmentWriter::new(0).expect("a writer");
+        let data = text.as_bytes().into();
+        let record = Record { offset: 0, at_ms: 7, stderr: false, data, cut_bytes: 0 };
+        writer.push(&record).expect("a record");
+        let (to, lines) = (writer.end(), writer.lines());
+        let project = &attempt.task.project;
+        let digest = store.put_blob(project, writer.finish().expect("a segment")).expect("written");
+        let mut manifest = Manifest::default();
+        let segment = SegmentRef { from: 0, to, digest, lines, last_at_ms: 7 };
+        manifest.push(segment, true).expect("it follows");
+        env.ok(Command::Seal(Seal {
+            node: "n1".parse().expect("a name"),
+            worker: WorkerKey { attempt: attempt.clone(), rank: 0 },
+            channel: SealChannel::Log,
+            from: 0,
+            to,
+            manifest: Some(store.put_blob(project, manifest.encode()).expect("written")),
+            complete: true,
+        }));
+    }
+
+    #[tokio::test]
+    async fn the_logs_of_replicas_that_left_for_the_archive_are_read_as_before() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = LocalStore::open(dir.path().join("blobs")).expect("a store");
+        let mut env = Env::new();
+        env.state.version = STATE_VERSION;
+        env.node("n1", &[]);
+        env.model();
+        env.deploy(0, None);
+        env.advance(1, RevisionStep::Serving);
+        let mut last = env.place("digits@1/replica[0]", &["n1"]);
+        seal(&mut env, &store, &last, "first\n");
+        for _ in 0..1_000 {
+            env.finish(last, Outcome::Succeeded, 0, Default::default());
+            env.pass(100_000);
+            last = env.place("digits@1/replica[0]", &["n1"]);
+        }
+        seal(&mut env, &store, &last, "last\n");
+        env.ok(Command::RemoveDeployment(RemoveDeployment {
+            project: ProjectName::default_project(),
+            deployment: "digits".parse().expect("a name"),
+            principal: "ada".to_owned(),
+        }));
+        env.finish(last, Outcome::Succeeded, 0, Default::default());
+        let leaving = leaving(&env.state, &BTreeSet::new(), KEPT).expect("it is over");
+        let written = append(&store, &leaving.project, &leaving.archive, leaving.parts(), 7);
+        env.ok(Command::ArchiveRuns(leaving.command(written.expect("it is written"))));
+        assert!(env.state.tasks.is_empty(), "the whole replica has left");
+
+        drop(store);
+        let stage = Stage::going_on(env.state, dir).await;
+        let runs = RunsService::new(stage.ctx.clone());
+        for (target, wanted) in [
+            ("digits@1", "last\n"),
+            ("digits@1/replica[0]", "last\n"),
+            ("digits@1/replica[0].1", "first\n"),
+            ("digits@1/replica[0].2", ""),
+        ] {
+            let request = LogsRequest { target: target.to_owned(), ..LogsRequest::default() };
+            let answer = runs.logs(stage.request(request)).await.expect(target).into_inner();
+            let records: Vec<_> = answer.collect().await;
+            let data = records.into_iter().flat_map(|record| record.expect("read").data);
+            assert_eq!(String::from_utf8_lossy(&data.collect::<Vec<u8>>()), wanted, "{target}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_project_that_cannot_be_archived_does_not_hold_up_the_others() {
+        let stage = Stage::new().await;
+        let project = |name: &str| ProjectName::new(name).expect("a name");
+        let (lost, sound) = (project("lost"), project("sound"));
+        // The list of its segments is gone from the store.
+        stage
+            .propose(Command::ArchiveRuns(ArchiveRuns {
+                project: lost.clone(),
+                runs: Vec::new(),
+                copies: Digest::of(b""),
+                events_to: (0, 0),
+                from: 0,
+                to: 1,
+                manifest: Digest::of(b"gone"),
+                replicas: Vec::new(),
+                behind: None,
+            }))
+            .await;
+        let axis = |count: u32| (0..count).map(|n| n.to_string()).collect::<Vec<_>>().join(", ");
+        let text = GRID.replace('A', &axis(25)).replace('B', &axis(40));
+        let mut count = 0;
+        for number in 1..=3_u32 {
+            for project in [&lost, &sound] {
+                count += 1;
+                let key = Uid(ulid::Ulid::from_parts(wall_ms(), count));
+                let Command::SubmitRun(mut run) = submission(&text, key) else { unreachable!() };
+                run.project = project.clone();
+                stage.propose(Command::SubmitRun(run)).await;
+                let run = format!("grid-{number}").parse().expect("a run");
+                let (project, reason) = (project.clone(), String::new());
+                let principal = "ann".to_owned();
+                stage
+                    .propose(Command::CancelRun(CancelRun { project, run, reason, principal }))
+                    .await;
+            }
+        }
+        let next = pass(stage.ctx.controller_context()).await.expect("it ends");
+        let state = Arc::clone(&stage.ctx.replicated.local_view().state);
+        let first: RunName = "grid-1".parse().expect("a run");
+        assert!(state.is_archived(&sound, &first), "{:?}", state.archives);
+        assert!(state.run(&lost, &first).is_some());
+        assert_eq!((next, state.runs.size()), (Pass::After(RETRY_INTERVAL), 5));
+    }
+}

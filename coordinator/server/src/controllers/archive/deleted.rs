@@ -1,0 +1,132 @@
+//! Archives that still have something of deleted runs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_history::archive::rewrite::rewrite;
+use runyard_replication::Denied;
+use runyard_state::entity::{Archive, Deleted};
+use runyard_state::{Command, RewriteArchive, State};
+use runyard_support::wall_ms;
+use runyard_types::{Digest, ProjectName};
+use tonic::Status;
+
+use super::RETRY_INTERVAL;
+use crate::controllers::context::ControllerContext;
+use crate::grpc_status;
+
+/// After the last deletion: others may follow, and each time the log is read from where the oldest of them began.
+const REST: Duration = Duration::from_secs(10);
+
+/// Has the archives written anew whose time has come, and says when to look again.
+pub(super) async fn drop_all(
+    ctx: &ControllerContext,
+    state: &Arc<State>,
+) -> Result<Option<Duration>, Status> {
+    let mut again: Option<Duration> = None;
+    for (project, archive) in state.archives.iter() {
+        let (Some(deleted), Some(from)) = (archive.deleted, archive.manifest) else { continue };
+        let age = Duration::from_millis(wall_ms().saturating_sub(deleted.at.0));
+        let wait = match REST.checked_sub(age) {
+            Some(rest) => Some(rest),
+            None => drop_from(ctx, state, project, archive, (deleted, from)).await?,
+        };
+        again = again.into_iter().chain(wait).min();
+    }
+    Ok(again)
+}
+
+/// When to try again, if it is not done.
+async fn drop_from(
+    ctx: &ControllerContext,
+    state: &Arc<State>,
+    project: &ProjectName,
+    archive: &Arc<Archive>,
+    (deleted, from): (Deleted, Digest),
+) -> Result<Option<Duration>, Status> {
+    let (store, archive) = (Arc::clone(&ctx.store), Arc::clone(archive));
+    let (known, own) = (Arc::clone(state), project.clone());
+    let written = tokio::task::spawn_blocking(move || {
+        rewrite(&store, &own, &archive, &deleted, |run| known.is_deleted(&own, run))
+    });
+    let to = match written.await.map_err(|_| Status::internal("it was cut off"))? {
+        Ok(Some(to)) => to,
+        Ok(None) => return Ok(None),
+        Err(error) => {
+            tracing::warn!(%project, %error, "deleted runs stay in the archive for now");
+            return Ok(Some(RETRY_INTERVAL));
+        }
+    };
+    let command = RewriteArchive { project: project.clone(), from, to, deleted };
+    match ctx.replicated.propose(Command::RewriteArchive(command)).await {
+        Ok(_) => {
+            tracing::info!(%project, runs = deleted.runs, "deleted runs left the archive");
+            Ok(None)
+        }
+        // It has grown meanwhile.
+        Err(Denied::Refused(_)) => Ok(Some(RETRY_INTERVAL)),
+        Err(denied) => Err(grpc_status::status(denied)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_history::archive::read::run_at;
+    use runyard_replication::Part;
+    use runyard_state::{CancelRun, DeleteRun, STATE_VERSION, SetVersion};
+    use runyard_test_state::submission;
+    use runyard_types::{RunName, TimestampMs, Uid};
+
+    use super::*;
+    use crate::testing::Stage;
+
+    const TEXT: &str = "version: 1\nname: old\nstages:\n  train: { run: 'true' }\n";
+
+    #[tokio::test]
+    async fn a_deleted_run_leaves_the_archive_and_the_others_stay_where_they_are() {
+        let stage = Stage::new().await;
+        let (ctx, project) = (&stage.ctx, ProjectName::default_project());
+        let principal = "ann".to_owned();
+        let raise = SetVersion { version: STATE_VERSION, principal: principal.clone() };
+        stage.propose(Command::SetVersion(raise)).await;
+        let names: [RunName; 2] = ["old-1", "old-2"].map(|name| name.parse().expect("a run"));
+        for (name, count) in names.iter().zip(1..) {
+            let key = Uid(ulid::Ulid::from_parts(wall_ms(), count));
+            stage.propose(submission(TEXT, key)).await;
+            let (project, run) = (project.clone(), name.clone());
+            let (reason, principal) = (String::new(), principal.clone());
+            let cancel = CancelRun { project, run, reason, principal };
+            stage.propose(Command::CancelRun(cancel)).await;
+        }
+        let view = ctx.replicated.linearizable_view().await.expect("it leads");
+        let runs = names.iter().map(|name| view.state.run(&project, name).expect("a run"));
+        let parts: Vec<Part> = runs.map(|run| Part::Run(Arc::clone(run))).collect();
+        let at_ms = wall_ms();
+        stage.archive(&names, parts, at_ms).await;
+        let (run, created_at) = (names[0].clone(), TimestampMs(at_ms));
+        let delete = DeleteRun { project: project.clone(), run, created_at, principal };
+        stage.propose(Command::DeleteRun(delete)).await;
+
+        let state = Arc::clone(&ctx.replicated.linearizable_view().await.expect("it leads").state);
+        let archive = &state.archives[&project];
+        let rest = drop_all(&ctx.controller_context(), &state)
+            .await
+            .expect("it leads")
+            .expect("others may follow");
+        assert!(rest <= REST && archive.deleted.is_some());
+        let (first, _) = run_at(&ctx.store, &project, archive, 0).expect("it is there still");
+        assert_eq!(first.name, names[0]);
+        let behind = runyard_types::encode(&Part::Run(first)).len() as u64;
+        let deleted = (archive.deleted.expect("a run"), archive.manifest.expect("a list"));
+        drop_from(&ctx.controller_context(), &state, &project, archive, deleted)
+            .await
+            .expect("it leads");
+
+        let state = Arc::clone(&ctx.replicated.linearizable_view().await.expect("it leads").state);
+        let archive = &state.archives[&project];
+        assert_eq!(archive.deleted, None);
+        run_at(&ctx.store, &project, archive, 0).expect_err("it is gone");
+        let (second, _) = run_at(&ctx.store, &project, archive, behind).expect("it is there");
+        assert_eq!(second.name, names[1]);
+    }
+}

@@ -1,0 +1,218 @@
+//! The leader saves the group's state by schedule.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_backup::{Next, create_scheduled, next_due, prune};
+use runyard_state::entity::BackupSchedule;
+use runyard_state::{Command, NoteBackup};
+use runyard_support::wall_ms;
+use runyard_types::TimestampMs;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use super::context::ControllerContext;
+use crate::grpc_status::status;
+
+/// Whoever has just taken over has other things to do first; a schedule of seconds waits for no longer than that.
+const SETTLE: Duration = Duration::from_secs(60);
+/// Between two tries while something is in the way.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The clock is looked at this often: it may be set, and the host may sleep.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// How late another schedule is noticed at most.
+const NOTICED: Duration = Duration::from_secs(1);
+
+/// Makes backups when they are due and removes old ones while this coordinator leads: until `stop`.
+pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
+    let begun = Instant::now();
+    let mut failed = None;
+    let mut tidied = None;
+    loop {
+        let state = Arc::clone(&ctx.replicated.local_view().state);
+        let schedule = state.settings.backups;
+        let made = state.backups.made.as_ref().map(|made| made.due);
+        let saves_itself = state.saves_itself();
+        // While this waits, it would keep all in memory that leaves the state.
+        drop(state);
+        let not_before = begun + settle(&schedule);
+        let wait = match next_due(&schedule, made, TimestampMs(wall_ms())) {
+            // An older program could not read what would be noted of it.
+            _ if !saves_itself => POLL_INTERVAL,
+            Next::Never => POLL_INTERVAL,
+            Next::In(wait) => wait.min(POLL_INTERVAL),
+            Next::Make(due) => {
+                let again =
+                    failed.map_or(not_before, |at: Instant| not_before.max(at + RETRY_INTERVAL));
+                if Instant::now() >= again {
+                    let saved = tokio::select! {
+                        // The next leader finds what this one made, or removes what it has begun.
+                        () = stop.cancelled() => return,
+                        saved = save(&ctx, due) => saved,
+                    };
+                    failed = saved.err().map(|error| {
+                        tracing::warn!(%error, "a backup by schedule is to be tried again");
+                        Instant::now()
+                    });
+                    continue;
+                }
+                again.duration_since(Instant::now())
+            }
+        };
+        let wanted = Some((made, schedule.keep));
+        if tidied != wanted && Instant::now() >= not_before {
+            let (ctx, keep) = (ctx.clone(), schedule.keep);
+            match tokio::task::spawn_blocking(move || prune(&ctx.store, &ctx.group, keep)).await {
+                Ok(Ok(())) => tidied = wanted,
+                Ok(Err(error)) => tracing::warn!(%error, "old backups stay for now"),
+                Err(error) => tracing::error!(%error, "old backups stay for now"),
+            }
+        }
+        tokio::select! {
+            // All cancel-safe: a token, a clock and a look at the state.
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(wait) => {}
+            () = another(&ctx, &schedule) => {}
+        }
+    }
+}
+
+fn settle(schedule: &BackupSchedule) -> Duration {
+    let every = schedule.every.map(|every| Duration::from_millis(every.0));
+    every.map_or(SETTLE, |every| every.min(SETTLE))
+}
+
+/// Returns when there is another schedule.
+async fn another(ctx: &ControllerContext, known: &BackupSchedule) {
+    let mut changes = ctx.replicated.watch();
+    while ctx.replicated.local_view().state.settings.backups == *known {
+        // Under load the state changes all the time.
+        tokio::time::sleep(NOTICED).await;
+        if changes.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+/// Makes one, and tells the group what became of it. An error: it is still to be made, or to be told of.
+async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let own = ctx.clone();
+    let made =
+        tokio::task::spawn_blocking(move || create_scheduled(&own.store, &own.group, &view, due))
+            .await;
+    let (note, failed) = match made.map_err(|_| Status::aborted("it was cut off"))? {
+        Ok(made) => (NoteBackup::Made(made), None),
+        Err(error) => {
+            let dir = ctx.store.dir().display();
+            // What lies behind it: the rest names files that change with each try.
+            let first = Some(&error as &dyn std::error::Error);
+            let cause = std::iter::successors(first, |error| error.source()).last();
+            let cause = cause.map(ToString::to_string).unwrap_or_default();
+            let reason = format!("cannot write to the backups in {dir}: {cause}");
+            (NoteBackup::Failed { reason }, Some(Status::internal(error.to_string())))
+        }
+    };
+    ctx.replicated.propose(Command::NoteBackup(note)).await.map_err(status)?;
+    failed.map_or(Ok(()), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use runyard_state::{STATE_VERSION, SetVersion};
+
+    use super::*;
+    use crate::testing::Stage;
+
+    async fn stage() -> Stage {
+        let stage = Stage::new().await;
+        let principal = "ada".to_owned();
+        stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
+        stage
+    }
+
+    #[tokio::test]
+    async fn what_cannot_be_saved_is_told_and_what_a_leader_before_saved_is_taken_as_it_is() {
+        let stage = stage().await;
+        let (ctx, due) = (&stage.ctx, TimestampMs(1_800_000_000_000));
+        let folder = ctx.store.dir().join("backups");
+        fs_err::write(&folder, "in the way").expect("written");
+        save(&ctx.controller_context(), due).await.expect_err("there is no folder");
+        let trouble =
+            ctx.replicated.local_view().state.backups.trouble.clone().expect("it is told");
+        assert!(trouble.starts_with("cannot write to the backups in "), "{trouble}");
+        fs_err::remove_file(&folder).expect("removed");
+
+        save(&ctx.controller_context(), due).await.expect("saved");
+        let backups = ctx.replicated.local_view().state.backups.clone();
+        let made = backups.made.expect("it is told");
+        assert_eq!((made.file.as_str(), backups.trouble), ("20270115T080000Z-1.backup", None));
+        // The leader before could not tell any more.
+        let view = ctx.replicated.linearizable_view().await.expect("a view");
+        assert!(
+            view.index > runyard_backup::inspect(&folder.join(&made.file)).expect("whole").index
+        );
+        assert_eq!(create_scheduled(&ctx.store, &ctx.group, &view, due).expect("found"), made);
+        // It was killed while it wrote, and what it had begun is cut.
+        let bytes = fs_err::read(folder.join(&made.file)).expect("read");
+        fs_err::write(folder.join(&made.file), &bytes[..bytes.len() / 2]).expect("written");
+        fs_err::write(folder.join(".tmp-1"), "begun").expect("written");
+        let anew = create_scheduled(&ctx.store, &ctx.group, &view, due).expect("made anew");
+        assert!(anew.file == made.file && anew.saved > made.saved, "{anew:?}");
+        assert_eq!(fs_err::read_dir(&folder).expect("a folder").count(), 1);
+    }
+
+    #[tokio::test]
+    async fn no_old_state_is_kept_until_the_next_backup() {
+        let stage = stage().await;
+        let mut keeper =
+            std::pin::pin!(run(stage.ctx.controller_context(), CancellationToken::new()));
+        assert!(futures::poll!(&mut keeper).is_pending());
+        stage.until_state_is_let_go().await;
+    }
+
+    #[tokio::test]
+    async fn f12_where_the_blobs_folder_is_not_mounted_no_backup_is_made() {
+        let stage = stage().await;
+        let (ctx, hour) = (&stage.ctx, |hour: u64| TimestampMs(hour * 3_600_000));
+        save(&ctx.controller_context(), hour(0)).await.expect("saved");
+        let dir = ctx.store.dir();
+        let aside = dir.with_extension("aside");
+        fs_err::rename(dir, &aside).expect("renamed");
+        fs_err::create_dir(dir).expect("made");
+        save(&ctx.controller_context(), hour(1)).await.expect_err("nobody would find it there");
+        let told = ctx.replicated.local_view().state.backups.clone();
+        let trouble = told.trouble.expect("it is told");
+        assert!(trouble.contains("is its folder mounted?"), "{trouble}");
+        assert_eq!(told.made.map(|made| made.due), Some(hour(0)), "it is still to be made");
+        assert_eq!(fs_err::read_dir(dir).expect("a folder").count(), 0);
+        fs_err::remove_dir(dir).expect("removed");
+        fs_err::rename(&aside, dir).expect("renamed");
+        save(&ctx.controller_context(), hour(1)).await.expect("saved");
+        assert_eq!(fs_err::read_dir(dir.join("backups")).expect("a folder").count(), 2);
+    }
+
+    #[tokio::test]
+    async fn old_ones_go_and_what_others_put_there_stays() {
+        let stage = stage().await;
+        let ctx = &stage.ctx;
+        for hour in 0..4 {
+            save(&ctx.controller_context(), TimestampMs(hour * 3_600_000)).await.expect("saved");
+        }
+        let folder = ctx.store.dir().join("backups");
+        fs_err::copy(folder.join("19700101T000000Z-1.backup"), folder.join("mine.backup"))
+            .expect("copied");
+        // The newest has rotted: it counts for nothing.
+        fs_err::write(folder.join("19700101T030000Z-1.backup"), "rotten").expect("written");
+        prune(&ctx.store, &ctx.group, 2).expect("tidied");
+        let left = fs_err::read_dir(&folder).expect("a folder").map(|entry| entry.expect("a name"));
+        let left: BTreeSet<_> =
+            left.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+        let wanted = ["010000Z-1", "020000Z-1", "030000Z-1"];
+        let wanted = wanted.map(|time| format!("19700101T{time}.backup"));
+        assert_eq!(left, wanted.into_iter().chain(["mine.backup".to_owned()]).collect());
+    }
+}

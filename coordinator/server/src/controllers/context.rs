@@ -1,0 +1,75 @@
+//! The handles that the controllers need from the coordinator.
+
+use std::sync::Arc;
+
+use runyard_blobs::LocalStore;
+use runyard_history::context::HistoryContext;
+use runyard_history::read_model::store::ReadModel;
+use runyard_leader::soft_state::Live;
+use runyard_pki::identity::Group;
+use runyard_proto::agent::CheckReport;
+use runyard_replication::Truth;
+
+use crate::agents::callbacks::Tickets;
+use crate::agents::connectivity::Neighbours;
+use crate::agents::context::{ConnectivityContext, InputLookupContext, ReportContext};
+use crate::agents::input_lookup::Surveys;
+use crate::metrics::counters::Tally;
+
+/// The handles that the leader's controllers use.
+#[derive(Debug, Clone)]
+pub(crate) struct ControllerContext {
+    pub(crate) replicated: Truth,
+    pub(crate) live: Arc<Live>,
+    pub(crate) store: Arc<LocalStore>,
+    /// Who waits for what an agent finds on its host.
+    pub(crate) checkups: Arc<Tickets<CheckReport>>,
+    /// What mounts hold.
+    pub(crate) surveys: Arc<Surveys>,
+    /// Whether nodes reach each other.
+    pub(crate) connectivity: Arc<Neighbours>,
+    pub(crate) read_model: Arc<ReadModel>,
+    pub(crate) group: Arc<Group>,
+    /// What has happened since it began.
+    pub(crate) counters: Arc<Tally>,
+}
+
+impl ControllerContext {
+    /// Returns the subset of handles that makes up a [`HistoryContext`].
+    pub(crate) fn history_context(&self) -> HistoryContext {
+        HistoryContext {
+            replicated: self.replicated.clone(),
+            store: Arc::clone(&self.store),
+            read_model: Arc::clone(&self.read_model),
+        }
+    }
+
+    /// Returns the subset of handles that makes up a [`ReportContext`].
+    pub(crate) fn report_context(&self) -> ReportContext {
+        ReportContext {
+            replicated: self.replicated.clone(),
+            live: Arc::clone(&self.live),
+            store: Arc::clone(&self.store),
+            counters: Arc::clone(&self.counters),
+        }
+    }
+
+    /// Returns the subset of handles that makes up an [`InputLookupContext`].
+    pub(crate) fn input_lookup_context(&self) -> InputLookupContext {
+        InputLookupContext {
+            replicated: self.replicated.clone(),
+            live: Arc::clone(&self.live),
+            surveys: Arc::clone(&self.surveys),
+        }
+    }
+
+    /// Returns the subset of handles that makes up a [`ConnectivityContext`].
+    pub(crate) fn connectivity_context(&self) -> ConnectivityContext {
+        ConnectivityContext {
+            replicated: self.replicated.clone(),
+            live: Arc::clone(&self.live),
+            checkups: Arc::clone(&self.checkups),
+            connectivity: Arc::clone(&self.connectivity),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The deployment controller: proposes the steps that [`runyard_leader::deploy()`] decides.
+
+use std::time::Duration;
+
+use runyard_blobs::RelPath;
+use runyard_leader::deploy::deploy;
+use runyard_leader::requeue::Pass;
+use runyard_replication::Denied;
+use runyard_state::entity::Run;
+use runyard_types::Digest;
+use tonic::Status;
+
+use super::context::ControllerContext;
+
+/// What a warm-up file may hold.
+const WARM_UP_BYTES_MAX: u64 = 256 << 10;
+
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+    let view = ctx.replicated.local_view();
+    let now = ctx.replicated.elapsed(&view.state);
+    let (commands, due) =
+        deploy(&ctx.live, &view.state, now, &|run, root, path| read_text(&ctx, run, root, path));
+    for command in commands {
+        // One at a time: a refused one is a decision that came too late.
+        if let Err(Denied::Refused(refusal)) = ctx.replicated.propose(command).await {
+            tracing::debug!(%refusal, "a step of a deployment was refused");
+        }
+    }
+    Ok(due.map_or(Pass::OnChange, |ms| Pass::After(Duration::from_millis(ms.clamp(10, 1_000)))))
+}
+
+fn read_text(
+    ctx: &ControllerContext,
+    run: &Run,
+    root: Digest,
+    path: &str,
+) -> Result<String, String> {
+    let source = ctx.store.source(&run.project);
+    let at = RelPath::parse(path).map_err(|error| format!("warm-up: {error}"))?;
+    let tree = ctx.store.tree(&run.project, root).map_err(|error| format!("warm-up: {error}"))?;
+    let bytes = tree
+        .read(&source, &at, WARM_UP_BYTES_MAX)
+        .map_err(|error| format!("warm-up: {path} cannot be read: {error}"))?
+        .ok_or_else(|| format!("warm-up: there is no {path} in the code snapshot"))?;
+    String::from_utf8(bytes).map_err(|_| format!("warm-up: {path} is not UTF-8"))
+}

@@ -1,0 +1,562 @@
+//! Gates: the rows are read from the store, judged in a child process, and the verdict is proposed.
+
+pub(crate) mod child_process;
+mod stored_rows;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use runyard_leader::expressions::TaskEnv;
+use runyard_leader::promotion::promotion;
+use runyard_leader::requeue::Pass;
+use runyard_leader::resolve::model_root;
+use runyard_leader::{content_key, permissions};
+use runyard_pipeline::{ErrorRows, Gate, IfNone, Missing, ModelAt, Stage, StageKind};
+use runyard_replication::{Denied, View};
+use runyard_state::entity::{GateVerdict, OutputRoot, ResolvedSource, Run, Task, TaskState};
+use runyard_state::{AddReferenceTask, Command, DecideGate, FailTask, State};
+use runyard_support::shortened;
+use runyard_types::{Cause, Digest, StageName, TaskKey};
+use tokio::sync::watch;
+use tonic::Status;
+
+use self::child_process::{Answer, Files, Job, Rule, SideJob, ask};
+use self::stored_rows::{stored, with_judge};
+use super::IDLE;
+use super::context::ControllerContext;
+use crate::grpc_status::{self, status};
+
+/// What the rows of one side may hold, in bytes.
+const ROWS_BYTES_MAX: u64 = 256 << 20;
+/// Gates that are judged at the same time: one that takes minutes must not hold up those of others. The statistics of each may
+/// take gigabytes.
+const TOGETHER_MAX: usize = 2;
+/// How often other gates are looked for while one is judged.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// What of the statistics' sentence goes into the state; the record has all of it.
+const SUMMARY_BYTES_MAX: usize = 4 << 10;
+/// The output under which results are published.
+const RESULTS: &str = "results";
+
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+    let ctx = &ctx;
+    let mut changes = ctx.replicated.watch();
+    let mut view = ctx.replicated.local_view();
+    let (mut under_way, mut steps) = (BTreeSet::new(), FuturesUnordered::new());
+    let mut waiting = open_gates(&view.state, &under_way).into_iter();
+    let mut next = Pass::OnChange;
+    loop {
+        while steps.len() < TOGETHER_MAX
+            && let Some(key) = waiting.next()
+        {
+            under_way.insert(key.clone());
+            let view = Arc::clone(&view);
+            steps.push(async move { (advance(ctx, &view, &key).await, key) });
+        }
+        tokio::select! {
+            // Cancel-safe: what is under way stays in the set, and the other observes a clock and a value.
+            Some((found, key)) = steps.next() => {
+                under_way.remove(&key);
+                let found = found.unwrap_or_else(|error| {
+                    tracing::warn!(gate = %key, %error, "a gate's step failed and is tried again");
+                    Pass::After(IDLE)
+                });
+                next = if found == Pass::OnChange { next } else { found };
+            }
+            // Others may have come, or have what they waited for.
+            () = next_look(&mut changes), if !steps.is_empty() => {
+                view = ctx.replicated.local_view();
+                waiting = open_gates(&view.state, &under_way).into_iter();
+            }
+            else => return Ok(next),
+        }
+    }
+}
+
+/// The gates that are to be judged, without those that are `under_way`.
+fn open_gates(state: &State, under_way: &BTreeSet<TaskKey>) -> Vec<TaskKey> {
+    let tasks = state.active.iter().filter_map(|key| state.tasks.get(key));
+    let open = tasks.filter(|task| state.is_undecided(task) && gate_of(state, task).is_some());
+    open.map(|task| task.key.clone()).filter(|key| !under_way.contains(key)).collect()
+}
+
+/// Waits for a while, and until something has changed.
+async fn next_look(changes: &mut watch::Receiver<u64>) {
+    tokio::time::sleep(POLL_INTERVAL).await;
+    // Some are to be looked at again though nothing changes.
+    let _ = tokio::time::timeout(IDLE, changes.changed()).await;
+}
+
+/// Takes a gate a step further, if it need not wait; when it is to be looked at again though nothing changes.
+async fn advance(ctx: &ControllerContext, view: &Arc<View>, key: &TaskKey) -> Result<Pass, Status> {
+    let task = view.state.tasks.get(key);
+    let found = task.and_then(|task| Some((task, gate_of(&view.state, task)?)));
+    let Some((task, (run, gate))) = found else { return Ok(Pass::OnChange) };
+    let known = match with_judge(ctx, view, &run.project, gate).await {
+        Ok(known) => known,
+        Err(status) => {
+            tracing::debug!(gate = %key, %status, "a gate waits for its champion's rows");
+            return Ok(Pass::After(IDLE));
+        }
+    };
+    let promotes = gate.promote.is_some();
+    let may = if promotes { permissions::still_deploys(&view.state, run) } else { Ok(()) };
+    // Rows are read and decoded: not on a thread that serves others.
+    let prepared = if let Err(reason) = may {
+        Err(reason)
+    } else {
+        let (ctx, run, gate, task) = (ctx.clone(), run.clone(), gate.clone(), Task::clone(task));
+        tokio::task::spawn_blocking(move || prepare(&ctx, &known.state, &run, &gate, &task))
+            .await
+            .map_err(|_| Status::internal("preparing a gate was cut off"))?
+    };
+    let command = match prepared {
+        Ok(Step::Wait) => return Ok(Pass::OnChange),
+        Ok(Step::Reference(command)) => *command,
+        Ok(Step::Judge(job)) => match ask(&ctx.group.program, job).await {
+            // The alias moved while it was judged: against the new one, in the next pass.
+            Ok(_)
+                if against_root(&ctx.replicated.local_view().state, run, gate)
+                    != against_root(&view.state, run, gate) =>
+            {
+                return Ok(Pass::OnChange);
+            }
+            Ok(answer) => decide(ctx, &view.state, run, gate, key, answer).await?,
+            Err(reason) => fail(key, Cause::Error, reason),
+        },
+        Err(reason) => fail(key, Cause::Failure, reason),
+    };
+    match ctx.replicated.propose(command).await {
+        Err(Denied::Refused(refusal)) => tracing::debug!(%refusal, "a gate's step was refused"),
+        proposed => drop(proposed.map_err(status)?),
+    }
+    Ok(Pass::OnChange)
+}
+
+fn fail(task: &TaskKey, cause: Cause, reason: String) -> Command {
+    Command::FailTask(FailTask { task: task.clone(), cause, reason })
+}
+
+fn gate_of<'a>(state: &'a State, task: &Task) -> Option<(&'a Run, &'a Gate)> {
+    let run = state.run(&task.key.project, task.key.run()?)?;
+    match &run.pipeline.stage(task.stage.as_ref()?.as_str())?.kind {
+        StageKind::Gate(gate) => Some((run, gate)),
+        _ => None,
+    }
+}
+
+/// The model that the gate compares with, as things stand.
+fn against_root(state: &State, run: &Run, gate: &Gate) -> Option<Digest> {
+    model_root(state, &run.project, &gate.against.as_ref()?.model).ok()
+}
+
+enum Step {
+    Wait,
+    /// The champion must be judged by this run's evaluation first.
+    Reference(Box<Command>),
+    Judge(Box<Job>),
+}
+
+fn prepare(
+    ctx: &ControllerContext,
+    state: &State,
+    run: &Run,
+    gate: &Gate,
+    task: &Task,
+) -> Result<Step, String> {
+    let evaluation = run
+        .pipeline
+        .stage(gate.results.as_str())
+        .ok_or_else(|| format!("there is no stage {}", gate.results))?;
+    let candidates: Vec<&Task> =
+        state.stage_tasks(&run.project, &run.name, &gate.results).map(|task| &**task).collect();
+    let options = evaluation.results.clone().unwrap_or_default();
+    let swapped = evaluation.evaluates.iter().next();
+    let first = candidates.first().ok_or_else(|| format!("stage {} has no tasks", gate.results))?;
+    // It may have to wait for its champion, and is looked at at each change: so the rows come last.
+    candidates.iter().try_for_each(|task| results(task).map(drop))?;
+    let champion = match &gate.against {
+        None => SideOrNot::Nothing,
+        Some(against) => match model_root(state, &run.project, &against.model) {
+            Err((_, reason)) if against.if_none == IfNone::Block => return Err(reason),
+            Err(_) => SideOrNot::Nothing,
+            Ok(root) => {
+                let side = |evaluation_key, files| {
+                    SideOrNot::Side(SideJob {
+                        label: label_of(state, run, against),
+                        model: root.to_string(),
+                        evaluation_key,
+                        files,
+                    })
+                };
+                let stored = against
+                    .stored_allow
+                    .then(|| stored(ctx, state, &run.project, &against.model))
+                    .flatten();
+                match (stored, swapped) {
+                    (Some((key, files)), _) => side(key, files),
+                    (None, None) => {
+                        return Err(format!(
+                            "stage {} names no model that could be swapped: write `evaluates:` so that {} can be judged by it",
+                            gate.results, against.model
+                        ));
+                    }
+                    (None, Some(input)) => {
+                        match reference(ctx, state, run, evaluation, input.as_str(), root)? {
+                            Reference::Wait => return Ok(Step::Wait),
+                            Reference::Add(command) => {
+                                return Ok(Step::Reference(Box::new(command)));
+                            }
+                            Reference::Broken(reason) => SideOrNot::Broken(reason),
+                            Reference::Rows(key, files) => side(key, files),
+                        }
+                    }
+                }
+            }
+        },
+    };
+    let candidate = SideJob {
+        label: format!("{}", run.name),
+        model: swapped.and_then(|input| input_root(first, input.as_str())).unwrap_or_default(),
+        evaluation_key: evaluation_key(
+            ctx,
+            state,
+            run,
+            evaluation,
+            first,
+            swapped.map(runyard_types::Name::as_str),
+        )?,
+        files: rows(ctx, &candidates)?,
+    };
+    Ok(Step::Judge(Box::new(Job {
+        rule: Rule::of(gate),
+        id: options.id.clone(),
+        error_rows: match options.error_rows {
+            ErrorRows::Zero => "zero",
+            ErrorRows::Drop => "drop",
+            ErrorRows::Fail => "fail",
+        }
+        .to_owned(),
+        missing_at_most: match options.missing {
+            Missing::CannotTest => None,
+            Missing::Drop { at_most } => Some(at_most),
+        },
+        candidate,
+        champion: match champion {
+            SideOrNot::Side(side) => Some(Ok(side)),
+            SideOrNot::Broken(reason) => Some(Err(reason)),
+            SideOrNot::Nothing => None,
+        },
+        // The same gate of the same run draws the same resamples.
+        seed: u64::from_le_bytes(first_eight(&Digest::of(task.key.to_string().as_bytes()))),
+        set_uses: uses(state, run, task),
+    })))
+}
+
+enum SideOrNot {
+    Nothing,
+    Side(SideJob),
+    Broken(String),
+}
+
+fn first_eight(digest: &Digest) -> [u8; 8] {
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&digest.as_bytes()[..8]);
+    bytes
+}
+
+fn label_of(state: &State, run: &Run, against: &runyard_pipeline::Against) -> String {
+    match &against.model.at {
+        ModelAt::Version(number) => format!("{}@{number}", against.model.name),
+        ModelAt::Alias(alias) => state
+            .model(&run.project, &against.model.name)
+            .and_then(|model| model.aliases.get(alias))
+            .map_or_else(
+                || against.model.to_string(),
+                |found| format!("{}@{}", against.model.name, found.version),
+            ),
+    }
+}
+
+/// How often this gate of this pipeline has judged before.
+fn uses(state: &State, run: &Run, task: &Task) -> u32 {
+    let count = state
+        .tasks
+        .values()
+        // One that is judged again counts once.
+        .filter(|other| other.gate.is_some() && other.stage == task.stage && other.key != task.key)
+        .filter(|other| {
+            let pipeline = other.key.run().map(|name| &name.pipeline);
+            other.key.project == run.project && pipeline == Some(&run.name.pipeline)
+        })
+        .count();
+    let archive = state.archives.get(&run.project);
+    let before = archive.zip(task.stage.as_ref());
+    let before = before.map_or(0, |(past, stage)| past.judged(&run.name.pipeline, stage));
+    u32::try_from(count).unwrap_or(u32::MAX).saturating_add(before)
+}
+
+fn input_root(task: &Task, input: &str) -> Option<String> {
+    task.inputs.iter().find(|own| own.name == input).and_then(|own| match &own.source {
+        ResolvedSource::Tree(root) => Some(root.to_string()),
+        ResolvedSource::Mount { .. } | ResolvedSource::Image(_) => None,
+    })
+}
+
+/// What defines the test: the content key of the evaluation without the model that is swapped.
+fn evaluation_key(
+    ctx: &ControllerContext,
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+    swapped: Option<&str>,
+) -> Result<String, String> {
+    let code = match run.code_root {
+        Some(root) => content_key::code_files(&ctx.store, &run.project, root, stage)
+            .map_err(|error| format!("the code snapshot cannot be read: {error}"))?,
+        None => BTreeMap::new(),
+    };
+    let env = TaskEnv { state, run, stage, task }.variables()?;
+    let mut inputs: Vec<_> =
+        task.inputs.iter().filter(|input| Some(input.name.as_str()) != swapped).cloned().collect();
+    for input in &mut inputs {
+        // Of one side it may not be known. That the examples are the same is seen by the rows.
+        if let ResolvedSource::Mount { found, .. } = &mut input.source {
+            *found = None;
+        }
+    }
+    Ok(content_key::components(run, stage, task, &inputs, &env, &code).key().to_string())
+}
+
+enum Reference {
+    Wait,
+    Add(Command),
+    Broken(String),
+    Rows(String, Files),
+}
+
+/// The champion's rows by this run's evaluation: restored where equal work was done, else run.
+fn reference(
+    ctx: &ControllerContext,
+    state: &State,
+    run: &Run,
+    evaluation: &Stage,
+    input: &str,
+    root: Digest,
+) -> Result<Reference, String> {
+    if evaluation.matrix.is_some() {
+        return Ok(Reference::Broken(format!(
+            "stage {} has a matrix, and a champion can only be judged by a stage without one; compare inside one task",
+            evaluation.name
+        )));
+    }
+    let Some(task) = reference_task(state, run, evaluation, input, root) else {
+        let number = added(run).count() + 1;
+        let suffix = if number == 1 { "champion".to_owned() } else { format!("champion-{number}") };
+        let name = StageName::new(&format!("{}.{suffix}", evaluation.name))
+            .map_err(|error| error.to_string())?;
+        return Ok(Reference::Add(Command::AddReferenceTask(AddReferenceTask {
+            project: run.project.clone(),
+            run: run.name.clone(),
+            stage: evaluation.name.clone(),
+            name,
+            input: input.to_owned(),
+            root,
+        })));
+    };
+    match task.state {
+        TaskState::Waiting | TaskState::Queued | TaskState::Active => Ok(Reference::Wait),
+        TaskState::Succeeded => {
+            let key = evaluation_key(ctx, state, run, evaluation, task, Some(input))?;
+            Ok(Reference::Rows(key, rows(ctx, &[task])?))
+        }
+        TaskState::Failed | TaskState::Error | TaskState::Cancelled | TaskState::Skipped => {
+            Ok(Reference::Broken(format!(
+                "the champion could not be evaluated ({}): {}; see `runyard logs {}`",
+                task.state.as_str(),
+                task.reason,
+                task.key
+            )))
+        }
+    }
+}
+
+/// The stages of a run that its gates asked for.
+fn added(run: &Run) -> impl Iterator<Item = &StageName> {
+    run.stages.keys().filter(|stage| run.pipeline.stage(stage.as_str()).is_none())
+}
+
+/// The task that judges a model, by what it judges, not by its name: the alias may have moved since another was
+/// asked for.
+fn reference_task<'a>(
+    state: &'a State,
+    run: &Run,
+    evaluation: &Stage,
+    input: &str,
+    root: Digest,
+) -> Option<&'a Task> {
+    let tasks = added(run).flat_map(|stage| state.stage_tasks(&run.project, &run.name, stage));
+    tasks.map(|task| &**task).find(|task| {
+        let variant = task.variant.as_deref();
+        task.stage.as_ref() == Some(&evaluation.name)
+            && variant.is_some_and(|(swapped, model)| swapped == input && *model == root)
+    })
+}
+
+fn results(task: &Task) -> Result<&OutputRoot, String> {
+    task.result.outputs.get(RESULTS).ok_or_else(|| {
+        format!("{} has left no results; write rows to $RUNYARD_RESULTS/ or name the files in `results:`", task.key)
+    })
+}
+
+/// The results files of some tasks.
+pub(super) fn rows(ctx: &ControllerContext, tasks: &[&Task]) -> Result<Files, String> {
+    let mut files = Vec::new();
+    let mut left = ROWS_BYTES_MAX;
+    for task in tasks {
+        let output = results(task)?;
+        let source = ctx.store.source(&task.key.project);
+        let tree =
+            ctx.store.tree(&task.key.project, output.root).map_err(|error| error.to_string())?;
+        for file in &tree.files {
+            let bytes = runyard_blobs::tree::read_file(&source, file, left)
+                .map_err(|error| format!("results of {}: {}: {error}", task.key, file.path))?;
+            left -= bytes.len() as u64;
+            files.push((file.path.to_string(), bytes));
+        }
+    }
+    Ok(files)
+}
+
+async fn decide(
+    ctx: &ControllerContext,
+    state: &State,
+    run: &Run,
+    gate: &Gate,
+    key: &TaskKey,
+    answer: Answer,
+) -> Result<Command, Status> {
+    let store = ctx.store.clone();
+    let project = key.project.clone();
+    let record = tokio::task::spawn_blocking(move || store.put_blob(&project, answer.record))
+        .await
+        .map_err(|_| Status::internal("storing the decision record was cut off"))?
+        .map_err(grpc_status::shared_store)?;
+    let verdict = match answer.verdict.as_str() {
+        "pass" => GateVerdict::Pass,
+        "fail" => GateVerdict::Fail,
+        "inconclusive" => GateVerdict::Inconclusive,
+        _ => GateVerdict::CannotTest,
+    };
+    let promote = match promotion(state, run, gate) {
+        Ok(promote) => promote,
+        Err(reason) => return Ok(fail(key, Cause::Failure, reason)),
+    };
+    Ok(Command::DecideGate(Box::new(DecideGate {
+        task: key.clone(),
+        verdict,
+        record,
+        summary: shortened(&answer.summary, SUMMARY_BYTES_MAX),
+        inconclusive: gate.inconclusive,
+        promote,
+        champion: state.champion_of(key),
+    })))
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::{GateDecision, GateOutcome};
+    use runyard_test_state::{Env, task};
+    use runyard_types::ProjectName;
+
+    use super::*;
+    use crate::testing::Stage;
+
+    const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
+
+    #[tokio::test]
+    async fn a_gate_reads_no_rows_while_it_waits_for_those_of_its_champion() {
+        let stage = Stage::new().await;
+        let mut env = Env::new();
+        env.node("n1", &[]);
+        env.model();
+        env.submit(GATED);
+        env.work("digits-1/train", "n1", "model");
+        // The store has none of it: whoever reads it fails.
+        env.work("digits-1/eval", "n1", RESULTS);
+        let step = |env: &Env| {
+            let gate = &env.state.tasks[&task("digits-1/gate")];
+            let (run, rule) = gate_of(&env.state, gate).expect("a gate");
+            prepare(&stage.ctx.controller_context(), &env.state, run, rule, gate)
+        };
+        let Ok(Step::Reference(command)) = step(&env) else { panic!("the champion has no rows") };
+        env.ok(*command);
+        assert!(matches!(step(&env), Ok(Step::Wait)), "its evaluation has not begun");
+        env.work("digits-1/eval.champion", "n1", RESULTS);
+        assert!(step(&env).is_err(), "now they are read");
+    }
+
+    #[test]
+    fn a22_how_often_an_evaluation_set_was_used_counts_no_other_project() {
+        let mut env = Env::new();
+        let other: ProjectName = "vision".parse().expect("a name");
+        env.submit(GATED);
+        env.submit(GATED);
+        env.submit_to(&other, GATED);
+        let judged = GateOutcome {
+            verdict: GateVerdict::Pass,
+            decision: GateDecision::Passed,
+            record: Digest::of(b"record"),
+            summary: String::new(),
+            approver: None,
+            reason: String::new(),
+            champion: None,
+        };
+        for key in [task("digits-1/gate"), TaskKey { project: other, ..task("digits-1/gate") }] {
+            let gate = env.state.tasks.get_mut(&key).map(Arc::make_mut).expect("a gate");
+            gate.gate = Some(Box::new(judged.clone()));
+        }
+        let gate = &env.state.tasks[&task("digits-2/gate")];
+        let (run, _) = gate_of(&env.state, gate).expect("a gate");
+        assert_eq!(uses(&env.state, run, gate), 1);
+    }
+
+    #[test]
+    fn a_champion_is_found_by_what_it_is() {
+        let mut env = Env::new();
+        env.submit(
+            "version: 1\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n",
+        );
+        let roots = [b"first", b"other"].map(|bytes| Digest::of(bytes));
+        let reference = |name: &str, root| {
+            Command::AddReferenceTask(AddReferenceTask {
+                project: runyard_types::ProjectName::default_project(),
+                run: "digits-1".parse().expect("a run"),
+                stage: "eval".parse().expect("a stage"),
+                name: name.parse().expect("a stage"),
+                input: "model".into(),
+                root,
+            })
+        };
+        let found = |env: &Env, input: &str, root| {
+            let run = "digits-1".parse().expect("a run");
+            let project = runyard_types::ProjectName::default_project();
+            let run = env.state.run(&project, &run).expect("it is there");
+            let evaluation = run.pipeline.stage("eval").expect("it is there");
+            reference_task(&env.state, run, evaluation, input, root)
+                .map(|task| task.key.to_string())
+        };
+        assert_eq!(found(&env, "model", roots[0]), None);
+        env.ok(reference("eval.champion", roots[0]));
+        assert_eq!(found(&env, "model", roots[0]).as_deref(), Some("digits-1/eval.champion"));
+        // The alias has moved: the rows of the one before are not its.
+        assert_eq!(found(&env, "model", roots[1]), None);
+        assert_eq!(found(&env, "tokenizer", roots[0]), None);
+        env.ok(reference("eval.champion-2", roots[1]));
+        assert_eq!(found(&env, "model", roots[1]).as_deref(), Some("digits-1/eval.champion-2"));
+        assert_eq!(found(&env, "model", roots[0]).as_deref(), Some("digits-1/eval.champion"));
+    }
+}

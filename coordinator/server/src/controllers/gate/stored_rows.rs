@@ -1,0 +1,171 @@
+//! The rows by which a champion was let pass, for gates that accept them though the test may be another by now.
+
+use std::sync::Arc;
+
+use runyard_evaluation::gate::DecisionRecord;
+use runyard_history::lookup::load_archived;
+use runyard_leader::resolve::model_version;
+use runyard_pipeline::{Gate, ModelRef, StageKind};
+use runyard_replication::View;
+use runyard_state::State;
+use runyard_state::entity::Task;
+use runyard_types::{ProjectName, RunName};
+use tonic::{Code, Status};
+
+use super::child_process::Files;
+use super::rows;
+use crate::controllers::context::ControllerContext;
+
+/// The view with the run whose gate judged the champion, where a gate takes its rows and it has left the state.
+///
+/// # Errors
+/// While it is not known where the archive has that run.
+pub(super) async fn with_judge(
+    ctx: &ControllerContext,
+    view: &Arc<View>,
+    project: &ProjectName,
+    gate: &Gate,
+) -> Result<Arc<View>, Status> {
+    let Some(run) = archived_judge(&view.state, project, gate) else {
+        return Ok(Arc::clone(view));
+    };
+    match load_archived(&ctx.history_context(), project.as_str(), &run.to_string()).await {
+        Ok(replicated) => Ok(replicated.local_view()),
+        // It won't come back: the champion is judged anew.
+        Err(status) if status.code() == Code::DataLoss => Ok(Arc::clone(view)),
+        Err(status) => Err(status),
+    }
+}
+
+fn archived_judge<'a>(state: &'a State, project: &ProjectName, gate: &Gate) -> Option<&'a RunName> {
+    let against = gate.against.as_ref().filter(|against| against.stored_allow)?;
+    let run = model_version(state, project, &against.model).ok()?.gate.as_ref()?.run()?;
+    state.is_archived(project, run).then_some(run)
+}
+
+/// The evaluation key and rows that the model's own gate judged; `None` where they are not there any more, or no gate
+/// has judged it.
+pub(super) fn stored(
+    ctx: &ControllerContext,
+    state: &State,
+    project: &ProjectName,
+    model: &ModelRef,
+) -> Option<(String, Files)> {
+    let version = model_version(state, project, model).ok()?;
+    let bytes = ctx.store.get_blob(project, version.gate_record.as_ref()?).ok()?;
+    let record = DecisionRecord::from_bytes(&bytes).ok()?;
+    let gate = version.gate.as_ref()?;
+    let StageKind::Gate(rule) = state.kind_of(gate)? else { return None };
+    let tasks: Vec<&Task> =
+        state.stage_tasks(project, gate.run()?, &rule.results).map(|task| &**task).collect();
+    let rows = rows(ctx, &tasks).ok().filter(|rows| !rows.is_empty())?;
+    Some((record.candidate.evaluation_key, rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use runyard_history::read_model_updater;
+    use runyard_replication::Part;
+    use runyard_state::entity::{Archive, Past, Run};
+    use runyard_state::{CancelRun, Command};
+    use runyard_support::wall_ms;
+    use runyard_test_state::{Env, submission, task};
+    use runyard_types::Uid;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::testing::Stage;
+
+    const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n  gate: { gate: { results: eval, against: AGAINST, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
+
+    const STORED: &str = "{ model: digits@1, stored: allow }";
+
+    /// With a model whose version was judged by this gate.
+    fn judged_by(gate: &str, state: &mut State) {
+        let mut env = Env::new();
+        env.model();
+        let (key, model) = env.state.models.first().expect("a model");
+        let mut model = (**model).clone();
+        model.versions[0].gate = Some(task(gate));
+        state.models.insert_mut(key.clone(), Arc::new(model));
+    }
+
+    fn gate(run: &Run) -> &Gate {
+        match &run.pipeline.stage("gate").expect("a stage").kind {
+            StageKind::Gate(gate) => gate,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_run_that_judged_a_champion_is_wanted_where_its_rows_are_and_it_is_archived() {
+        for (against, is_wanted) in [(STORED, true), ("{ model: digits@1 }", false)] {
+            let mut env = Env::new();
+            env.submit(&GATED.replace("AGAINST", against));
+            judged_by("digits-7/gate", &mut env.state);
+            let project = ProjectName::default_project();
+            let run = env.state.runs.first().expect("a run").1.clone();
+            assert_eq!(archived_judge(&env.state, &project, gate(&run)), None, "it is here");
+            let past = Past { runs: vec![(7, 7)], judged: BTreeMap::new() };
+            let pipelines = BTreeMap::from([("digits".parse().expect("a name"), past)]);
+            let archive = Archive { pipelines, ..Archive::default() };
+            env.state.archives.insert_mut(project.clone(), Arc::new(archive));
+            let found = archived_judge(&env.state, &project, gate(&run)).map(ToString::to_string);
+            assert_eq!(found, is_wanted.then(|| "digits-7".to_owned()));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_champions_run_comes_back_from_the_archive_and_is_waited_for() {
+        let stage = Stage::new().await;
+        let ctx = &stage.ctx;
+        let project = ProjectName::default_project();
+        let name: RunName = "digits-1".parse().expect("a run");
+        let key = Uid(ulid::Ulid::from_parts(wall_ms(), 1));
+        stage.propose(submission(&GATED.replace("AGAINST", STORED), key)).await;
+        let cancel = CancelRun {
+            project: project.clone(),
+            run: name.clone(),
+            reason: String::new(),
+            principal: "ann".into(),
+        };
+        stage.propose(Command::CancelRun(cancel)).await;
+        let view = ctx.replicated.linearizable_view().await.expect("it leads");
+        let run = Arc::clone(view.state.run(&project, &name).expect("a run"));
+        let tasks = view.state.tasks_of(&run).map(|task| Part::Task(Arc::clone(task)));
+        let parts = std::iter::once(Part::Run(Arc::clone(&run))).chain(tasks);
+        stage.archive(std::slice::from_ref(&name), parts.collect(), 7).await;
+        let view = ctx.replicated.linearizable_view().await.expect("it leads");
+        let mut state = State::clone(&view.state);
+        judged_by("digits-1/gate", &mut state);
+        let view = Arc::new(View { index: view.index, state: Arc::new(state) });
+        assert!(view.state.run(&project, &name).is_none());
+
+        let waits = with_judge(&ctx.controller_context(), &view, &project, gate(&run)).await;
+        assert_eq!(waits.expect_err("nobody has read the archive").code(), Code::Unavailable);
+        let stop = CancellationToken::new();
+        let found = async {
+            let end = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
+            loop {
+                match with_judge(&ctx.controller_context(), &view, &project, gate(&run)).await {
+                    Ok(found) => break found,
+                    Err(status) => assert!(tokio::time::Instant::now() < end, "{status}"),
+                }
+            }
+        };
+        let found = async {
+            let found = found.await;
+            stop.cancel();
+            found
+        };
+        let follow = read_model_updater::follow(
+            ctx.history_context(),
+            ctx.group.id_and_generation(),
+            stop.clone(),
+        );
+        let (found, ()) = tokio::join!(found, follow);
+        assert!(found.state.run(&project, &name).is_some());
+    }
+}

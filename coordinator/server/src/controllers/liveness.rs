@@ -1,0 +1,46 @@
+//! The liveness controller: proposes the consequences of missed heartbeats, drains and maintenance windows.
+
+use std::time::Duration;
+
+use runyard_leader::liveness::{RESET_MS, forget, monitor, unapplied_reports};
+use runyard_leader::requeue::Pass;
+use runyard_state::State;
+use runyard_state::entity::Liveness;
+use tonic::Status;
+
+use super::context::ControllerContext;
+use super::upgrade;
+use crate::agents::{ingest, lost_logs};
+use crate::grpc_status::status;
+
+/// Between two looks at all nodes, unless one of them may be unheard for too long before.
+const POLL_INTERVAL_MS: u64 = 1_000;
+
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+    let view = ctx.replicated.local_view();
+    let now = ctx.replicated.elapsed(&view.state);
+    let commands = monitor(&ctx.live, &view.state, now);
+    if !commands.is_empty() {
+        ctx.replicated.propose_all(commands).await.map_err(status)?;
+    }
+    upgrade::send_requests(&ctx, &ctx.replicated.local_view().state);
+    for (node, worker) in unapplied_reports(&ctx.live, &view.state) {
+        let report = ctx.live.worker(&worker).into_iter().collect();
+        ingest::ingest_workers(&ctx.report_context(), node, report).await?;
+    }
+    lost_logs::close_removed(&ctx.report_context(), &view.state).await;
+    forget(&ctx.live, &view.state);
+    let idle = view.state.nodes.is_empty() && view.state.unsettled.is_empty();
+    Ok(if idle { Pass::OnChange } else { Pass::After(next_look(&ctx, &view.state)) })
+}
+
+/// In how long the next node may be unheard for too long.
+fn next_look(ctx: &ControllerContext, state: &State) -> Duration {
+    let ready = state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
+    let due = ready.filter_map(|node| {
+        let heard = ctx.live.silence(&node.name)?;
+        let reset = heard.reset_ms.map_or(POLL_INTERVAL_MS, |ms| RESET_MS.saturating_sub(ms));
+        Some(reset.min(ctx.live.timeouts().unreachable_ms().saturating_sub(heard.silent_ms)))
+    });
+    Duration::from_millis(due.min().unwrap_or(POLL_INTERVAL_MS).min(POLL_INTERVAL_MS))
+}

@@ -1,0 +1,135 @@
+//! The leader's controllers. Each compares the desired with the actual state and proposes commands.
+//!
+//! A controller keeps nothing that a new leader could not rebuild. A proposal that arrives too late is refused and harmless.
+//! The decisions that need no I/O are in [`runyard_leader`].
+
+pub(crate) mod agent_certificates;
+mod archive;
+mod backup;
+pub(crate) mod context;
+mod deploy;
+pub(crate) mod gate;
+mod liveness;
+mod placement;
+mod quotas;
+pub(crate) mod reencrypt;
+pub(crate) mod resolve;
+#[cfg(test)]
+mod tests;
+mod upgrade;
+
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use runyard_leader::requeue::Pass;
+use runyard_transport::task;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::context::ControllerContext;
+use crate::agents::{connectivity, input_lookup};
+
+/// How long a reconciler sleeps without a notice; it bounds how late a wait by the clock is noticed.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// Starts all reconcilers.
+pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &CancellationToken) {
+    let ms = Duration::from_millis;
+    let loops: [(&'static str, Duration, Step); 9] = [
+        ("resolve", ms(2), |ctx| Box::pin(resolve::pass(ctx))),
+        ("place", ms(3), |ctx| Box::pin(placement::pass(ctx))),
+        ("gate", ms(20), |ctx| Box::pin(gate::pass(ctx))),
+        ("deploy", ms(20), |ctx| Box::pin(deploy::pass(ctx))),
+        ("liveness", ms(250), |ctx| Box::pin(liveness::pass(ctx))),
+        ("archive", ms(1_000), |ctx| Box::pin(archive::pass(ctx))),
+        ("authority", ms(1_000), |ctx| Box::pin(agent_certificates::pass(ctx))),
+        ("quotas", ms(1_000), |ctx| Box::pin(quotas::pass(ctx))),
+        ("sealing", ms(1_000), |ctx| Box::pin(reencrypt::pass(ctx))),
+    ];
+    for (name, every, step) in loops {
+        let run = tracker.track_future(run(name, every, step, ctx.clone(), stop.clone()));
+        drop(task::spawn(name, run));
+    }
+    let surveys = input_lookup::run(ctx.input_lookup_context(), stop.clone());
+    drop(task::spawn("surveys", tracker.track_future(surveys)));
+    let neighbours = connectivity::run(ctx.connectivity_context(), stop.clone());
+    drop(task::spawn("neighbours", tracker.track_future(neighbours)));
+    let backups = backup::run(ctx.clone(), stop.clone());
+    drop(task::spawn("backups", tracker.track_future(backups)));
+}
+
+/// One pass: what it found to do is done or proposed when it returns.
+type Step = fn(
+    ControllerContext,
+) -> std::pin::Pin<Box<dyn Future<Output = Result<Pass, tonic::Status>> + Send>>;
+
+/// Runs the passes: at once after a rest, and between two of them no less than `every`, so that what changes in
+/// quick succession costs one pass.
+async fn run(
+    name: &'static str,
+    every: Duration,
+    step: Step,
+    ctx: ControllerContext,
+    stop: CancellationToken,
+) {
+    let mut changes = ctx.replicated.watch();
+    let mut reports = ctx.live.reports.subscribe();
+    loop {
+        changes.mark_unchanged();
+        reports.mark_unchanged();
+        let begun = tokio::time::Instant::now();
+        let pass = tokio::select! {
+            // Whoever leads next makes the same pass. One that is cut off leaves what a lost leader leaves: it awaits
+            // proposals, which stand or fall without it, threads that read and store blobs by digest and end by
+            // themselves, and a gate's child, which is killed.
+            () = stop.cancelled() => return,
+            pass = AssertUnwindSafe(step(ctx.clone())).catch_unwind() => pass,
+        };
+        // One that has panicked would do so again at the next change.
+        let rest = if pass.is_err() { IDLE } else { every };
+        let next = match pass {
+            Ok(Ok(next)) => next,
+            Ok(Err(error)) => {
+                tracing::warn!(reconciler = name, %error, "a pass failed and is tried again");
+                Pass::After(IDLE)
+            }
+            // Nobody else would do its work while this peer leads.
+            Err(panic) => {
+                let panic = task::panic_text(&*panic);
+                tracing::error!(reconciler = name, panic, "a pass panicked and is tried again");
+                Pass::After(IDLE)
+            }
+        };
+        if next != Pass::Idle {
+            tokio::select! {
+                // Both cancel-safe: a token and a clock.
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep_until(begun + rest) => {}
+            }
+        }
+        if wait(&mut changes, &mut reports, &stop, next).await.is_none() {
+            return;
+        }
+    }
+}
+
+async fn wait(
+    changes: &mut watch::Receiver<u64>,
+    reports: &mut watch::Receiver<u64>,
+    stop: &CancellationToken,
+    next: Pass,
+) -> Option<()> {
+    let sleep = match next {
+        Pass::After(wait) => wait,
+        Pass::OnChange | Pass::Idle => Duration::from_secs(3600),
+    };
+    tokio::select! {
+        // All cancel-safe: they observe a value, a token and a clock.
+        () = stop.cancelled() => None,
+        changed = changes.changed() => changed.ok(),
+        changed = reports.changed() => changed.ok(),
+        () = tokio::time::sleep(sleep) => Some(()),
+    }
+}

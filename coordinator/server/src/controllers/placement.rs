@@ -1,0 +1,24 @@
+//! The placement controller: proposes placements for queued tasks.
+
+use std::time::Instant;
+
+use runyard_leader::requeue::Pass;
+use runyard_leader::scheduling::placement::place;
+use tonic::Status;
+
+use super::context::ControllerContext;
+use crate::grpc_status::status;
+
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+    let view = ctx.replicated.local_view();
+    let begun = Instant::now();
+    let (entries, next) = place(&ctx.live, &view.state, ctx.replicated.elapsed(&view.state));
+    if next != Pass::Idle {
+        ctx.counters.timings.scheduled(begun.elapsed());
+    }
+    for commands in entries {
+        // One that came too late is refused by itself.
+        ctx.replicated.propose_all(commands).await.map_err(status)?;
+    }
+    Ok(next)
+}

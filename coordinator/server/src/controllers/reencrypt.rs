@@ -1,0 +1,44 @@
+//! The controller that re-encrypts secrets after a key rotation.
+
+use runyard_encryption::{open_secret, seal};
+use runyard_leader::requeue::Pass;
+use runyard_state::{Command, SealAnew};
+use tonic::Status;
+
+use super::context::ControllerContext;
+use crate::grpc_status::{internal, status};
+
+/// Secrets that are sealed anew at one time, of 64 KiB at most.
+pub(crate) const AT_ONCE: usize = 64;
+
+/// Seals some of the secrets anew that a key before has sealed. Whether there were any.
+pub(crate) async fn reencrypt_all(ctx: &ControllerContext) -> Result<bool, Status> {
+    let view = ctx.replicated.local_view();
+    let state = &view.state;
+    if state.sealed_before().next().is_none() {
+        return Ok(false);
+    }
+    let now = ctx.group.sealing_key_of(state).map_err(|error| internal(&error))?;
+    let commands = state.sealed_before().filter_map(|((project, name), secret)| {
+        // What a key has sealed that was lost stays as it is until somebody sets it.
+        let value = open_secret(&now, project, name, &secret.sealed)?;
+        let sealed = seal(&now, project, name, &value).ok()?;
+        let (project, name, key) = (project.clone(), name.clone(), state.sealing_key());
+        Some(Command::SealAnew(SealAnew { project, name, sealed, key }))
+    });
+    let commands: Vec<Command> = commands.take(AT_ONCE).collect();
+    if commands.is_empty() {
+        return Ok(false);
+    }
+    // One that was set or removed meanwhile is refused, and has no need of it.
+    ctx.replicated.propose_all(commands).await.map_err(status)?;
+    Ok(true)
+}
+
+/// Goes on where a leader before was lost over it.
+pub(crate) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+    if ctx.replicated.local_view().state.sealing.is_some() {
+        while reencrypt_all(&ctx).await? {}
+    }
+    Ok(Pass::OnChange)
+}

@@ -1,0 +1,317 @@
+//! Waiting tasks whose needs are at their end: conditions, inputs, and what equal work left.
+
+mod images;
+mod mounts;
+mod previous_inputs;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_leader::content_key::{self, Components};
+use runyard_leader::requeue::Pass;
+use runyard_leader::resolve::{Failed, Outlook, outlook, variables};
+use runyard_leader::stage_spec;
+use runyard_pipeline::Stage;
+use runyard_proto::v1::CodeFile;
+use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task, TaskState};
+use runyard_state::{Command, Resolution, ResolveTasks, State};
+use runyard_types::{Cause, TaskKey, encode};
+use tonic::Status;
+
+use self::mounts::{Held, Mounts};
+use self::previous_inputs::Latest;
+use super::context::ControllerContext;
+use crate::grpc_status::status;
+use crate::stage_cache;
+
+/// Tasks resolved by one entry.
+const BATCH: usize = 256;
+/// What one task's resolution, and a batch of them, may take: half of what an entry may.
+const ITEM_BYTES_MAX: usize = 512 << 10;
+
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+    let view = ctx.replicated.local_view();
+    ctx.surveys.keep_waiting(&view.state);
+    if view.state.resolvable.is_empty() {
+        return Ok(Pass::Idle);
+    }
+    let worker = ctx.clone();
+    let state = Arc::clone(&view.state);
+    // Those that wait for a survey are looked at again when it has come.
+    let items = tokio::task::spawn_blocking(move || resolve_all(&worker, &state))
+        .await
+        .map_err(|_| Status::internal("resolving was cut off"))?;
+    for items in batches(items).into_iter().filter(|items| !items.is_empty()) {
+        ctx.replicated
+            .propose(Command::ResolveTasks(ResolveTasks { items }))
+            .await
+            .map_err(status)?;
+    }
+    ctx.surveys.keep_waiting(&ctx.replicated.local_view().state);
+    Ok(Pass::OnChange)
+}
+
+/// Cuts the resolutions into entries that the log takes; one that is too large by itself fails its task.
+fn batches(items: Vec<(TaskKey, Resolution)>) -> Vec<Vec<(TaskKey, Resolution)>> {
+    let mut batches = vec![Vec::new()];
+    let mut bytes = 0;
+    for (key, resolution) in items {
+        let size = encode(&resolution).len();
+        let resolution = if size > ITEM_BYTES_MAX {
+            let reason = format!(
+                "its inputs and variables take {size} bytes, over the limit of {ITEM_BYTES_MAX}"
+            );
+            Resolution::Fail { cause: Cause::Failure, reason }
+        } else {
+            resolution
+        };
+        bytes += size.min(ITEM_BYTES_MAX);
+        match batches.last_mut() {
+            Some(batch) if batch.len() < BATCH && bytes <= ITEM_BYTES_MAX => {
+                batch.push((key, resolution))
+            }
+            _ => {
+                bytes = size.min(ITEM_BYTES_MAX);
+                batches.push(vec![(key, resolution)]);
+            }
+        }
+    }
+    batches
+}
+
+/// What becomes of the waiting tasks of a run that is only thought of: nothing is kept of it.
+pub(crate) fn dry_run(
+    ctx: &ControllerContext,
+    state: &State,
+    run: &Run,
+    files: &[CodeFile],
+) -> Vec<(TaskKey, Resolution)> {
+    let mut items = Vec::new();
+    let stages = state
+        .resolvable
+        .iter()
+        .filter(|(project, name, _)| *project == run.project && *name == run.name);
+    let mut latest = Latest::default();
+    for (project, name, stage_name) in stages {
+        let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
+        let mut code = Some(content_key::code_files_of(files, stage));
+        let waiting = state.stage_tasks(project, name, stage_name);
+        for task in waiting.filter(|task| task.state == TaskState::Waiting) {
+            let known = Known { code: &mut code, latest: &mut latest, mounts: Mounts::AsBefore };
+            let decided = decide(ctx, state, run, stage, task, known);
+            let resolution = match decided {
+                Ok(Decision::Is(resolution) | Decision::Runs(resolution, _)) => resolution,
+                // It asks for no survey.
+                Ok(Decision::Later) => continue,
+                Err((cause, reason)) => Resolution::Fail { cause, reason },
+            };
+            items.push((task.key.clone(), resolution));
+        }
+    }
+    items
+}
+
+fn resolve_all(ctx: &ControllerContext, state: &State) -> Vec<(TaskKey, Resolution)> {
+    let mut latest = Latest::default();
+    let items = resolutions(ctx, state, &mut latest);
+    latest.store(ctx);
+    items
+}
+
+fn resolutions(
+    ctx: &ControllerContext,
+    state: &State,
+    latest: &mut Latest,
+) -> Vec<(TaskKey, Resolution)> {
+    let mut items = Vec::new();
+    for (project, name, stage_name) in state.resolvable.iter() {
+        let Some(run) = state.run(project, name) else { continue };
+        let mut code = None;
+        for task in state
+            .stage_tasks(project, name, stage_name)
+            .filter(|task| task.state == TaskState::Waiting)
+        {
+            let Some(stage) =
+                task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()))
+            else {
+                continue;
+            };
+            let known = Known { code: &mut code, latest, mounts: Mounts::Surveyed };
+            let resolution = match decide(ctx, state, run, stage, task, known) {
+                Ok(Decision::Is(resolution)) => resolution,
+                Ok(Decision::Runs(resolution, components)) => {
+                    latest.set(ctx, &task.key, &components);
+                    resolution
+                }
+                // All of a stage read the same mounts and have the same image.
+                Ok(Decision::Later) => break,
+                Err((cause, reason)) => Resolution::Fail { cause, reason },
+            };
+            items.push((task.key.clone(), resolution));
+            if items.len() >= 16 * BATCH {
+                return items;
+            }
+        }
+    }
+    items
+}
+
+type Code = Option<BTreeMap<String, String>>;
+
+/// What is known beyond the state.
+struct Known<'a> {
+    code: &'a mut Code,
+    latest: &'a mut Latest,
+    mounts: Mounts,
+}
+
+/// What becomes of a task.
+enum Decision {
+    Is(Resolution),
+    /// It runs, with these components.
+    Runs(Resolution, Components),
+    /// What its mounts hold, or which image it gets, is being looked into.
+    Later,
+}
+
+fn decide(
+    ctx: &ControllerContext,
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+    Known { code, latest, mounts }: Known<'_>,
+) -> Result<Decision, Failed> {
+    let done = |resolution| Ok(Decision::Is(resolution));
+    let mut inputs = match outlook(state, run, stage, task)? {
+        Outlook::Is(resolution) => return done(resolution),
+        Outlook::Runs(inputs) => inputs,
+    };
+    // One that is not taken from the cache now may leave its result for others.
+    let mut held = match stage.cache {
+        true => mounts.fill(ctx, latest, task, &mut inputs),
+        false => Held::Unknown(String::new()),
+    };
+    if let Some(image) = &stage.image {
+        let found = images::resolve(ctx, latest, mounts, (state, run, task), image);
+        let (input, known) = found.map_err(|why| (Cause::Error, why))?;
+        if known == Held::Underway {
+            return Ok(Decision::Later);
+        }
+        inputs.push(input);
+        held = held.and(known);
+    }
+    if held == Held::Underway {
+        return Ok(Decision::Later);
+    }
+    if stage_spec::runs_on_coordinator(stage) {
+        return done(Resolution::Begin { inputs });
+    }
+    let variables = variables(state, run, stage, task)?;
+    if code.is_none() {
+        *code = Some(match run.code_root {
+            Some(root) => {
+                content_key::code_files(&ctx.store, &run.project, root, stage).map_err(|error| {
+                    (Cause::Error, format!("the code snapshot cannot be read: {error}"))
+                })?
+            }
+            None => BTreeMap::new(),
+        });
+    }
+    let empty = BTreeMap::new();
+    let files = code.as_ref().unwrap_or(&empty);
+    let components = content_key::components(run, stage, task, &inputs, &variables, files);
+    let key = components.key();
+    let usable = stage.cache && !run.no_cache && !matches!(held, Held::Unknown(_));
+    let cached = usable.then(|| stage_cache::find(&ctx.store, &run.project, &key)).flatten();
+    let reason = match (cached, &held) {
+        (Some(cached), Held::Assumed(mounts)) => {
+            format!(
+                "restored if {mounts} still holds what it held for {}, else run",
+                cached.attempt
+            )
+        }
+        (Some(cached), _) => {
+            return done(Resolution::Restore {
+                content_key: key,
+                inputs,
+                result: cached.result,
+                reason: format!("nothing that it depends on has changed since {}", cached.attempt),
+            });
+        }
+        (None, _) => miss_reason((ctx, latest), run, stage, task, &components, &held),
+    };
+    let known =
+        |input: &ResolvedInput| !matches!(input.source, ResolvedSource::Mount { found: None, .. });
+    let content_key = inputs.iter().all(known).then_some(key);
+    let queued = Resolution::Queue { content_key, inputs, env: variables, reason };
+    Ok(Decision::Runs(queued, components))
+}
+
+fn miss_reason(
+    (ctx, latest): (&ControllerContext, &mut Latest),
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+    now: &Components,
+    held: &Held,
+) -> String {
+    if run.no_cache {
+        return "the run asked for no cache".to_owned();
+    }
+    if !stage.cache {
+        return "the stage has `cache: false`".to_owned();
+    }
+    if let Held::Unknown(why) = held {
+        return why.clone();
+    }
+    match latest.get(ctx, &task.key) {
+        None => "it has not run before".to_owned(),
+        Some(before) => {
+            let changed = now.changed_since(&before);
+            match changed.len() {
+                0 => "its earlier result is no longer kept, or did not succeed".to_owned(),
+                1..=3 => format!("changed: {}", changed.join(", ")),
+                n => format!("changed: {} and {} more", changed[..3].join(", "), n - 3),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::task;
+
+    use super::*;
+
+    #[test]
+    fn resolutions_are_cut_into_entries_that_the_log_takes() {
+        let queue = |bytes: usize| Resolution::Queue {
+            content_key: None,
+            inputs: Vec::new(),
+            env: BTreeMap::from([("BIG".to_owned(), "x".repeat(bytes))]),
+            reason: String::new(),
+        };
+        let items = |sizes: &[usize]| {
+            let item =
+                |(at, bytes): (usize, &usize)| (task(&format!("big-1/a[{at}]")), queue(*bytes));
+            sizes.iter().enumerate().map(item).collect::<Vec<_>>()
+        };
+        let cut = batches(items(&[10; 600]));
+        assert_eq!(cut.iter().map(Vec::len).collect::<Vec<_>>(), [256, 256, 88]);
+
+        let sizes = [300_000, 300_000, 100, 600_000, 500_000];
+        let cut = batches(items(&sizes));
+        let keys: Vec<_> = cut.iter().flatten().map(|(key, _)| key.clone()).collect();
+        assert_eq!(keys, items(&sizes).into_iter().map(|(key, _)| key).collect::<Vec<_>>());
+        for batch in &cut {
+            let bytes = encode(&ResolveTasks { items: batch.clone() }).len();
+            assert!(bytes < 1 << 20, "{bytes}");
+        }
+        let (_, fourth) = &cut.iter().flatten().collect::<Vec<_>>()[3];
+        let Resolution::Fail { cause: Cause::Failure, reason } = fourth else {
+            panic!("{fourth:?}")
+        };
+        assert!(reason.contains("over the limit of 524288"), "{reason}");
+    }
+}

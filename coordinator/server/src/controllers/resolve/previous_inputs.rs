@@ -1,0 +1,210 @@
+//! With what the tasks of a stage ran before, to say what has changed since.
+//!
+//! The tasks of a matrix differ in little: so some dozens of them share an object of the store, with what is common to them
+//! kept once.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use runyard_leader::content_key::Components;
+use runyard_types::{Digest, Parent, ProjectName, TaskKey, decode, encode};
+use serde::{Deserialize, Serialize};
+
+use crate::controllers::context::ControllerContext;
+
+/// Tasks that share an object.
+const TASKS: u32 = 64;
+
+/// What is known of earlier runs, loaded as it is asked for, and kept by [`Latest::store`].
+#[derive(Debug, Default)]
+pub(crate) struct Latest {
+    known: BTreeMap<(ProjectName, Digest), (Kept, bool)>,
+}
+
+/// What is kept of some tasks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Kept {
+    common: Components,
+    /// How each differs from that; `None`: it lacks the component.
+    tasks: BTreeMap<u32, BTreeMap<String, Option<String>>>,
+}
+
+impl Latest {
+    /// The components with which the task ran before.
+    pub(crate) fn get(&mut self, ctx: &ControllerContext, task: &TaskKey) -> Option<Components> {
+        self.load(ctx, task).0.get(place(task).1)
+    }
+
+    /// Notes the components with which the task is about to run.
+    pub(crate) fn set(&mut self, ctx: &ControllerContext, task: &TaskKey, components: &Components) {
+        let components = &*components.to_keep();
+        let (kept, changed) = self.load(ctx, task);
+        if !*changed {
+            kept.rebase(components);
+        }
+        *changed = true;
+        kept.set(place(task).1, components);
+    }
+
+    /// Puts what was noted into the store. What can't be kept costs a reason, nothing more.
+    pub(crate) fn store(self, ctx: &ControllerContext) {
+        for ((project, key), (kept, _)) in
+            self.known.into_iter().filter(|(_, (_, changed))| *changed)
+        {
+            if let Err(error) = ctx.store.ac_put(&project, &key, &pack(&kept)) {
+                tracing::debug!(%project, %error, "what tasks depend on could not be kept");
+            }
+        }
+    }
+
+    fn load(&mut self, ctx: &ControllerContext, task: &TaskKey) -> &mut (Kept, bool) {
+        let key = (task.project.clone(), place(task).0);
+        self.known.entry(key).or_insert_with_key(|(project, key)| {
+            let bytes = ctx.store.ac_get(project, key);
+            let kept = bytes.and_then(|bytes| unpack(&bytes));
+            (kept.unwrap_or_default(), false)
+        })
+    }
+}
+
+impl Kept {
+    fn get(&self, task: u32) -> Option<Components> {
+        let mut components = self.common.clone();
+        for (name, value) in self.tasks.get(&task)? {
+            match value {
+                Some(value) => drop(components.0.insert(name.clone(), value.clone())),
+                None => drop(components.0.remove(name)),
+            }
+        }
+        Some(components)
+    }
+
+    fn set(&mut self, task: u32, components: &Components) {
+        let names = self.common.0.keys().chain(components.0.keys());
+        let differs = names
+            .filter(|name| self.common.0.get(*name) != components.0.get(*name))
+            .map(|name| (name.clone(), components.0.get(name).cloned()));
+        self.tasks.insert(task, differs.collect());
+    }
+
+    /// From now on these are what is common: as a rule they differ least from those that follow.
+    fn rebase(&mut self, common: &Components) {
+        let before = self.clone();
+        self.common = common.clone();
+        for task in before.tasks.keys() {
+            if let Some(components) = before.get(*task) {
+                self.set(*task, &components);
+            }
+        }
+    }
+}
+
+/// The bytes of an object: long lists of files are too large for one, unless they are compressed.
+fn pack(kept: &Kept) -> Vec<u8> {
+    let plain = encode(kept);
+    zstd::encode_all(plain.as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL).unwrap_or(plain)
+}
+
+/// Reads what [`pack`] wrote, or an earlier version, which compressed nothing.
+fn unpack(bytes: &[u8]) -> Option<Kept> {
+    let plain = match bytes.starts_with(&zstd::zstd_safe::MAGICNUMBER.to_le_bytes()) {
+        true => Cow::Owned(zstd::decode_all(bytes).ok()?),
+        false => Cow::Borrowed(bytes),
+    };
+    decode("the latest components", &plain).ok()
+}
+
+/// Under which key a task's are kept, whatever its run, and its place there.
+fn place(task: &TaskKey) -> (Digest, u32) {
+    let index = task.index.unwrap_or(0);
+    let name = match &task.parent {
+        Parent::Stage { run, stage } => {
+            format!("latest components {} {stage} {}", run.pipeline, index / TASKS)
+        }
+        Parent::Revision { .. } => format!("latest components {task}"),
+    };
+    (Digest::of(name.as_bytes()), index % TASKS)
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_blobs::LocalStore;
+
+    use super::*;
+
+    /// Those of a repository with so many files, in packages of a hundred.
+    fn repository(files: usize) -> Components {
+        let file = |n: usize| {
+            let hash = Digest::of(&n.to_le_bytes()).to_string();
+            (format!("file src/package{}/module{n}.py", n / 100), hash)
+        };
+        Components((0..files).map(file).collect())
+    }
+
+    #[test]
+    fn a_repository_of_any_size_is_kept_and_what_changed_in_it_is_told() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = LocalStore::open(dir.path()).expect("a store");
+        let (project, key) = (ProjectName::default_project(), Digest::of(b"key"));
+        for (files, told) in
+            [(15_000, "file src/package7/module700.py"), (60_000, "files in src/package7")]
+        {
+            let before = repository(files);
+            let mut kept = Kept::default();
+            kept.rebase(&before.to_keep());
+            kept.set(0, &before.to_keep());
+            store.ac_put(&project, &key, &pack(&kept)).expect("it is not too large");
+            let read = unpack(&store.ac_get(&project, &key).expect("it is there"));
+            let read = read.expect("it reads").get(0).expect("the task ran");
+            assert_eq!(before.changed_since(&read), Vec::<String>::new());
+            let mut now = before.clone();
+            now.0.insert("file src/package7/module700.py".to_owned(), "another".to_owned());
+            assert_eq!(now.changed_since(&read), [told]);
+        }
+    }
+
+    #[test]
+    fn what_was_kept_before_lists_were_compressed_is_read() {
+        let mut kept = Kept::default();
+        kept.rebase(&repository(3));
+        assert_eq!(unpack(&encode(&kept)), Some(kept));
+    }
+
+    fn components(pairs: &[(&str, &str)]) -> Components {
+        Components(pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect())
+    }
+
+    #[test]
+    fn what_tasks_share_is_kept_once_and_each_is_found_again() {
+        let code = "x".repeat(10_000);
+        let of = |seed: &str| components(&[("code", &code), ("seed", seed)]);
+        let mut kept = Kept::default();
+        kept.rebase(&of("0"));
+        for seed in 0..TASKS {
+            kept.set(seed, &of(&seed.to_string()));
+        }
+        kept.set(7, &components(&[("seed", "7"), ("file", "new")]));
+        assert!(encode(&kept).len() < 20_000, "{}", encode(&kept).len());
+        let read: Kept = decode("it", &encode(&kept)).expect("readable");
+        assert_eq!(read.get(3), Some(of("3")));
+        assert_eq!(read.get(7), Some(components(&[("seed", "7"), ("file", "new")])));
+        assert_eq!(read.get(TASKS), None);
+        // The code changed, and one of them runs anew: the others are as they were.
+        let mut next = read;
+        next.rebase(&components(&[("code", "y"), ("seed", "5")]));
+        next.set(5, &components(&[("code", "y"), ("seed", "5")]));
+        assert_eq!(next.get(3), Some(of("3")));
+        assert_eq!(next.get(5), Some(components(&[("code", "y"), ("seed", "5")])));
+    }
+
+    #[test]
+    fn runs_of_a_pipeline_share_a_place_and_tasks_do_not() {
+        let project = ProjectName::default_project();
+        let of = |text: &str| place(&TaskKey::parse(&project, text).expect("a key"));
+        assert_eq!(of("d-1/train[3]"), of("d-2/train[3]"));
+        assert_eq!(of("d-1/train[3]").0, of("d-1/train[4]").0);
+        assert_ne!(of("d-1/train[3]"), of("d-1/train[4]"));
+        assert_ne!(of("d-1/train[3]").0, of("d-1/train[67]").0);
+        assert_ne!(of("d-1/train").0, of("d-1/eval").0);
+    }
+}

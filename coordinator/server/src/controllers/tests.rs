@@ -1,0 +1,47 @@
+//! What the reconcilers make of a state.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+
+use super::{IDLE, Step, run};
+use crate::testing::Stage;
+
+#[tokio::test]
+async fn a_pass_that_panics_is_made_again() {
+    static PASSES: AtomicU32 = AtomicU32::new(0);
+    let stage = Stage::new().await;
+    let breaks_once: Step = |_| {
+        Box::pin(async {
+            assert!(PASSES.fetch_add(1, Ordering::Relaxed) > 0, "broken on purpose");
+            std::future::pending().await
+        })
+    };
+    let stop = CancellationToken::new();
+    let passes = run("broken", IDLE, breaks_once, stage.ctx.controller_context(), stop.clone());
+    let second = async {
+        while PASSES.load(Ordering::Relaxed) < 2 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        stop.cancel();
+    };
+    let both = async { tokio::join!(passes, second) };
+    tokio::time::timeout(Duration::from_secs(60), both).await.expect("it is made again");
+}
+
+/// A gate may be judged for minutes; as long as a pass holds the blob store, no other coordinator can lead.
+#[tokio::test]
+async fn f12_a_pass_ends_with_the_leadership_however_long_it_would_take() {
+    let stage = Stage::new().await;
+    let endless: Step = |ctx| {
+        Box::pin(async move {
+            let _held = ctx;
+            std::future::pending().await
+        })
+    };
+    let stop = CancellationToken::new();
+    let passes = run("endless", IDLE, endless, stage.ctx.controller_context(), stop.clone());
+    let deposed = async { tokio::join!(passes, async { stop.cancel() }) };
+    tokio::time::timeout(Duration::from_secs(20), deposed).await.expect("it lets go");
+}

@@ -1,0 +1,32 @@
+//! Sends upgrade requests to the agents whose turn it is.
+
+use runyard_proto::agent::{ToAgent, UpgradeOrder, to_agent};
+use runyard_state::State;
+use runyard_state::entity::NodeUpgrade;
+
+use super::context::ControllerContext;
+
+/// Tells those agents that were asked and have not said that they heard it.
+pub(super) fn send_requests(ctx: &ControllerContext, state: &State) {
+    let Some(upgrade) = state.upgrade.as_deref() else { return };
+    for (name, node) in &upgrade.nodes {
+        let (NodeUpgrade::Asked(order), Some(node)) = (node, state.nodes.get(name)) else {
+            continue;
+        };
+        let has_heard = ctx.live.upgrade(name).is_some_and(|said| said.order == order.number);
+        let Some(program) = upgrade.program(&node.platform).filter(|_| !has_heard) else {
+            continue;
+        };
+        let message = to_agent::Message::Upgrade(UpgradeOrder {
+            order: order.number,
+            project: runyard_proto::PROGRAMS_PROJECT.to_owned(),
+            root: program.root.to_string(),
+            version: upgrade.version.clone(),
+            within_ms: upgrade.within.0,
+        });
+        if let Some(session) = ctx.live.session(name) {
+            // One that is too busy to listen is told again in a moment.
+            let _ = session.send.try_send(Box::new(ToAgent { message: Some(message) }));
+        }
+    }
+}

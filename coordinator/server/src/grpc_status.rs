@@ -1,0 +1,179 @@
+//! The one mapping of the server's errors to gRPC.
+
+use runyard_blobs::StoreError;
+use runyard_blobs::segment::ListError;
+use runyard_consensus::{ProposeError, ReadError};
+use runyard_replication::Denied;
+use runyard_state::Refusal;
+use runyard_support::error_chain;
+use runyard_transport::retry::busy;
+use tonic::Status;
+
+const BUSY: &str = "the coordinator's log has too much to do at the moment; try again in a moment";
+
+/// What a caller is told about a change that was not made.
+pub(crate) fn status(denied: Denied) -> Status {
+    match denied {
+        Denied::Refused(refusal) => refused(&refusal),
+        Denied::TooLarge { .. } => Status::invalid_argument(denied.to_string()),
+        Denied::NoRoom { .. } => Status::resource_exhausted(denied.to_string()),
+        Denied::Propose(ProposeError::Busy) => busy(BUSY),
+        Denied::Read(ReadError::Busy) => busy(BUSY),
+        Denied::Propose(error) => {
+            let text = format!("cannot propose a change now: {error}");
+            if matches!(error, ProposeError::TooLarge { .. }) {
+                Status::invalid_argument(text)
+            } else {
+                Status::unavailable(text)
+            }
+        }
+        Denied::Read(error) => {
+            Status::unavailable(format!("cannot read the latest state now: {error}"))
+        }
+        Denied::WrongClock { .. } => Status::unavailable(denied.to_string()),
+        Denied::Stopping => Status::unavailable("the coordinator is stopping; try again"),
+    }
+}
+
+/// A refusal of the state as a status.
+pub(crate) fn refused(refusal: &Refusal) -> Status {
+    let text = refusal.to_string();
+    match refusal {
+        Refusal::NotFound { .. } => Status::not_found(text),
+        Refusal::Conflict { .. } => Status::already_exists(text),
+        Refusal::Precondition { .. } | Refusal::Stale { .. } => Status::failed_precondition(text),
+        Refusal::Exhausted { .. } => Status::resource_exhausted(text),
+        Refusal::Invalid { .. } => Status::invalid_argument(text),
+        Refusal::Denied { .. } => Status::permission_denied(text),
+    }
+}
+
+/// What a caller is told about the blob store.
+pub(crate) fn store(error: StoreError) -> Status {
+    Status::internal(error_chain(&error))
+}
+
+/// The same about the lists of a log's segments.
+pub(crate) fn list(error: ListError) -> Status {
+    match error {
+        ListError::Store(error) => store(error),
+        ListError::Decode(error) => Status::data_loss(error.to_string()),
+    }
+}
+
+/// The same for calls that share one sync, and its failure.
+pub(crate) fn shared_store(error: std::sync::Arc<StoreError>) -> Status {
+    match *error {
+        // The next leader takes it.
+        StoreError::Fenced { .. } => Status::unavailable(error.to_string()),
+        _ => Status::internal(error.to_string()),
+    }
+}
+
+pub(crate) fn internal(error: &dyn std::error::Error) -> Status {
+    Status::internal(error_chain(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use runyard_consensus::sim::SimDisk;
+    use runyard_consensus::{Config, DiskState, Founding, GroupId, PeerId};
+    use runyard_replication::{Machine, Published, Truth};
+    use runyard_state::entity::TokenKind;
+    use runyard_state::{Command, CreateToken, RevokeToken};
+    use runyard_types::Digest;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    fn create(number: u32) -> Command {
+        Command::CreateToken(CreateToken {
+            id: format!("token-{number}"),
+            kind: TokenKind::User,
+            name: "ada".into(),
+            hash: Digest::of(&number.to_be_bytes()),
+            ttl: None,
+            principal: "test".into(),
+        })
+    }
+
+    fn revoke(number: u32) -> Command {
+        let (id, principal) = (format!("token-{number}"), "test".into());
+        Command::RevokeToken(RevokeToken { id, principal })
+    }
+
+    async fn until(replicated: &Truth, disk: DiskState) {
+        let end = tokio::time::Instant::now() + TIMEOUT;
+        while replicated.status().disk != disk {
+            assert!(tokio::time::Instant::now() < end, "never {disk:?}: {:?}", replicated.status());
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn f8_on_a_full_disk_only_ends_go_into_the_reserve_and_it_heals() {
+        let (dir, disk) = (PathBuf::from("/data/raft"), SimDisk::new());
+        let (group, peer) = (GroupId(7), PeerId(1));
+        let segment_bytes = 64 << 10;
+        let founding = Founding { group, peer, generation: 1, voters: vec![peer], segment_bytes };
+        runyard_consensus::init(&dir, &disk, &founding).expect("founded");
+        let published = Published::new();
+        let config =
+            Config { segment_bytes, max_entry_bytes: 16 << 10, ..Config::new(dir, group, peer) };
+        let machine = Machine::new(Arc::clone(&published));
+        let handle = runyard_consensus::start(config, Arc::new(disk.clone()), machine);
+        let handle = handle.expect("started");
+        assert!(handle.wait_ready(TIMEOUT));
+        let replicated = Truth::new(handle, published);
+        let made = async {
+            while disk.bytes("/data/raft/reserve.log".as_ref()).is_err() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, made).await.expect("the next segment is made");
+
+        // The last segment is begun, and the one behind it cannot be made.
+        disk.set_capacity(Some(disk.used()));
+        let mut made = 0;
+        let denied = loop {
+            match replicated.propose(create(made)).await {
+                Ok(_) => made += 1,
+                Err(denied) => break denied,
+            }
+            if disk.bytes("/data/raft/0000000000000002.log".as_ref()).is_ok() {
+                until(&replicated, DiskState::Reserve).await;
+            }
+        };
+        assert!(matches!(denied, Denied::NoRoom { reserve: true, .. }), "{denied:?}");
+        let status = super::status(denied);
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+        for part in ["/data/raft", "only what ends work", "free some there"] {
+            assert!(status.message().contains(part), "`{part}` is missing in {}", status.message());
+        }
+        // What ends something is taken, until the reserve is used up.
+        assert_eq!(replicated.status().disk, DiskState::Reserve);
+        let mut ended = 0;
+        let denied = loop {
+            match replicated.propose(revoke(ended)).await {
+                Ok(_) => ended += 1,
+                Err(Denied::Refused(_)) if ended < 10_000 => ended += 1,
+                Err(denied) => break denied,
+            }
+        };
+        assert!(ended > 10, "{ended} ends went into the reserve");
+        assert!(matches!(denied, Denied::NoRoom { reserve: false, .. }), "{denied:?}");
+        let status = super::status(denied);
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+        assert!(status.message().contains("only read"), "{}", status.message());
+        // Reads go on; with room all goes on.
+        replicated.linearizable_view().await.expect("a read");
+        disk.set_capacity(None);
+        until(&replicated, DiskState::Ready).await;
+        replicated.propose(create(made)).await.expect("there is room again");
+    }
+}

@@ -1,0 +1,70 @@
+//! Converts a gRPC status to an HTTP error response with a JSON body.
+
+use axum::Json;
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use runyard_transport::retry::{Verdict, classify};
+use serde_json::json;
+use tonic::{Code, Status};
+
+/// What all lists say about themselves.
+pub(crate) const API_VERSION: &str = "runyard.v1";
+
+/// A refusal, shown as JSON.
+#[derive(Debug)]
+pub(crate) struct Refused(pub(crate) Status);
+
+impl From<Status> for Refused {
+    fn from(status: Status) -> Self {
+        Self(status)
+    }
+}
+
+impl IntoResponse for Refused {
+    fn into_response(self) -> Response {
+        let (code, word) = http_code(self.0.code());
+        let mut response = error(code, word, self.0.message());
+        if code == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        if let Verdict::Retry { after: Some(after) } = classify(&self.0) {
+            let seconds = after.as_millis().div_ceil(1_000) as u64;
+            response.headers_mut().insert(RETRY_AFTER, seconds.into());
+        }
+        response
+    }
+}
+
+/// An error with a stable word for programs and a sentence for people.
+pub(crate) fn error(code: StatusCode, word: &str, message: &str) -> Response {
+    let body = json!({ "api_version": API_VERSION, "error": { "code": word, "message": message } });
+    (code, Json(body)).into_response()
+}
+
+/// The mapping of `google.rpc.Code` to HTTP that its own comments give.
+fn http_code(code: Code) -> (StatusCode, &'static str) {
+    match code {
+        Code::Ok => (StatusCode::OK, "ok"),
+        Code::InvalidArgument => (StatusCode::BAD_REQUEST, "invalid_argument"),
+        Code::FailedPrecondition => (StatusCode::BAD_REQUEST, "failed_precondition"),
+        Code::OutOfRange => (StatusCode::BAD_REQUEST, "out_of_range"),
+        Code::Unauthenticated => (StatusCode::UNAUTHORIZED, "unauthenticated"),
+        Code::PermissionDenied => (StatusCode::FORBIDDEN, "permission_denied"),
+        Code::NotFound => (StatusCode::NOT_FOUND, "not_found"),
+        Code::AlreadyExists => (StatusCode::CONFLICT, "already_exists"),
+        Code::Aborted => (StatusCode::CONFLICT, "aborted"),
+        Code::ResourceExhausted => (StatusCode::TOO_MANY_REQUESTS, "resource_exhausted"),
+        Code::Unimplemented => (StatusCode::NOT_IMPLEMENTED, "unimplemented"),
+        Code::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+        Code::DeadlineExceeded => (StatusCode::GATEWAY_TIMEOUT, "deadline_exceeded"),
+        Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss => {
+            (StatusCode::INTERNAL_SERVER_ERROR, "internal")
+        }
+    }
+}
+
+/// What a caller is told who is refused.
+pub(crate) fn refuse(status: Status) -> Response {
+    Refused(status).into_response()
+}

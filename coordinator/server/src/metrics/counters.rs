@@ -1,0 +1,245 @@
+//! What has happened since this coordinator began, counted for `/metrics`.
+//!
+//! All coordinators see the same events, so each counts the same, but from its own start on.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use runyard_replication::Truth;
+use runyard_state::{EventKind, EventNumber, State};
+use runyard_telemetry::{Exposition, Histogram};
+use runyard_types::{AttemptKey, Cause, Outcome, Parent, TaskKey, TimestampMs};
+use tokio_util::sync::CancellationToken;
+
+use super::latency::Timings;
+use crate::stage_cache;
+
+/// Between two times that it counts: events stay in the state for much longer.
+const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// How an attempt ended whose place was wanted, or whose turn had not come: the state has it among the errors, and yet
+/// nothing went wrong.
+const GIVEN_BACK: &str = "given_back";
+
+/// Series of durations by stage. Their names are users' own: what is beyond is told under none.
+const STAGES_MAX: usize = 100;
+
+/// Counts that only rise.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    counts: Mutex<Counts>,
+    pub(crate) timings: Timings,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    /// The newest event that is in.
+    seen: EventNumber,
+    /// By how they ended.
+    runs: BTreeMap<String, u64>,
+    attempts: BTreeMap<String, u64>,
+    lost: u64,
+    /// Attempts that came after another one, by why.
+    retries: BTreeMap<&'static str, u64>,
+    preemptions: u64,
+    rollbacks: u64,
+    /// Tasks that the cache had the result of, and those for which it was asked in vain.
+    cache_hits: u64,
+    cache_misses: u64,
+    /// From ready to placed.
+    queued: Histogram,
+    /// Of tasks, from placed to their end.
+    took: BTreeMap<Ended, Histogram>,
+}
+
+/// Pipeline, stage and state of tasks that came to their end.
+type Ended = [String; 3];
+
+/// Counts until the coordinator stops.
+pub(crate) async fn follow(counters: Arc<Tally>, replicated: Truth, stop: CancellationToken) {
+    counters.begin_at(&replicated.local_view().state);
+    let mut changes = replicated.watch();
+    while !stop.is_cancelled() {
+        counters.count(&replicated.local_view().state);
+        tokio::select! {
+            // Cancel-safe: a clock and a token.
+            () = tokio::time::sleep(INTERVAL) => {}
+            () = stop.cancelled() => break,
+        }
+        tokio::select! {
+            // Cancel-safe: it observes a value, and a token.
+            changed = changes.changed() => if changed.is_err() { break },
+            () = stop.cancelled() => break,
+        }
+    }
+}
+
+impl Tally {
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Passes over what happened before.
+    fn begin_at(&self, state: &State) {
+        self.counts().seen = state.events.last().map_or((0, 0), |(number, _)| *number);
+    }
+
+    fn count(&self, state: &State) {
+        let mut counts = self.counts();
+        let (index, number) = counts.seen;
+        for (number, event) in state.events.range((index, number + 1)..) {
+            counts.seen = *number;
+            counts.take(&event.kind, event.at, state);
+        }
+    }
+
+    /// Writes the families.
+    pub(crate) fn families(&self, all: &mut Exposition) {
+        let counts = self.counts();
+        let by =
+            |family: &mut runyard_telemetry::Family<'_>, label, counts: &BTreeMap<String, u64>| {
+                for (word, count) in counts {
+                    family.sample(&[(label, word)], *count as f64);
+                }
+            };
+        let help = "Runs that came to their end since this coordinator began, by how.";
+        by(&mut all.counter("runyard_runs_finished_total", help), "state", &counts.runs);
+        let help = "Attempts that ended since this coordinator began, by how: `failure` is the stage's own, `error` is the machine's or ours, `given_back` left its place for others or a drain.";
+        by(&mut all.counter("runyard_attempts_finished_total", help), "outcome", &counts.attempts);
+        let help = "Attempts whose node was silent for longer than they are waited for.";
+        all.counter("runyard_attempts_lost_total", help).sample(&[], counts.lost as f64);
+        let help = "Attempts that came after another one of their task, by how that ended; `asked`: somebody wanted it done again.";
+        let mut family = all.counter("runyard_retries_total", help);
+        for (reason, count) in &counts.retries {
+            family.sample(&[("reason", reason)], *count as f64);
+        }
+        let help = "Attempts that were asked to give their place to work of a higher class.";
+        all.counter("runyard_preemptions_total", help).sample(&[], counts.preemptions as f64);
+        let help = "Deployments that went back to an earlier revision.";
+        all.counter("runyard_rollbacks_total", help).sample(&[], counts.rollbacks as f64);
+        let help = "Tasks for which the stage cache was asked.";
+        all.counter("runyard_cache_requests_total", help)
+            .sample(&[("result", "hit")], counts.cache_hits as f64)
+            .sample(&[("result", "miss")], counts.cache_misses as f64);
+        let help = "How long tasks waited for their place.";
+        all.histogram("runyard_queue_wait_seconds", help).durations(&[], &counts.queued);
+        let help = "How long tasks had their last place, of those that came to their end.";
+        let mut family = all.histogram("runyard_stage_duration_seconds", help);
+        for ([pipeline, stage, result], took) in &counts.took {
+            let labels: [(&str, &str); 3] =
+                [("pipeline", pipeline), ("stage", stage), ("result", result)];
+            family.durations(&labels, took);
+        }
+        drop(counts);
+        self.timings.families(all);
+    }
+}
+
+impl Counts {
+    fn take(&mut self, kind: &EventKind, at: TimestampMs, state: &State) {
+        let seconds = |since: TimestampMs| at.since(since).0 as f64 / 1_000.0;
+        match kind {
+            EventKind::RunFinished { state, .. } => {
+                *self.runs.entry(state.clone()).or_default() += 1
+            }
+            EventKind::AttemptFinished { attempt, task, outcome, .. } => {
+                let word = match outcome == "error" && is_given_back(state, task, attempt) {
+                    true => GIVEN_BACK,
+                    false => outcome.as_str(),
+                };
+                *self.attempts.entry(word.to_owned()).or_default() += 1;
+            }
+            EventKind::AttemptLost { .. } => self.lost += 1,
+            EventKind::AttemptPreempted { .. } => self.preemptions += 1,
+            EventKind::RolledBack { .. } => self.rollbacks += 1,
+            EventKind::AttemptPlaced { task, attempt, .. } => {
+                let queued = state.tasks.get(task).and_then(|task| task.queued_at);
+                if let Some(since) = queued {
+                    self.queued.add(seconds(since));
+                }
+                if let Some(reason) = came_after(state, task, attempt) {
+                    *self.retries.entry(reason).or_default() += 1;
+                }
+            }
+            EventKind::TaskRestored { .. } => self.cache_hits += 1,
+            // One that is queued again says why.
+            EventKind::TaskQueued { task, reason } if reason.is_empty() => {
+                self.cache_misses += u64::from(stage_cache::is_asked(state, task));
+            }
+            EventKind::TaskFinished { task, state: result, .. } => {
+                let last = state.tasks.get(task).and_then(|task| task.attempts.last());
+                if let Some(last) = last {
+                    self.took_of(task, result).add(seconds(last.placed_at));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Where it is noted how long tasks took that are like this one.
+    fn took_of(&mut self, task: &TaskKey, result: &str) -> &mut Histogram {
+        let (pipeline, stage) = match &task.parent {
+            Parent::Stage { run, stage } => (run.pipeline.to_string(), stage.to_string()),
+            Parent::Revision { .. } => Default::default(),
+        };
+        let mut key = [pipeline, stage, result.to_owned()];
+        if self.took.len() >= STAGES_MAX && !self.took.contains_key(&key) {
+            key = [String::new(), String::new(), result.to_owned()];
+        }
+        self.took.entry(key).or_default()
+    }
+}
+
+/// How the attempt before this one ended; `None`: it is the first.
+fn came_after(state: &State, task: &TaskKey, attempt: &str) -> Option<&'static str> {
+    let key = AttemptKey::parse(&task.project, attempt).ok()?;
+    let mut attempts = state.tasks.get(task)?.attempts.iter().rev();
+    let before = attempts.find(|before| before.number < key.number)?;
+    Some(match &before.outcome {
+        Some(Outcome::Ended { cause: Cause::Failure, .. }) => "failure",
+        Some(Outcome::Succeeded | Outcome::Ended { cause: Cause::Cancelled, .. }) => "asked",
+        _ if before.stop.as_ref().is_some_and(|stop| stop.given_back) => GIVEN_BACK,
+        None | Some(Outcome::Ended { cause: Cause::Error, .. }) => "error",
+    })
+}
+
+/// Whether an attempt ended because it was asked to leave its place.
+fn is_given_back(state: &State, task: &TaskKey, attempt: &str) -> bool {
+    let key = AttemptKey::parse(&task.project, attempt).ok();
+    let stop = key.and_then(|key| state.attempt(&key)?.1.stop.as_ref());
+    stop.is_some_and(|stop| stop.given_back)
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{Command, EvictAttempt, STATE_VERSION, SetVersion};
+    use runyard_test_state::Env;
+
+    use super::*;
+
+    #[test]
+    fn who_left_its_place_is_not_counted_among_the_errors() {
+        let (counters, mut env) = (Tally::default(), Env::new());
+        env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: w\nstages:\n  a: { run: x }\n  b: { run: x }\n");
+        for task in ["w-1/a", "w-1/b"] {
+            env.queue(task, Vec::new());
+            let attempt = env.place(task, &["n1"]);
+            if task == "w-1/a" {
+                let reason = "node n1 is drained".to_owned();
+                let evict = EvictAttempt { attempt: attempt.clone(), reason };
+                env.ok(Command::EvictAttempt(evict));
+            }
+            let outcome = Outcome::Ended { cause: Cause::Error, reason: "it is over".into() };
+            env.finish(attempt, outcome, 0, Default::default());
+        }
+        env.place("w-1/a", &["n1"]);
+        counters.count(&env.state);
+        let counts = counters.counts();
+        let expected = [("error".to_owned(), 1), (GIVEN_BACK.to_owned(), 1)];
+        assert_eq!(counts.attempts, BTreeMap::from(expected));
+        assert_eq!(counts.retries, BTreeMap::from([(GIVEN_BACK, 1)]));
+        assert_eq!((counts.cache_hits, counts.cache_misses), (0, 2), "each asked it once");
+    }
+}

@@ -1,0 +1,125 @@
+//! How long this coordinator takes for what others wait for, and what goes through it, for `/metrics`.
+//!
+//! What [`Tally`](super::counters::Tally) counts is the same for all coordinators. This is each one's own.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use runyard_blobs::Traffic;
+use runyard_telemetry::{Exposition, Histogram};
+use tonic::Code;
+
+/// From its start on.
+#[derive(Debug, Default)]
+pub(crate) struct Timings {
+    inner: Mutex<Inner>,
+    /// Of chunks and packs.
+    pub(crate) traffic: Arc<Traffic>,
+}
+
+#[derive(Debug, Clone)]
+struct Inner {
+    written: Histogram,
+    scheduled: Histogram,
+    /// By service.
+    answered: BTreeMap<&'static str, Histogram>,
+    /// By service and gRPC's number of how they ended.
+    calls: BTreeMap<(&'static str, i32), u64>,
+    log_bytes: u64,
+    log_dropped: u64,
+}
+
+impl Default for Inner {
+    fn default() -> Self {
+        Self {
+            written: Histogram::short(),
+            scheduled: Histogram::short(),
+            answered: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            log_bytes: 0,
+            log_dropped: 0,
+        }
+    }
+}
+
+impl Timings {
+    fn inner(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The log has made entries durable.
+    pub(crate) fn written(&self, took: Duration) {
+        self.inner().written.add(took.as_secs_f64());
+    }
+
+    /// The scheduler has looked at what waits.
+    pub(crate) fn scheduled(&self, took: Duration) {
+        self.inner().scheduled.add(took.as_secs_f64());
+    }
+
+    /// The answer of a call, such as `Runs/Submit`, has begun.
+    pub(crate) fn answered(&self, call: &'static str, code: Code, took: Duration) {
+        let service = call.split('/').next().unwrap_or(call);
+        let mut inner = self.inner();
+        *inner.calls.entry((service, code as i32)).or_default() += 1;
+        inner.answered.entry(service).or_insert_with(Histogram::short).add(took.as_secs_f64());
+    }
+
+    /// More of a worker's log is in the store, but for what was `dropped` of it.
+    pub(crate) fn sealed(&self, bytes: u64, dropped: u64) {
+        let mut inner = self.inner();
+        inner.log_bytes += bytes.saturating_sub(dropped);
+        inner.log_dropped += dropped.min(bytes);
+    }
+
+    /// Writes the families.
+    pub(crate) fn families(&self, all: &mut Exposition) {
+        // The log does not wait for this text.
+        let inner = self.inner().clone();
+        let help = "How long the log's disk took to write entries and make them durable.";
+        all.histogram("runyard_raft_fsync_seconds", help).durations(&[], &inner.written);
+        let help = "How long passes of the scheduler took that had something to look at.";
+        all.histogram("runyard_schedule_duration_seconds", help).durations(&[], &inner.scheduled);
+        let help = "Calls of users and agents, by gRPC's code of how they ended.";
+        let mut family = all.counter("runyard_grpc_requests_total", help);
+        for ((service, code), count) in &inner.calls {
+            let code = format!("{:?}", Code::from_i32(*code));
+            family.sample(&[("service", service), ("code", &code)], *count as f64);
+        }
+        let help = "How long calls of users and agents took until their answer began.";
+        let mut family = all.histogram("runyard_grpc_request_duration_seconds", help);
+        for (service, took) in &inner.answered {
+            family.durations(&[("service", service)], took);
+        }
+        let help = "Bytes of code, inputs, outputs and logs that came and went by calls.";
+        let Traffic { received, sent } = &*self.traffic;
+        let mut family = all.counter("runyard_artifact_bytes_total", help);
+        for (direction, bytes) in [("received", received), ("sent", sent)] {
+            family.sample(&[("direction", direction)], bytes.load(Ordering::Relaxed) as f64);
+        }
+        let help = "Bytes that workers wrote to their logs, once those are in the store.";
+        all.counter("runyard_log_bytes_total", help).sample(&[], inner.log_bytes as f64);
+        let help = "Bytes of workers' logs that are in no store: beyond a log's quota, or lost with their node's disk.";
+        all.counter("runyard_log_dropped_total", help).sample(&[], inner.log_dropped as f64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_dropped_of_logs_is_told_apart() {
+        let timings = Timings::default();
+        timings.sealed(100, 0);
+        timings.sealed(50, 30);
+        let mut all = Exposition::default();
+        timings.families(&mut all);
+        let text = all.into_text();
+        for line in ["runyard_log_bytes_total 120\n", "runyard_log_dropped_total 30\n"] {
+            assert!(text.contains(line), "{line}{text}");
+        }
+    }
+}

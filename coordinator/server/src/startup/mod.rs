@@ -1,0 +1,590 @@
+//! Starts and stops a coordinator: opens its stores, builds its context and routes, and spawns its background tasks.
+
+mod leadership;
+mod peer_listener;
+pub(crate) mod routes;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime};
+
+use arc_swap::ArcSwap;
+use runyard_blobs::{LocalStore, StoreError};
+use runyard_consensus::{Config, Fatal, FatalHook, GroupId, OsDisk, PeerId, Role, StartError};
+use runyard_datadir::blob_dir::{forget, has_blobs, remembered};
+use runyard_datadir::directory::{self, Identity};
+use runyard_datadir::error::InitError;
+use runyard_datadir::shared_blob_dir::{SharedError, Sharer};
+use runyard_history::read_model::store::ReadModel;
+use runyard_history::read_model_updater;
+use runyard_leader::node_timeouts::NodeTimeouts;
+use runyard_leader::soft_state::Live;
+use runyard_pki::authority::Authorities;
+use runyard_pki::error::AuthorityError;
+use runyard_pki::expiry;
+use runyard_pki::identity::Group;
+use runyard_pki::keyring::Sealer;
+use runyard_replication::{Consensus, Machine, Published, Truth, too_new};
+use runyard_state::entity::TokenKind;
+use runyard_state::{Command, CreateToken};
+use runyard_support::{error_chain, wall_ms};
+use runyard_transport::limits::{Room, server};
+use runyard_transport::server_tls::ListenError;
+use runyard_transport::{Audience, listen_within, raise_descriptor_limit, task};
+use runyard_types::Digest;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::peer_listener::Way;
+use self::routes::routes;
+use crate::admission::Load;
+use crate::admission::disks::Disks;
+use crate::admission::memory::limit;
+use crate::audit::Audit;
+use crate::auth::failure_limiter::Guesses;
+use crate::cluster::authority_updates;
+use crate::cluster::blob_migration::Moving;
+use crate::cluster::certificate_renewal::{self, Certificate, Holder, RenewError};
+use crate::cluster::raft_transport::Links;
+use crate::cluster::router::Leader;
+use crate::cluster::versions::{self, KeepError};
+use crate::config::ServerConfig;
+use crate::context::Core;
+use crate::controllers;
+use crate::metrics::counters::{self, Tally};
+
+/// What notes who asked this coordinator for what.
+pub(crate) fn audit(dir: &Path) -> Result<Audit, InitError> {
+    let dir = dir.join("audit");
+    Audit::open(dir.clone()).map_err(InitError::io(&dir))
+}
+
+/// How long the log's replay may take before the start is given up.
+const REPLAY_MAX: Duration = Duration::from_secs(600);
+/// How long open calls may take to end when the coordinator stops.
+const DRAIN: Duration = Duration::from_secs(2);
+
+/// Why a coordinator did not start, or stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    #[error(transparent)]
+    Init(#[from] InitError),
+    #[error("cannot start from {}", dir.display())]
+    Consensus {
+        dir: PathBuf,
+        #[source]
+        source: Box<StartError>,
+    },
+    #[error("the log in {} was not replayed within {} s", dir.display(), REPLAY_MAX.as_secs())]
+    Replay { dir: PathBuf },
+    /// The log has an entry that this program does not understand.
+    #[error("{0}")]
+    Stopped(String),
+    /// Alone it would answer for all of them.
+    #[error("the coordinator in {} is one of several; start it with --blobs DIR, the folder that they share: it is remembered from then on", dir.display())]
+    OneOfSeveral { dir: PathBuf },
+    #[error(transparent)]
+    Shared(#[from] SharedError),
+    #[error("this coordinator can't lead yet: {0}")]
+    NotLeading(String),
+    #[error("cannot open the blob store in {}", dir.display())]
+    Store {
+        dir: PathBuf,
+        #[source]
+        source: Box<StoreError>,
+    },
+    #[error("cannot serve users and agents")]
+    Listen(#[from] ListenError),
+    #[error("cannot make the server's certificate")]
+    Certificate(#[from] runyard_transport::ca::CaError),
+    #[error(transparent)]
+    Renew(#[from] RenewError),
+    #[error(transparent)]
+    Authority(#[from] AuthorityError),
+    #[error("serving broke off")]
+    Serve(#[source] tonic::transport::Error),
+    #[error(transparent)]
+    Keep(#[from] KeepError),
+    #[error("a background thread was lost while {0}")]
+    Lost(&'static str),
+}
+
+impl ServerError {
+    /// Whether the directory is a coordinator's whose log is gone or damaged: it never comes back, another one has to.
+    pub fn has_lost_log(&self) -> bool {
+        let Self::Consensus { source, .. } = self else { return false };
+        matches!(
+            source.as_ref(),
+            StartError::Empty { .. }
+                | StartError::Corrupt { .. }
+                | StartError::LostAcknowledged { .. }
+        )
+    }
+}
+
+/// A coordinator that serves.
+#[derive(Debug)]
+pub struct Started {
+    /// The address that was bound, with its port.
+    pub address: SocketAddr,
+    /// The same for other peers, if it is one of several.
+    pub peer_address: Option<SocketAddr>,
+    serving: tokio::task::JoinHandle<Result<(), tonic::transport::Error>>,
+    tracker: TaskTracker,
+    stop: CancellationToken,
+    /// Its caller wants it to stop.
+    asked: CancellationToken,
+    stopped: Arc<OnceLock<String>>,
+    base: Base,
+}
+
+/// Why a coordinator has stopped in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ended {
+    /// Its caller wanted it to.
+    Stopped,
+    /// It has to be started again: its blobs lie elsewhere now.
+    BeginsAnew,
+}
+
+/// What a coordinator has whether it leads or not.
+#[derive(Debug, Clone)]
+pub(crate) struct Base {
+    replicated: Truth,
+    read_model: Arc<ReadModel>,
+    group: Arc<Group>,
+    /// Open in every peer, so that the next leader knows most of it; only the leader writes.
+    store: Arc<LocalStore>,
+    identity: Arc<Identity>,
+    audit: Arc<Audit>,
+    admission: Arc<Load>,
+    disks: Arc<Disks>,
+    auth_failures: Arc<Guesses>,
+    counters: Arc<Tally>,
+    blob_migration: Arc<Moving>,
+    node_timeouts: NodeTimeouts,
+    links: Option<Links>,
+    /// Where other peers reach this one, if there are to be any.
+    peer_address: Option<String>,
+}
+
+impl Base {
+    /// What the leader of a term works with, or a coordinator alone. It knows every write that was acknowledged, by
+    /// whomever.
+    pub(crate) async fn take_over(&self, term: u64) -> Result<Core, ServerError> {
+        let (begun, store) = (Instant::now(), Arc::clone(&self.store));
+        let state = async {
+            let read = self.replicated.linearizable_view().await;
+            (read.map_err(|denied| ServerError::NotLeading(denied.to_string())), begun.elapsed())
+        };
+        let blobs = async {
+            let taken = on_store(self.store.dir().to_owned(), move |_| store.take_over(term)).await;
+            (taken, begun.elapsed())
+        };
+        // Neither needs the other.
+        let ((read, state_after), (taken, blobs_after)) = tokio::join!(state, blobs);
+        read?;
+        taken?;
+        tracing::info!(term, ?state_after, ?blobs_after, "took over");
+        Ok(self.ctx())
+    }
+
+    /// Writes no more blobs in a term that is over.
+    pub(crate) fn resign(&self, term: u64) {
+        self.store.resign(term);
+    }
+
+    /// What a peer reads the state with that does not lead: it has sessions with nobody, and writes no blobs.
+    fn ctx(&self) -> Core {
+        Core {
+            replicated: self.replicated.clone(),
+            live: Arc::new(Live::new().with_timeouts(self.node_timeouts)),
+            store: Arc::clone(&self.store),
+            tails: Arc::default(),
+            checkups: Arc::default(),
+            caches: Arc::default(),
+            exec_tunnels: Arc::default(),
+            surveys: Arc::default(),
+            connectivity: Arc::default(),
+            read_model: Arc::clone(&self.read_model),
+            group: Arc::clone(&self.group),
+            audit: Arc::clone(&self.audit),
+            admission: Arc::clone(&self.admission),
+            disks: Arc::clone(&self.disks),
+            auth_failures: Arc::clone(&self.auth_failures),
+            counters: Arc::clone(&self.counters),
+            blob_migration: Arc::clone(&self.blob_migration),
+            links: self.links.clone(),
+        }
+    }
+}
+
+/// Does with the blob store in `dir` what may take long.
+async fn on_store<T: Send + 'static>(
+    dir: PathBuf,
+    work: impl FnOnce(&Path) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, ServerError> {
+    let at = dir.clone();
+    let done = tokio::task::spawn_blocking(move || work(&at)).await;
+    done.map_err(|_| ServerError::Lost("opening the blob store"))?
+        .map_err(|source| ServerError::Store { dir, source: Box::new(source) })
+}
+
+/// Starts a coordinator, which serves when this returns: one that is alone, or one that shares a folder of blobs and so is one
+/// of several, or may be.
+pub async fn start(config: ServerConfig, asked: CancellationToken) -> Result<Started, ServerError> {
+    let is_told = config.blobs.is_some();
+    let (to, why) = match Box::pin(try_start(config.clone(), asked.clone(), None)).await {
+        Err(ServerError::Shared(SharedError::Copy { dir, source, .. })) if !is_told => {
+            (dir, error_chain(&*source))
+        }
+        started => return started,
+    };
+    // It has begun to move them while it served. They were only copied: its own directory has them all.
+    tracing::error!(to = %to.display(), %why, "the blobs could not be moved, and stay where they are");
+    forget(&config.dir)?;
+    Box::pin(try_start(config, asked, Some((to, why)))).await
+}
+
+/// `stayed`: where its blobs were to go, and why they did not.
+async fn try_start(
+    config: ServerConfig,
+    asked: CancellationToken,
+    stayed: Option<(PathBuf, String)>,
+) -> Result<Started, ServerError> {
+    let stop = asked.child_token();
+    let shared = match &config.blobs {
+        // It is remembered, and the next start may have another working directory.
+        Some(dir) => Some(std::path::absolute(dir).unwrap_or_else(|_| dir.clone())),
+        None => remembered(&config.dir)?,
+    };
+    // Before the listener asks how many connections it may keep.
+    let descriptors = raise_descriptor_limit();
+    let memory_max = config.memory_bytes.unwrap_or_else(limit);
+    let room = Room::of(descriptors).within(memory_max);
+    let (identity, ca) = directory::load(&config.dir)?;
+    directory::check_writable(&config.dir)?;
+    let sealing_key = directory::sealing_key(&config.dir, &ca)?;
+    let mut authorities = Authorities::kept(&config.dir, ca, &identity.group, &sealing_key)?;
+    let sealer = Sealer::new(sealing_key, config.dir.clone());
+    let published = Published::new();
+    let (leader, leaders) = watch::channel(Leader::default());
+    let mut way = match &shared {
+        Some(_) => Some(Way::open(&config, &identity, &authorities).await?),
+        None => None,
+    };
+    let stopped = Arc::new(OnceLock::new());
+    if let Some(way) = &way {
+        if let Some(why) = way.links.put_back() {
+            return Err(ServerError::Stopped(why));
+        }
+        drop(task::spawn(
+            "put-back",
+            stop_if_put_back(way.links.clone(), Arc::clone(&stopped), stop.clone()),
+        ));
+    }
+    let mut settings = Config::new(
+        directory::raft_dir(&config.dir),
+        GroupId(directory::group_number(&identity.group)),
+        PeerId(identity.peer),
+    );
+    settings.on_fatal = on_fatal(settings.on_fatal, &stopped, &stop);
+    let counters = Arc::<Tally>::default();
+    let counted = Arc::clone(&counters);
+    settings.on_write = Some(Arc::new(move |took| counted.timings.written(took)));
+    if let Some(way) = &way {
+        settings.transport = Some(Arc::new(way.links.clone()));
+        let published = Arc::clone(&published);
+        settings.on_leader = Some(Arc::new(move |status| {
+            if status.role == Role::Leader {
+                published.begin_term();
+            }
+            published.note_leader(status.leader.is_some());
+            leader.send_replace(Leader::from(status));
+        }));
+    }
+    let consensus = start_consensus(settings, Arc::clone(&published)).await?;
+    // This one has the directory for itself now, and the end of its log takes a while.
+    let read_model = directory::read_model_dir(&config.dir);
+    let read_model = tokio::task::spawn_blocking(move || ReadModel::open(&read_model));
+    let consensus = replayed(consensus, &config.dir, &stopped).await?;
+    // The log may end with the entry that raised the version: no other tells of it.
+    if let Some(why) = too_new(published.view().state.version) {
+        return Err(ServerError::Stopped(why));
+    }
+    let state = Arc::clone(&published.view().state);
+    let sealing_key = sealer.key_of(&identity.group, &state)?;
+    if let Some(newer) = authorities.newer(&state, &config.dir, &identity.group, &sealing_key)? {
+        authorities = newer;
+        way.as_mut().map_or(Ok(()), |way| way.go_by(&authorities))?;
+    }
+    let status = consensus.status();
+    for note in &status.notes {
+        tracing::warn!(%note, "found at the start");
+    }
+    let is_alone = status.members.is_only(PeerId(identity.peer));
+    if shared.is_none() && !is_alone {
+        return Err(ServerError::OneOfSeveral { dir: config.dir });
+    }
+    let has_blobs = has_blobs(&published.view().state);
+    let (home, group, peer) = (config.dir.clone(), identity.group.clone(), identity.peer);
+    let opened = tokio::task::spawn_blocking(move || {
+        let sharer = Sharer { home: &home, group: &group, is_alone, has_blobs };
+        open_store(&sharer, shared, peer)
+    });
+    let store = match opened.await.map_err(|_| ServerError::Lost("opening the blob store"))? {
+        Ok(store) => store,
+        Err(error) => {
+            // The directory is free when this returns: it may be started in another way.
+            stop.cancel();
+            drop(read_model.await);
+            drop(tokio::task::spawn_blocking(move || consensus.shutdown()).await);
+            return Err(error);
+        }
+    };
+
+    let mut hosts = config.hosts.clone();
+    hosts.push(config.listen.ip().to_string());
+    hosts.push("localhost".to_owned());
+    let tls = authorities.issue_server(&hosts, SystemTime::now())?;
+    let listener = listen_within(config.listen, Audience::UsersAndAgents, &tls, room).await?;
+    let certificate = Certificate::new(Holder::Server(hosts), listener.reloader(), &tls)?;
+    let address = listener.local_addr();
+    let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());
+    let group = Arc::new(Group {
+        authorities: ArcSwap::from_pointee(authorities),
+        sealer,
+        id: identity.group.clone(),
+        peer: identity.peer,
+        generation: status.identity.generation,
+        addresses: if config.hosts.is_empty() {
+            vec![format!("{host}:{}", address.port())]
+        } else {
+            config.hosts.iter().map(|host| format!("{host}:{}", address.port())).collect()
+        },
+        page: format!("https://{host}:{}/", address.port()),
+        program: config.program.clone(),
+        started_ms: wall_ms(),
+        certificates: Default::default(),
+    });
+    let read_model =
+        read_model.await.map(Arc::new).map_err(|_| ServerError::Lost("opening the read model"))?;
+    let base = Base {
+        replicated: Truth::new(consensus, published),
+        group: Arc::clone(&group),
+        store: Arc::new(store),
+        identity: Arc::new(identity),
+        audit: Arc::new(self::audit(&config.dir)?),
+        admission: Arc::new(Load::within(memory_max)),
+        disks: Arc::new(Disks::with(&read_model)),
+        read_model,
+        auth_failures: Arc::default(),
+        counters,
+        blob_migration: Arc::new(
+            Moving::new(config.dir.clone(), config.peer_listen, stop.clone()).after(stayed),
+        ),
+        node_timeouts: config.node_timeouts,
+        links: way.as_ref().map(|way| way.links.clone()),
+        peer_address: way.as_ref().map(|way| way.links.own().address.clone()),
+    };
+    let (ctx, dir) = (base.ctx(), config.dir.clone());
+    tokio::task::spawn_blocking(move || {
+        versions::pre_upgrade_backup(&ctx.replicated, &ctx.store, &ctx.group, &dir)
+    })
+    .await
+    .map_err(|_| ServerError::Lost("keeping the state of another version"))??;
+
+    let tracker = TaskTracker::new();
+    let peer_address = way.as_ref().map(|way| way.listener.local_addr());
+    let (router, stop) = match way {
+        None => (begin(&base.take_over(status.term).await?, &base, &tracker, &stop).await, stop),
+        Some(way) => way.serve(&base, leaders, &tracker, listener.reloader(), stop).await?,
+    };
+    let (log, blobs) = (directory::raft_dir(&config.dir), base.store.dir().to_owned());
+    let seen = Arc::clone(&base.disks).keep(log, blobs, stop.clone());
+    drop(task::spawn("disks", tracker.track_future(seen)));
+    // Also where another leads: it may have to take over, and building it takes long.
+    let followed = read_model_updater::follow(
+        base.ctx().history_context(),
+        group.id_and_generation(),
+        stop.clone(),
+    );
+    drop(task::spawn("read-model", tracker.track_future(followed)));
+    let counted =
+        counters::follow(Arc::clone(&base.counters), base.replicated.clone(), stop.clone());
+    drop(task::spawn("tally", tracker.track_future(counted)));
+    let said = expiry::warn_daily(Arc::clone(&group), stop.clone());
+    drop(task::spawn("expiry", tracker.track_future(said)));
+    drop(task::spawn(
+        "certificate",
+        tracker.track_future(certificate_renewal::run(
+            certificate,
+            Arc::clone(&group),
+            stop.clone(),
+        )),
+    ));
+    let followed =
+        authority_updates::follow(base.replicated.clone(), group, config.dir, stop.clone());
+    drop(task::spawn("authority", tracker.track_future(followed)));
+    let stopping = stop.clone();
+    let serving = task::spawn("serve", async move {
+        server()
+            .add_routes(tonic::service::Routes::from(router))
+            .serve_with_incoming_shutdown(listener, async move { stopping.cancelled().await })
+            .await
+    });
+    tracing::info!(%address, group = base.group.id, "serving");
+    Ok(Started { address, peer_address, serving, tracker, stop, asked, stopped, base })
+}
+
+/// The store in the folder that is shared, or else the coordinator's own. Blocks for the disk.
+fn open_store(
+    sharer: &Sharer<'_>,
+    shared: Option<PathBuf>,
+    peer: u64,
+) -> Result<LocalStore, ServerError> {
+    let (dir, opened) = match shared {
+        Some(dir) => {
+            sharer.settle(&dir)?;
+            let opened = LocalStore::share(&dir, peer);
+            (dir, opened)
+        }
+        None => {
+            let own = directory::store_dir(sharer.home);
+            sharer.check_own(&own)?;
+            let opened = LocalStore::open(&own);
+            (own, opened)
+        }
+    };
+    opened.map_err(|source| ServerError::Store { dir, source: Box::new(source) })
+}
+
+/// With the newest snapshot; what the log has behind it is being applied.
+async fn start_consensus(
+    settings: Config,
+    published: Arc<Published>,
+) -> Result<Consensus, ServerError> {
+    let dir = settings.dir.clone();
+    let machine = Machine::of(settings.peer.0, published);
+    let started = tokio::task::spawn_blocking(move || {
+        runyard_consensus::start(settings, Arc::new(OsDisk), machine)
+            .map_err(|source| ServerError::Consensus { dir, source: Box::new(source) })
+    });
+    started.await.map_err(|_| ServerError::Lost("starting consensus"))?
+}
+
+/// Waits until all that was in the log is applied.
+async fn replayed(
+    consensus: Consensus,
+    dir: &Path,
+    stopped: &Arc<OnceLock<String>>,
+) -> Result<Consensus, ServerError> {
+    let waited = tokio::task::spawn_blocking(move || (consensus.wait_ready(REPLAY_MAX), consensus));
+    let waited = waited.await.map_err(|_| ServerError::Lost("replaying the log"))?;
+    match (waited, stopped.get()) {
+        ((true, consensus), _) => Ok(consensus),
+        (_, Some(why)) => Err(ServerError::Stopped(why.clone())),
+        (_, None) => Err(ServerError::Replay { dir: directory::raft_dir(dir) }),
+    }
+}
+
+/// Begins what a leader does, until `term` is cancelled; the service for users and agents.
+pub(crate) async fn begin(
+    ctx: &Core,
+    base: &Base,
+    tracker: &TaskTracker,
+    term: &CancellationToken,
+) -> axum::Router {
+    versions::begin(&ctx.replicated).await;
+    if let Some(token) = &base.identity.first_token {
+        put_first_token(ctx, token).await;
+    }
+    controllers::start(&ctx.controller_context(), tracker, term);
+    routes(ctx, base)
+}
+
+impl Started {
+    #[cfg(test)]
+    pub(crate) fn ctx(&self) -> Core {
+        self.base.ctx()
+    }
+
+    /// The address of the status page.
+    pub fn page(&self) -> &str {
+        &self.base.group.page
+    }
+
+    /// Serves until the stop token is cancelled, or it has to begin anew; then lets calls end.
+    pub async fn wait(self) -> Result<Ended, ServerError> {
+        let Self { serving, tracker, stop, asked, stopped, base, .. } = self;
+        let mut serving = serving;
+        tokio::select! {
+            // Cancel-safe: the handle is kept and awaited below.
+            ended = &mut serving => match ended {
+                // It may hear of the stop before this does.
+                Ok(result) => result.map_err(ServerError::Serve)?,
+                Err(_) => return Err(ServerError::Lost("serving")),
+            },
+            () = stop.cancelled() => {}
+        }
+        tracker.close();
+        // Followers and sessions are open for ever: after the grace they are cut.
+        let _ = tokio::time::timeout(DRAIN, tracker.wait()).await;
+        serving.abort();
+        base.replicated.close().await;
+        match stopped.get() {
+            Some(why) => Err(ServerError::Stopped(why.clone())),
+            None if base.blob_migration.is_done() && !asked.is_cancelled() => Ok(Ended::BeginsAnew),
+            None => Ok(Ended::Stopped),
+        }
+    }
+}
+
+/// What ends the process where nothing may be written any more; one that is only too old for its log stops in
+/// order, and says so.
+fn on_fatal(
+    abort: FatalHook,
+    stopped: &Arc<OnceLock<String>>,
+    stop: &CancellationToken,
+) -> FatalHook {
+    let (stopped, stop) = (Arc::clone(stopped), stop.clone());
+    Arc::new(move |fatal| match fatal {
+        Fatal::CannotApply { .. } => {
+            tracing::error!(error = %fatal, "consensus stops the coordinator");
+            let _ = stopped.set(fatal.to_string());
+            stop.cancel();
+        }
+        Fatal::Disk { .. } | Fatal::Broken(_) => abort(fatal),
+    })
+}
+
+/// Ends a coordinator in order once another one says that its disk was put back.
+async fn stop_if_put_back(links: Links, stopped: Arc<OnceLock<String>>, stop: CancellationToken) {
+    if stop.run_until_cancelled(links.until_put_back()).await.is_some()
+        && let Some(why) = links.put_back()
+    {
+        tracing::error!(%why, "another coordinator stops this one");
+        let _ = stopped.set(why);
+        stop.cancel();
+    }
+}
+
+/// The admin's token of `server init`, known from the first start on.
+async fn put_first_token(ctx: &Core, (id, hash): &(String, Digest)) {
+    if ctx.replicated.local_view().state.tokens.contains_key(id) {
+        return;
+    }
+    let command = CreateToken {
+        id: id.clone(),
+        kind: TokenKind::User,
+        name: "admin".to_owned(),
+        hash: *hash,
+        ttl: None,
+        principal: "server init".to_owned(),
+    };
+    if let Err(error) = ctx.replicated.propose(Command::CreateToken(command)).await {
+        tracing::error!(%error, "the first token could not be stored; restart the server");
+    }
+}

@@ -1,0 +1,138 @@
+//! The port between peers, and what a coordinator does there.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use runyard_consensus::OsDisk;
+use runyard_datadir::directory::{self, Identity};
+use runyard_pki::authority::Authorities;
+use runyard_proto::peer::peer_server::PeerServer;
+use runyard_transport::limits::{MESSAGE_BYTES_MAX, server};
+use runyard_transport::{Audience, Listener, Reloader, listen, task};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::{Base, ServerError, leadership, routes};
+use crate::audit::shared_copies;
+use crate::cluster::announce::announce;
+use crate::cluster::certificate_renewal::{self, Certificate, Holder, RenewError};
+use crate::cluster::handshake::Own;
+use crate::cluster::leader_eligibility::Reach;
+use crate::cluster::raft_transport::Links;
+use crate::cluster::router::{Leader, Switch, hand_over};
+use crate::cluster::service::PeerService;
+use crate::cluster::{blob_follower, client_drain};
+use crate::config::ServerConfig;
+
+/// Calls that one peer may have handed on at once.
+const FORWARDED_MAX: u32 = 1 << 16;
+
+/// The port and the ways between peers.
+pub(super) struct Way {
+    pub(super) listener: Listener,
+    certificate: Certificate,
+    pub(super) links: Links,
+}
+
+impl Way {
+    pub(super) async fn open(
+        config: &ServerConfig,
+        identity: &Identity,
+        authorities: &Authorities,
+    ) -> Result<Self, ServerError> {
+        let tls = authorities.issue_peer(identity.peer, SystemTime::now())?;
+        let listener = listen(config.peer_listen, Audience::Peers, &tls).await?;
+        let address = listener.local_addr();
+        let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());
+        let own = Own {
+            group: directory::group_number(&identity.group),
+            generation: runyard_consensus::identity(&directory::raft_dir(&config.dir), &OsDisk)
+                .map_err(|source| ServerError::Consensus {
+                    dir: config.dir.clone(),
+                    source: Box::new(source),
+                })?
+                .generation,
+            peer: identity.peer,
+            address: format!("{host}:{}", address.port()),
+        };
+        let links = Links::new(own, tls.clone(), &config.dir);
+        let certificate = Certificate::new(Holder::Peer(links.clone()), listener.reloader(), &tls)?;
+        Ok(Self { listener, certificate, links })
+    }
+
+    /// Shows certificates of these, which are newer than what lay beside the log.
+    pub(super) fn go_by(&mut self, authorities: &Authorities) -> Result<(), RenewError> {
+        self.certificate.renew(authorities, SystemTime::now())
+    }
+
+    /// Answers other peers, and takes the seat that raft gives. Returned are the service for users and agents,
+    /// and what stops it: `stop`, once another peer leads.
+    ///
+    /// # Errors
+    ///
+    /// If another peer says that the disk of this one was put back.
+    pub(super) async fn serve(
+        self,
+        base: &Base,
+        leaders: watch::Receiver<Leader>,
+        tracker: &TaskTracker,
+        door: Reloader,
+        stop: CancellationToken,
+    ) -> Result<(axum::Router, CancellationToken), ServerError> {
+        let Self { listener, certificate, links } = self;
+        let closing = CancellationToken::new();
+        let (reads, reach) = (routes::follower_reads(&base.ctx()), Reach::new(links.clone()));
+        let switch = Switch::new(links.clone(), reads, &base.ctx().cluster_context());
+        let service = PeerService::new(links.clone(), &base.ctx().cluster_context());
+        let service = PeerServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let peers = tonic::service::Routes::new(service).into_axum_router();
+        let peers = peers.fallback_service(switch.router());
+        let stopping = closing.clone();
+        drop(task::spawn("serve-peers", async move {
+            let served = server()
+                // What all clients of a peer ask for comes by a few connections.
+                .max_concurrent_streams(FORWARDED_MAX)
+                .add_routes(tonic::service::Routes::from(peers))
+                .serve_with_incoming_shutdown(listener, async move { stopping.cancelled().await })
+                .await;
+            if let Err(error) = served {
+                tracing::error!(%error, "serving peers broke off");
+            }
+        }));
+        // They are answered by now: of two that start together, neither waits for the other.
+        links.greet(&base.replicated.status()).await;
+        if let Some(why) = links.put_back() {
+            closing.cancel();
+            return Err(ServerError::Stopped(why));
+        }
+        links.attach(&base.replicated, &base.disks);
+        let (close, replicated, mut seen) =
+            (closing.clone(), base.replicated.clone(), leaders.clone());
+        drop(task::spawn("hand-over", async move {
+            stop.cancelled().await;
+            hand_over(&replicated, &mut seen).await;
+            close.cancel();
+        }));
+        let heard = Arc::clone(links.heard()).keep(closing.clone());
+        drop(task::spawn("heard-logs", tracker.track_future(heard)));
+        let door = client_drain::run(door, leaders.clone(), links.clone(), closing.clone());
+        drop(task::spawn("door", tracker.track_future(door)));
+        let renewed =
+            certificate_renewal::run(certificate, Arc::clone(&base.group), closing.clone());
+        drop(task::spawn("peer-certificate", tracker.track_future(renewed)));
+        let announced =
+            announce(links, base.replicated.clone(), Arc::clone(&base.group), closing.clone());
+        drop(task::spawn("announce", tracker.track_future(announced)));
+        let followed = blob_follower::follow(Arc::clone(&base.store), closing.clone());
+        drop(task::spawn("follow-blobs", tracker.track_future(followed)));
+        let beside = shared_copies::beside_blobs(base.store.dir(), base.group.peer);
+        let copied = shared_copies::copy_continuously(&base.audit, beside, closing.clone());
+        drop(task::spawn("audit-copies", tracker.track_future(copied)));
+        let reached = reach.clone().keep(Arc::clone(&base.store), closing.clone());
+        drop(task::spawn("reach-blobs", tracker.track_future(reached)));
+        let seat = leadership::run(base.clone(), switch.clone(), reach, leaders, closing.clone());
+        drop(task::spawn("seat", tracker.track_future(seat)));
+        Ok((switch.router(), closing))
+    }
+}

@@ -1,0 +1,102 @@
+//! What the leader, or a coordinator alone, answers.
+
+use std::sync::Arc;
+
+use runyard_blobs::BlobService;
+use runyard_proto::agent::agent_server::AgentServer;
+use runyard_proto::agent::enrol_server::EnrolServer;
+use runyard_proto::peer::group_server::GroupServer;
+use runyard_proto::v1::blobs_server::BlobsServer;
+use runyard_proto::v1::fleet_server::FleetServer;
+use runyard_proto::v1::models_server::ModelsServer;
+use runyard_proto::v1::runs_server::RunsServer;
+use runyard_proto::v1::workers_server::WorkersServer;
+use runyard_transport::flow;
+use runyard_transport::limits::MESSAGE_BYTES_MAX;
+
+use super::Base;
+use crate::agents::enrol::EnrolService;
+use crate::agents::service::AgentService;
+use crate::api::fleet::FleetService;
+use crate::api::models::ModelsService;
+use crate::api::runs::RunsService;
+use crate::api::workers::WorkersService;
+use crate::auth::{blob_access, middleware};
+use crate::cluster::follower_reads::Reads;
+use crate::cluster::join::EnterService;
+use crate::context::Core;
+use crate::web::{self, router_of_metrics};
+
+/// Builds the services with which a follower answers reads from its local state.
+pub(crate) fn follower_reads(ctx: &Core) -> Reads {
+    let replicated = ctx.replicated.clone();
+    let ctx = Core { replicated: replicated.stale(), ..ctx.clone() };
+    let runs = RunsServer::new(RunsService::new(ctx.clone()));
+    let routes = tonic::service::Routes::new(runs);
+    let routes = routes
+        .add_service(FleetServer::new(FleetService::new(ctx.clone())))
+        .add_service(ModelsServer::new(ModelsService::new(ctx.clone())))
+        .add_service(blobs(&ctx));
+    let services = middleware::calls(&ctx.auth_context(), routes.into_axum_router());
+    Reads::new(replicated, ctx.group.peer, services, router_of_metrics(ctx))
+}
+
+/// All of it, before which stands the one door.
+pub(super) fn routes(ctx: &Core, base: &Base) -> axum::Router {
+    let mut services = services(ctx);
+    if let Some(address) = &base.peer_address {
+        let enter =
+            EnterService::new(ctx.cluster_context(), base.identity.founders(), address.clone());
+        services = services.add_service(GroupServer::new(enter));
+    }
+    with_auth(ctx, services)
+}
+
+/// gRPC and HTTP, with the one door before them.
+pub(crate) fn with_auth(ctx: &Core, services: tonic::service::Routes) -> axum::Router {
+    web::router(ctx.clone())
+        .merge(middleware::calls(&ctx.auth_context(), services.into_axum_router()))
+}
+
+/// The bytes of projects, for those who may have them.
+pub(crate) fn blobs(ctx: &Core) -> BlobsServer<BlobService> {
+    let (replicated, live, store) =
+        (ctx.replicated.clone(), Arc::clone(&ctx.live), Arc::clone(&ctx.store));
+    let authorise = Arc::new(move |metadata: &_, extensions: &_, project: &_, access| {
+        blob_access::blobs(&replicated, &live, &store, metadata, extensions, project, access)
+    });
+    let service = BlobService::new(Arc::clone(&ctx.store), authorise);
+    BlobsServer::new(service.counting(Arc::clone(&ctx.counters.timings.traffic)))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// What users and agents call.
+pub(crate) fn services(ctx: &Core) -> tonic::service::Routes {
+    tonic::service::Routes::from(axum::Router::new())
+        .add_service(
+            RunsServer::new(RunsService::new(ctx.clone()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            FleetServer::new(FleetService::new(ctx.clone()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            ModelsServer::new(ModelsService::new(ctx.clone()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            WorkersServer::new(WorkersService::new(ctx.clone()))
+                // Some wait here for a worker that takes nothing.
+                .max_decoding_message_size(flow::MESSAGE_BYTES_MAX),
+        )
+        .add_service(blobs(ctx))
+        .add_service(
+            EnrolServer::new(EnrolService::new(ctx.session_context()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            AgentServer::new(AgentService::new(ctx.session_context()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+}

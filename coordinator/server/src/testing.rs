@@ -1,0 +1,267 @@
+//! A coordinator without a listener: real consensus, a real store, and the routes.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use arc_swap::ArcSwap;
+use axum::body::Body;
+use axum::http::{Request, Response};
+use http_body_util::BodyExt as _;
+use runyard_blobs::LocalStore;
+use runyard_consensus::{Config, Founding, GroupId, OsDisk, PeerId};
+use runyard_encryption::SealingKey;
+use runyard_history::archive::write::append;
+use runyard_history::read_model::store::ReadModel;
+use runyard_leader::soft_state::Live;
+use runyard_pki::authority::Authorities;
+use runyard_pki::identity::Group;
+use runyard_pki::keyring::Sealer;
+use runyard_proto::v1;
+use runyard_proto::v1::runs_server::Runs as _;
+use runyard_replication::{Machine, Part, Published, Truth, encode_state};
+use runyard_state::entity::{Archive, Role, TokenKind};
+use runyard_state::{ArchiveRuns, Command, CreateToken, RevokeToken, State};
+use runyard_transport::ca::Ca;
+use runyard_transport::token::UserToken;
+use runyard_types::{ProjectName, RunName};
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt as _;
+
+use crate::admission::Load;
+use crate::api::runs::RunsService;
+use crate::audit::Audit;
+use crate::auth::authorization::{Pass, Place};
+use crate::cluster::blob_migration::Moving;
+use crate::context::Core;
+use crate::web;
+
+/// The address by which the tests' group goes.
+pub(crate) const HOST: &str = "gpu.example:7443";
+
+pub(crate) const PIPELINE: &str =
+    "version: 1\nname: digits\nstages:\n  train:\n    run: echo train\n";
+
+#[derive(Debug)]
+pub(crate) struct Stage {
+    pub(crate) ctx: Core,
+    pub(crate) token: String,
+    token_id: String,
+    _dir: tempfile::TempDir,
+}
+
+impl Stage {
+    pub(crate) async fn new() -> Self {
+        Self::with(coordinator(vec![PeerId(1)]).await).await
+    }
+
+    /// One that goes on from `state`; what that names lies in `dir`, in the folder `blobs`.
+    pub(crate) async fn going_on(state: State, dir: tempfile::TempDir) -> Self {
+        Self::with(coordinator_in(dir, vec![PeerId(1)], Some(state)).await).await
+    }
+
+    async fn with((ctx, dir): (Core, tempfile::TempDir)) -> Self {
+        let token = UserToken::generate();
+        let stage =
+            Self { ctx, token: token.expose(), token_id: token.id.as_str().to_owned(), _dir: dir };
+        stage
+            .propose(Command::CreateToken(CreateToken {
+                id: stage.token_id.clone(),
+                kind: TokenKind::User,
+                name: "ada".to_owned(),
+                hash: token.hash(),
+                ttl: None,
+                principal: "test".to_owned(),
+            }))
+            .await;
+        stage
+    }
+
+    /// Proposes as soon as there is a leader.
+    pub(crate) async fn propose(&self, command: Command) {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
+        loop {
+            match self.ctx.replicated.propose(command.clone()).await {
+                Ok(_) => return,
+                Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error:?}"),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Puts runs of the default project into its empty archive, as these parts, written at `at_ms`.
+    pub(crate) async fn archive(&self, runs: &[RunName], parts: Vec<Part>, at_ms: u64) {
+        let project = ProjectName::default_project();
+        let written = append(&self.ctx.store, &project, &Archive::default(), parts, at_ms);
+        let written = written.expect("written");
+        let view = self.ctx.replicated.linearizable_view().await.expect("it leads");
+        let archive = ArchiveRuns {
+            copies: view.state.copy_of(&project, runs),
+            project,
+            runs: runs.to_vec(),
+            events_to: (0, 0),
+            from: 0,
+            to: written.end,
+            manifest: written.manifest,
+            replicas: Vec::new(),
+            behind: None,
+        };
+        self.propose(Command::ArchiveRuns(archive)).await;
+    }
+
+    /// Changes the state, and waits until nobody holds on to the one before.
+    pub(crate) async fn until_state_is_let_go(&self) {
+        let before = Arc::downgrade(&self.ctx.replicated.local_view().state);
+        self.submit("a change").await;
+        let let_go = async {
+            while before.strong_count() > 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let waited = tokio::time::timeout(Duration::from_secs(20), let_go).await;
+        waited.expect("an old state is kept in memory, with all that has left it since");
+    }
+
+    /// With what the token is let in to read.
+    pub(crate) fn pass(&self) -> Pass {
+        Pass { token: self.token_id.clone(), role: Some(Role::Viewer), place: Place::All }
+    }
+
+    pub(crate) async fn revoke(&self) {
+        let command = RevokeToken { id: self.token_id.clone(), principal: "test".to_owned() };
+        self.propose(Command::RevokeToken(command)).await;
+    }
+
+    /// Submits a run whose commit has this subject.
+    pub(crate) async fn submit(&self, subject: &str) -> String {
+        let request = v1::SubmitRequest {
+            idempotency_key: ulid::Ulid::generate().to_string(),
+            pipeline: PIPELINE.to_owned(),
+            git: Some(v1::Git { subject: subject.to_owned(), ..v1::Git::default() }),
+            ..v1::SubmitRequest::default()
+        };
+        RunsService::new(self.ctx.clone())
+            .submit(self.request(request))
+            .await
+            .expect("it is accepted")
+            .into_inner()
+            .run
+    }
+
+    /// A call with the token.
+    pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        let value = format!("Bearer {}", self.token).parse().expect("a value");
+        request.metadata_mut().insert("authorization", value);
+        request
+    }
+
+    pub(crate) async fn send(&self, request: Request<Body>) -> Response<Body> {
+        web::router(self.ctx.clone()).oneshot(request).await.expect("it answers")
+    }
+
+    /// Asks with the token, as `curl` would.
+    pub(crate) async fn get(&self, path: &str) -> Answered {
+        let request = Request::get(path)
+            .header("host", HOST)
+            .header("authorization", format!("Bearer {}", self.token));
+        Answered::of(self.send(request.body(Body::empty()).expect("a request")).await).await
+    }
+}
+
+/// The coordinator 1 of these, which never have a leader if there are others; and its folder.
+pub(crate) async fn coordinator(voters: Vec<PeerId>) -> (Core, tempfile::TempDir) {
+    coordinator_in(tempfile::tempdir().expect("a folder"), voters, None).await
+}
+
+async fn coordinator_in(
+    dir: tempfile::TempDir,
+    voters: Vec<PeerId>,
+    state: Option<State>,
+) -> (Core, tempfile::TempDir) {
+    let raft: PathBuf = dir.path().join("raft");
+    let (group, peer) = (GroupId(7), PeerId(1));
+    let founding = Founding { group, peer, generation: 1, voters, segment_bytes: 1 << 20 };
+    let made = match state.map(encode_state) {
+        None => runyard_consensus::init(&raft, &OsDisk, &founding),
+        Some(state) => runyard_consensus::begin_from(&raft, &OsDisk, &founding, &state),
+    };
+    made.expect("a group");
+    let published = Published::new();
+    let machine = Machine::new(Arc::clone(&published));
+    let handle = tokio::task::spawn_blocking(move || {
+        let handle =
+            runyard_consensus::start(Config::new(raft, group, peer), Arc::new(OsDisk), machine)
+                .expect("it starts");
+        assert!(handle.wait_ready(Duration::from_secs(30)), "it is ready");
+        handle
+    });
+    let replicated = Truth::new(handle.await.expect("no panic"), published);
+    let ctx = Core {
+        replicated,
+        live: Arc::new(Live::new()),
+        store: Arc::new(LocalStore::open(dir.path().join("blobs")).expect("a store")),
+        tails: Arc::default(),
+        checkups: Arc::default(),
+        caches: Arc::default(),
+        exec_tunnels: Arc::default(),
+        surveys: Arc::default(),
+        connectivity: Arc::default(),
+        read_model: Arc::new(ReadModel::open(&dir.path().join("read-model"))),
+        group: Arc::new(Group {
+            authorities: ArcSwap::from_pointee(Authorities::alone(
+                Ca::create("test", SystemTime::now()).expect("a CA"),
+            )),
+            sealer: Sealer::new(
+                SealingKey::generate().expect("random bytes"),
+                dir.path().to_owned(),
+            ),
+            id: "test".to_owned(),
+            peer: 1,
+            generation: 1,
+            addresses: vec![HOST.to_owned()],
+            page: format!("https://{HOST}/"),
+            program: PathBuf::from("/bin/false"),
+            started_ms: 1,
+            certificates: Default::default(),
+        }),
+        audit: Arc::new(Audit::open(dir.path().join("audit")).expect("a thread")),
+        admission: Arc::new(Load::within(u64::MAX)),
+        disks: Arc::default(),
+        auth_failures: Arc::default(),
+        counters: Arc::default(),
+        blob_migration: Arc::new(Moving::new(
+            dir.path().to_owned(),
+            "127.0.0.1:0".parse().expect("an address"),
+            CancellationToken::new(),
+        )),
+        links: None,
+    };
+    (ctx, dir)
+}
+
+/// An answer that was read to its end.
+#[derive(Debug)]
+pub(crate) struct Answered {
+    pub(crate) status: u16,
+    pub(crate) headers: axum::http::HeaderMap,
+    pub(crate) text: String,
+}
+
+impl Answered {
+    pub(crate) async fn of(response: Response<Body>) -> Self {
+        let (parts, body) = response.into_parts();
+        let bytes = body.collect().await.expect("a body").to_bytes();
+        let text = String::from_utf8(bytes.to_vec()).expect("text");
+        Self { status: parts.status.as_u16(), headers: parts.headers, text }
+    }
+
+    pub(crate) fn header(&self, name: &str) -> &str {
+        self.headers.get(name).map_or("", |value| value.to_str().expect("text"))
+    }
+
+    pub(crate) fn json(&self) -> serde_json::Value {
+        assert_eq!(self.header("content-type"), "application/json", "{}", self.text);
+        serde_json::from_str(&self.text).expect("JSON")
+    }
+}

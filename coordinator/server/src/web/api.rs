@@ -1,0 +1,188 @@
+//! `/api/v1`: the services' answers as JSON, asked with the caller's own token.
+
+use axum::extract::{Path, Query, State};
+use axum::http::HeaderMap;
+use runyard_history::read_model::error::ReadModelError;
+use runyard_history::read_model::query::RunQuery;
+use runyard_history::run_summary;
+use runyard_proto::v1::fleet_server::Fleet as _;
+use runyard_proto::v1::models_server::Models as _;
+use runyard_proto::v1::runs_server::Runs as _;
+use runyard_proto::v1::{
+    GetDeploymentRequest, GetModelRequest, GetNodeRequest, GetRunRequest, ListDeploymentsRequest,
+    ListModelsRequest, ListNodesRequest, ListRunsRequest, ListRunsResponse, StatusRequest,
+};
+use runyard_types::ProjectName;
+use serde::Deserialize;
+use tonic::Status;
+
+use super::json::{Answer, list, message};
+use super::login::request;
+use crate::api::fleet::FleetService;
+use crate::api::models::ModelsService;
+use crate::api::runs::RunsService;
+use crate::context::Core;
+use crate::grpc_status;
+use crate::http_error::Refused;
+
+/// Runs in one page of a list.
+const PAGE: u32 = 1_000;
+
+/// Which project; `default` where none is named.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Scope {
+    #[serde(default)]
+    project: String,
+}
+
+/// Which runs.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[derive(Default)]
+pub(super) struct RunFilter {
+    project: String,
+    /// Those at their end, too.
+    all: bool,
+    pipeline: String,
+    state: String,
+    limit: u32,
+    page_token: String,
+}
+
+pub(super) fn project(text: &str) -> Result<ProjectName, Status> {
+    if text.is_empty() {
+        return Ok(ProjectName::default_project());
+    }
+    ProjectName::new(text).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+pub(super) async fn status(State(ctx): State<Core>, headers: HeaderMap) -> Answer {
+    let answer = FleetService::new(ctx).status(request(&headers, StatusRequest {})?).await?;
+    message("runyard.v1.StatusResponse", answer.get_ref())
+}
+
+pub(super) async fn runs(
+    State(ctx): State<Core>,
+    headers: HeaderMap,
+    Query(filter): Query<RunFilter>,
+) -> Answer {
+    if !filter.pipeline.is_empty() || !filter.state.is_empty() {
+        return search(&ctx, filter).await;
+    }
+    let RunFilter { project, all, limit, page_token, .. } = filter;
+    let ask = request(&headers, ListRunsRequest { project, all, limit, page_token })?;
+    let answer = RunsService::new(ctx).list(ask).await?;
+    list("runyard.v1.ListRunsResponse", answer.get_ref())
+}
+
+/// Runs by pipeline or state: found in the read model, shown from the state unless that let them go.
+async fn search(ctx: &Core, filter: RunFilter) -> Answer {
+    let own = project(&filter.project)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(grpc_status::status)?;
+    let limit = if filter.limit == 0 { PAGE } else { filter.limit.min(PAGE) };
+    let query = RunQuery {
+        pipeline: filter.pipeline,
+        state: filter.state,
+        before: filter.page_token,
+        limit: limit as usize,
+    };
+    let (model, asked) = (std::sync::Arc::clone(&ctx.read_model), own.clone());
+    let (rows, more) = tokio::task::spawn_blocking(move || model.runs(&asked, &query))
+        .await
+        .map_err(|_| Status::internal("the search was cut off"))?
+        .map_err(read_model)?;
+    let known = |name: &str| view.state.run(&own, &name.parse().ok()?);
+    let items = rows.iter().filter_map(|row| match known(&row.name) {
+        Some(run) => Some(run_summary::run_summary(&view.state, run)),
+        None => row.summary(),
+    });
+    let answer = ListRunsResponse {
+        index: view.index,
+        items: items.collect(),
+        next_page_token: more.unwrap_or_default(),
+    };
+    list("runyard.v1.ListRunsResponse", &answer)
+}
+
+/// What a caller is told about the read model.
+pub(super) fn read_model(error: ReadModelError) -> Refused {
+    let text = error.to_string();
+    Refused(match error {
+        ReadModelError::Compacted { .. } => Status::out_of_range(text),
+        ReadModelError::Cursor(_) => Status::invalid_argument(text),
+        ReadModelError::NotReady | ReadModelError::Full => Status::unavailable(text),
+        _ => {
+            tracing::error!(%error, "the read model gave no answer");
+            Status::unavailable(
+                "the read model is damaged and is being rebuilt; try again in a moment",
+            )
+        }
+    })
+}
+
+pub(super) async fn run(
+    State(ctx): State<Core>,
+    headers: HeaderMap,
+    Path(run): Path<String>,
+    Query(scope): Query<Scope>,
+) -> Answer {
+    let ask = request(&headers, GetRunRequest { project: scope.project, run })?;
+    message("runyard.v1.Run", RunsService::new(ctx).get(ask).await?.get_ref())
+}
+
+pub(super) async fn nodes(State(ctx): State<Core>, headers: HeaderMap) -> Answer {
+    let answer = FleetService::new(ctx).list_nodes(request(&headers, ListNodesRequest {})?).await?;
+    list("runyard.v1.ListNodesResponse", answer.get_ref())
+}
+
+pub(super) async fn node(
+    State(ctx): State<Core>,
+    headers: HeaderMap,
+    Path(name): Path<String>,
+) -> Answer {
+    let answer =
+        FleetService::new(ctx).get_node(request(&headers, GetNodeRequest { name })?).await?;
+    message("runyard.v1.Node", answer.get_ref())
+}
+
+pub(super) async fn models(
+    State(ctx): State<Core>,
+    headers: HeaderMap,
+    Query(scope): Query<Scope>,
+) -> Answer {
+    let ask = request(&headers, ListModelsRequest { project: scope.project })?;
+    list("runyard.v1.ListModelsResponse", ModelsService::new(ctx).list_models(ask).await?.get_ref())
+}
+
+pub(super) async fn model(
+    State(ctx): State<Core>,
+    headers: HeaderMap,
+    Path(name): Path<String>,
+    Query(scope): Query<Scope>,
+) -> Answer {
+    let ask = request(&headers, GetModelRequest { project: scope.project, name })?;
+    message("runyard.v1.Model", ModelsService::new(ctx).get_model(ask).await?.get_ref())
+}
+
+pub(super) async fn deployments(
+    State(ctx): State<Core>,
+    headers: HeaderMap,
+    Query(scope): Query<Scope>,
+) -> Answer {
+    let ask = request(&headers, ListDeploymentsRequest { project: scope.project })?;
+    list(
+        "runyard.v1.ListDeploymentsResponse",
+        ModelsService::new(ctx).list_deployments(ask).await?.get_ref(),
+    )
+}
+
+pub(super) async fn deployment(
+    State(ctx): State<Core>,
+    headers: HeaderMap,
+    Path(name): Path<String>,
+    Query(scope): Query<Scope>,
+) -> Answer {
+    let ask = request(&headers, GetDeploymentRequest { project: scope.project, name })?;
+    message("runyard.v1.Deployment", ModelsService::new(ctx).get_deployment(ask).await?.get_ref())
+}

@@ -1,0 +1,55 @@
+//! gRPC's answers as JSON, its refusals as HTTP's.
+
+use axum::Json;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::Response;
+use serde_json::Value;
+use tonic::Status;
+
+use crate::http_error::{API_VERSION, Refused, error};
+
+/// What a handler answers with.
+pub(super) type Answer = Result<Json<Value>, Refused>;
+
+/// One message as JSON.
+pub(super) fn value(name: &str, message: &impl prost::Message) -> Result<Value, Refused> {
+    runyard_proto::to_json(name, message).map_err(|error| {
+        Refused(Status::internal(format!("cannot show the answer as JSON: {error}")))
+    })
+}
+
+/// One message as an answer.
+pub(super) fn message(name: &str, message: &impl prost::Message) -> Answer {
+    value(name, message).map(Json)
+}
+
+/// A list of messages; a list's message has its `index` and `items`.
+pub(super) fn list(name: &str, message: &impl prost::Message) -> Answer {
+    let mut value = value(name, message)?;
+    if let Some(fields) = value.as_object_mut() {
+        fields.insert("api_version".to_owned(), API_VERSION.into());
+    }
+    Ok(Json(value))
+}
+
+/// Paths that are neither ours nor a known service's.
+pub(super) async fn unknown(request: Request) -> Response {
+    let is_grpc = request
+        .headers()
+        .get(CONTENT_TYPE)
+        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    if is_grpc {
+        let text = format!(
+            "this coordinator has no service {}; it may be older than the client",
+            request.uri().path()
+        );
+        return Status::unimplemented(text).into_http::<axum::body::Body>();
+    }
+    error(
+        StatusCode::NOT_FOUND,
+        "not_found",
+        "there is nothing here; the page is at /, the JSON under /api/v1/",
+    )
+}

@@ -1,0 +1,66 @@
+//! Who asks: a bearer token in the header, or the same token in a cookie that scripts cannot read.
+//!
+//! The cookie is the token itself, so any peer knows it, a restart forgets nobody, and revoking the token
+//! ends the session with it. The server keeps no copy.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::header::SET_COOKIE;
+use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use serde::Deserialize;
+use serde_json::json;
+use tonic::{Request, Status};
+
+use crate::auth::authentication;
+use crate::auth::credentials::{COOKIE_NAME, credentials};
+use crate::context::Core;
+use crate::http_error::{API_VERSION, Refused};
+
+/// How long a browser keeps it.
+const COOKIE_SECONDS: u32 = 12 * 3_600;
+
+/// What the form sends.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Login {
+    token: String,
+}
+
+/// The same caller's request to a gRPC service.
+pub(super) fn request<T>(headers: &HeaderMap, message: T) -> Result<Request<T>, Status> {
+    let value = credentials(headers)?;
+    let mut request = Request::new(message);
+    let value = value
+        .parse()
+        .map_err(|_| Status::unauthenticated("the token has characters that no token has"))?;
+    request.metadata_mut().insert("authorization", value);
+    Ok(request)
+}
+
+/// Turns a token into a cookie.
+pub(super) async fn login(
+    State(ctx): State<Core>,
+    extensions: Extensions,
+    Json(login): Json<Login>,
+) -> Result<Response, Refused> {
+    let token = login.token.trim();
+    let user = authentication::admit(&ctx.auth_context(), &extensions, &format!("Bearer {token}"))?;
+    let body = Json(json!({ "api_version": API_VERSION, "principal": user.name }));
+    Ok(([(SET_COOKIE, cookie(token, COOKIE_SECONDS)?)], body).into_response())
+}
+
+/// Makes the browser forget the cookie. The token stays valid elsewhere.
+pub(super) async fn logout() -> Result<Response, Refused> {
+    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie("", 0)?)]).into_response())
+}
+
+fn cookie(token: &str, seconds: u32) -> Result<HeaderValue, Status> {
+    let text = format!(
+        "{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; Secure; HttpOnly; SameSite=Strict"
+    );
+    let mut value = HeaderValue::try_from(text)
+        .map_err(|_| Status::unauthenticated("the token has characters that no token has"))?;
+    value.set_sensitive(true);
+    Ok(value)
+}

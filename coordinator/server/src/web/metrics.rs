@@ -1,0 +1,352 @@
+//! `/metrics`: what Prometheus scrapes from a coordinator, with a user's token.
+//!
+//! Each tells of itself, and the leader of the cluster as well: so nothing of that is counted twice, nor told by one that has
+//! not heard of the others for long.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{Query, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse as _, Response};
+use runyard_consensus::Role;
+use runyard_state::State as Truth;
+use runyard_state::entity::{Liveness, Node, NodeDevice, RunState};
+use runyard_support::wall_ms;
+use runyard_telemetry::{Exposition, Gpu};
+use runyard_types::{TimestampMs, WorkerKey};
+
+use crate::build_info::COMMIT;
+use crate::cluster::expiry;
+use crate::context::Core;
+
+/// The age from which a device's sample says nothing about now, in milliseconds.
+const SAMPLE_AGE_MS_MAX: u64 = 30_000;
+
+/// What tasks wait for that may begin now.
+const PLACE: &str = "place";
+
+/// What is wanted beyond the usual.
+#[derive(Debug, Default, serde::Deserialize)]
+pub(super) struct Wanted {
+    /// `dcgm`: GPUs also under the names that dcgm-exporter gives.
+    #[serde(default)]
+    names: String,
+}
+
+/// All families.
+pub(super) async fn metrics(State(ctx): State<Core>, Query(wanted): Query<Wanted>) -> Response {
+    let text = text(&ctx, &wanted);
+    ([(CONTENT_TYPE, runyard_telemetry::CONTENT_TYPE)], text).into_response()
+}
+
+pub(super) fn text(ctx: &Core, wanted: &Wanted) -> String {
+    let view = ctx.replicated.local_view();
+    let state = &view.state;
+    let mut all = Exposition::default();
+    let commit = COMMIT;
+    all.gauge("runyard_build_info", "The version of this coordinator.")
+        .sample(&[("version", env!("CARGO_PKG_VERSION")), ("commit", commit)], 1.0);
+    raft(ctx, &mut all);
+    disks(ctx, &mut all);
+    read_model(ctx, &mut all);
+    clocks(ctx, &mut all);
+    certificates(ctx, &mut all);
+    ctx.counters.families(&mut all);
+    if ctx.replicated.status().role == Role::Leader {
+        cluster(ctx, state, wanted, &mut all);
+    }
+    all.into_text()
+}
+
+fn cluster(ctx: &Core, state: &Truth, wanted: &Wanted, all: &mut Exposition) {
+    halted(state, all);
+    backups(state, all);
+    runs(state, all);
+    stages(state, all);
+    queue(ctx, state, all);
+    fleet(state, all);
+    links(ctx, state, all);
+    let seen = gpus(ctx, state);
+    runyard_telemetry::gpus(&seen, all);
+    if wanted.names == "dcgm" {
+        runyard_telemetry::dcgm(&seen, all);
+    }
+    allocations(state, all);
+}
+
+fn raft(ctx: &Core, all: &mut Exposition) {
+    let status = ctx.replicated.status();
+    let leads = f64::from(u8::from(status.role == Role::Leader));
+    for (name, help, value) in [
+        ("runyard_raft_term", "Raft's term.", status.term as f64),
+        (
+            "runyard_raft_commit_index",
+            "The highest log index known to be committed.",
+            status.commit as f64,
+        ),
+        (
+            "runyard_raft_applied_index",
+            "The highest log index applied on this peer.",
+            status.applied as f64,
+        ),
+        ("runyard_raft_leader", "Whether this peer leads the group.", leads),
+    ] {
+        all.gauge(name, help).sample(&[], value);
+    }
+    let help = "How long entries of the log took to be applied on this peer.";
+    all.histogram("runyard_raft_apply_seconds", help).durations(&[], &ctx.replicated.took());
+}
+
+fn disks(ctx: &Core, all: &mut Exposition) {
+    let mut family = all.gauge(
+        "runyard_disk_free_bytes",
+        "What the disks have left that this coordinator needs: of its log, and of the blobs.",
+    );
+    for (disk, room) in
+        [("log", ctx.disks.log(ctx.replicated.status().disk)), ("blobs", ctx.disks.blobs())]
+    {
+        if let Some(room) = room {
+            family.sample(&[("disk", disk)], room.free_bytes as f64);
+        }
+    }
+}
+
+fn read_model(ctx: &Core, all: &mut Exposition) {
+    let mut family = all.gauge(
+        "runyard_read_model_rebuilt_timestamp_seconds",
+        "When this coordinator last found the files of its lists and searches broken, and built them anew. If that comes again, look at its disk.",
+    );
+    let rebuilt_ms = ctx.read_model.rebuilt_ms();
+    if rebuilt_ms > 0 {
+        family.sample(&[], rebuilt_ms as f64 / 1_000.0);
+    }
+}
+
+fn clocks(ctx: &Core, all: &mut Exposition) {
+    let clocks = ctx.replicated.clocks();
+    let mut family = all.gauge(
+        "runyard_clock_offset_seconds",
+        "How far a coordinator's clock is ahead of the others', as this one hears them. One that is over 5 s off does not lead: set it right.",
+    );
+    for (peer, off_ms) in clocks.offsets(ctx.group.peer, clocks.now()) {
+        family.sample(&[("peer", &format!("{peer:016x}"))], off_ms as f64 / 1_000.0);
+    }
+}
+
+fn halted(state: &Truth, all: &mut Exposition) {
+    let halted = state.peers.values().filter(|peer| peer.halted_at > 0).count();
+    all.gauge(
+        "runyard_peers_halted",
+        "Coordinators that stopped because their state was not that of the others. Replace them.",
+    )
+    .sample(&[], halted as f64);
+}
+
+fn certificates(ctx: &Core, all: &mut Exposition) {
+    let mut family = all.gauge(
+        "runyard_certificate_expiry_timestamp_seconds",
+        "When certificates end: the authority's, this coordinator's own, and, from the leader, those of nodes. All but the authority's are renewed with a third of their time left.",
+    );
+    for (kind, name, until_ms) in expiry::ends(&ctx.replicated, &ctx.live, &ctx.group) {
+        family.sample(&[("kind", kind), ("name", &name)], (until_ms / 1_000) as f64);
+    }
+}
+
+fn backups(state: &Truth, all: &mut Exposition) {
+    let mut family = all.gauge(
+        "runyard_backup_age_seconds",
+        "The age of the newest backup by schedule. One that grows over twice the time between them can't be made.",
+    );
+    if let Some(made) = &state.backups.made {
+        let age_ms = wall_ms().saturating_sub(made.saved.0);
+        family.sample(&[], age_ms as f64 / 1_000.0);
+    }
+    all.gauge(
+        "runyard_backup_failing",
+        "1 while the next backup by schedule can't be made; `runyard cluster status` says why.",
+    )
+    .sample(&[], f64::from(u8::from(state.backups.trouble.is_some())));
+}
+
+fn runs(state: &Truth, all: &mut Exposition) {
+    let known = [
+        RunState::Queued,
+        RunState::Running,
+        RunState::Succeeded,
+        RunState::Failed,
+        RunState::Error,
+        RunState::Cancelled,
+    ];
+    let mut family = all.gauge("runyard_runs", "Runs in the live state, by their state.");
+    for wanted in known {
+        let count = state.runs.values().filter(|run| run.state == wanted).count();
+        family.sample(&[("state", wanted.as_str())], count as f64);
+    }
+}
+
+fn stages(state: &Truth, all: &mut Exposition) {
+    let mut stages: BTreeMap<_, u64> = BTreeMap::new();
+    for run in state.runs.values() {
+        for (name, progress) in &run.stages {
+            let kind = run.pipeline.stage(name.as_str()).map(|stage| stage.kind.noun());
+            // One that a gate has added is in no file.
+            let labels = (progress.state().as_str(), kind.unwrap_or("evaluation"));
+            *stages.entry(labels).or_default() += 1;
+        }
+    }
+    let help = "Stages of the runs in the live state, by state and kind.";
+    let mut family = all.gauge("runyard_stages", help);
+    for ((state, kind), count) in stages {
+        family.sample(&[("state", state), ("kind", kind)], count as f64);
+    }
+}
+
+fn queue(ctx: &Core, state: &Truth, all: &mut Exposition) {
+    let now = ctx.replicated.elapsed(state);
+    // The project that everybody has is shown even when nothing waits, so that an alert can tell 0 from absent.
+    let default = runyard_types::ProjectName::default_project();
+    let mut waiting = BTreeMap::from([((default, PLACE), 0_u64)]);
+    let mut oldest: BTreeMap<_, TimestampMs> = BTreeMap::new();
+    for task in state.queued.iter().filter_map(|key| state.tasks.get(key)) {
+        let project = &task.key.project;
+        let reason = if task.not_before > now { "pause" } else { PLACE };
+        *waiting.entry((project.clone(), reason)).or_default() += 1;
+        if let Some(since) = task.queued_at {
+            let first = oldest.entry(project).or_insert(since);
+            *first = since.min(*first);
+        }
+    }
+    let mut family = all.gauge(
+        "runyard_queue_depth",
+        "Tasks that wait, by project: for a `place`, or for the end of a `pause` before they are tried again.",
+    );
+    for ((project, reason), count) in waiting {
+        family.sample(&[("queue", project.as_str()), ("reason", reason)], count as f64);
+    }
+    let help = "Since when the task waits that has waited longest, by project.";
+    let mut family = all.gauge("runyard_queue_oldest_timestamp_seconds", help);
+    for (project, since) in oldest {
+        family.sample(&[("queue", project.as_str())], since.0 as f64 / 1_000.0);
+    }
+}
+
+fn fleet(state: &Truth, all: &mut Exposition) {
+    let now_ms = wall_ms();
+    let mut nodes: BTreeMap<_, u64> = BTreeMap::new();
+    let mut devices: BTreeMap<_, u64> = BTreeMap::new();
+    for node in state.nodes.values() {
+        let health = if node.unwell().is_none() { "ok" } else { "ill" };
+        let labels = (liveness(node, now_ms), node.eligibility.as_str(), health);
+        *nodes.entry(labels).or_default() += 1;
+        for device in &node.devices {
+            *devices.entry((device_state(node, device), device.model.as_str())).or_default() += 1;
+        }
+    }
+    let help = "Nodes, by what is heard of them, whether they take work, and whether they could.";
+    let mut family = all.gauge("runyard_nodes", help);
+    for ((liveness, eligibility, health), count) in nodes {
+        let labels = [("liveness", liveness), ("eligibility", eligibility), ("health", health)];
+        family.sample(&labels, count as f64);
+    }
+    let is_idle = |key: &&WorkerKey| state.worker(key).is_some_and(|(_, own)| own.idle.is_some());
+    let idle = state.nodes.values().flat_map(|node| node.workers.iter()).filter(is_idle).count();
+    all.gauge(
+        "runyard_workers_idle",
+        "Workers that leave devices idle for longer than their stage allows.",
+    )
+    .sample(&[], idle as f64);
+    let mut family = all.gauge("runyard_gpus", "Devices, by what they are doing and their model.");
+    for ((state, model), count) in devices {
+        family.sample(&[("state", state), ("model", model)], count as f64);
+    }
+}
+
+/// How nodes reach each other, as gangs need it.
+fn links(ctx: &Core, state: &Truth, all: &mut Exposition) {
+    let apart = state.nodes.values().filter(|node| !node.apart.is_empty()).count();
+    all.gauge(
+        "runyard_nodes_apart",
+        "Nodes that no gang can span, as they and their neighbours do not reach each other; `runyard nodes get` says why.",
+    )
+    .sample(&[], apart as f64);
+    let mut family = all.gauge(
+        "runyard_node_link_bytes_per_second",
+        "The most that came through between a node and one of its neighbours when that was last tried.",
+    );
+    for node in state.nodes.values() {
+        let speed = ctx.connectivity.speed(&node.name).last;
+        if speed > 0 {
+            family.sample(&[("node", node.name.as_str())], speed as f64);
+        }
+    }
+}
+
+/// What is heard of a node. One that has gone when it had said, as at the end of a Slurm job, is not missed.
+fn liveness(node: &Node, now_ms: u64) -> &'static str {
+    match node.liveness {
+        Liveness::Lost if node.until.is_some_and(|until| until.0 <= now_ms) => "gone",
+        other => other.as_str(),
+    }
+}
+
+/// Devices that were heard of lately.
+fn gpus(ctx: &Core, state: &Truth) -> Vec<Gpu> {
+    let is_heard = |node: &&std::sync::Arc<Node>| {
+        let silence = ctx.live.silence(&node.name);
+        silence.is_some_and(|heard| heard.silent_ms <= SAMPLE_AGE_MS_MAX)
+    };
+    let of = |node: &std::sync::Arc<Node>| {
+        let devices = ctx.live.devices(&node.name);
+        devices
+            .into_iter()
+            .filter_map(|device| Gpu::new(node.name.as_str(), device))
+            .collect::<Vec<_>>()
+    };
+    state.nodes.values().filter(is_heard).flat_map(of).collect()
+}
+
+fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
+    if device.unhealthy.is_some() {
+        "unhealthy"
+    } else if node.liveness != Liveness::Ready {
+        "unreachable"
+    } else if node.used.devices.contains_key(&device.uuid) {
+        "allocated"
+    } else if device.busy.is_some() {
+        "busy"
+    } else if !node.takes_work() {
+        "withheld"
+    } else {
+        "free"
+    }
+}
+
+/// One series that joins devices to work, instead of a run's labels on every series.
+fn allocations(state: &Truth, all: &mut Exposition) {
+    let mut family = all.gauge("runyard_gpu_allocation_info", "Which run holds a device.");
+    for node in state.nodes.values() {
+        for device in &node.devices {
+            let Some(holder) = node.used.devices.get(&device.uuid) else { continue };
+            let task = &holder.attempt.task;
+            let run = task.run().and_then(|run| state.run(&task.project, run));
+            let name = run.map_or_else(|| task.parent.to_string(), |run| run.name.to_string());
+            let stage = match &task.parent {
+                runyard_types::Parent::Stage { stage, .. } => stage.as_str(),
+                runyard_types::Parent::Revision { .. } => "",
+            };
+            family.sample(
+                &[
+                    ("node", node.name.as_str()),
+                    ("gpu", &device.index.to_string()),
+                    ("uuid", &device.uuid),
+                    ("project", task.project.as_str()),
+                    ("pipeline", run.map_or("", |run| run.name.pipeline.as_str())),
+                    ("run", &name),
+                    ("stage", stage),
+                    ("user", run.map_or("", |run| &run.principal)),
+                ],
+                1.0,
+            );
+        }
+    }
+}

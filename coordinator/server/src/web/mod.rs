@@ -1,0 +1,91 @@
+//! HTTP beside gRPC on the same port: the status page, its JSON, health and metrics.
+//!
+//! Invariant: nothing here changes the state. The JSON is what gRPC answers, asked with the caller's own token.
+
+mod api;
+mod events;
+mod guard;
+mod health;
+mod json;
+mod login;
+mod logs;
+mod metrics;
+mod page;
+mod sse;
+#[cfg(test)]
+mod tests;
+mod utf8;
+
+use axum::extract::DefaultBodyLimit;
+use axum::routing::{MethodRouter, get, post};
+use axum::{Router, middleware};
+
+use crate::auth;
+use crate::context::Core;
+use crate::metrics::METRICS;
+
+/// The largest body taken, in bytes: a token in JSON.
+const BODY_BYTES_MAX: usize = 4 << 10;
+
+/// All routes that are not gRPC's. Which role each needs stands in `access::rules`; one without a row there is closed.
+fn routes() -> [(&'static str, MethodRouter<Core>); 21] {
+    [
+        ("/healthz", get(health::alive)),
+        ("/readyz", get(health::ready)),
+        ("/", get(page::html)),
+        ("/page.js", get(page::script)),
+        ("/page.css", get(page::style)),
+        ("/icon.svg", get(page::icon)),
+        ("/login", post(login::login)),
+        ("/logout", post(login::logout)),
+        (METRICS, get(metrics::metrics)),
+        ("/api/v1/status", get(api::status)),
+        ("/api/v1/runs", get(api::runs)),
+        ("/api/v1/runs/{run}", get(api::run)),
+        ("/api/v1/nodes", get(api::nodes)),
+        ("/api/v1/nodes/{node}", get(api::node)),
+        ("/api/v1/models", get(api::models)),
+        ("/api/v1/models/{model}", get(api::model)),
+        ("/api/v1/deployments", get(api::deployments)),
+        ("/api/v1/deployments/{deployment}", get(api::deployment)),
+        ("/api/v1/events", get(events::list)),
+        ("/api/v1/events/stream", get(events::stream)),
+        ("/api/v1/logs/{*target}", get(logs::stream)),
+    ]
+}
+
+/// Probes come by any address.
+const PROBES: [&str; 2] = ["/healthz", "/readyz"];
+
+pub(crate) fn router(ctx: Core) -> Router {
+    router_of(ctx, |_| true)
+}
+
+/// What one that does not lead answers by itself, behind the same door.
+pub(crate) fn router_of_metrics(ctx: Core) -> Router {
+    router_of(ctx, |path| path == METRICS)
+}
+
+fn router_of(ctx: Core, is_wanted: impl Fn(&str) -> bool) -> Router {
+    let (mut open, mut guarded) = (Router::new(), Router::new());
+    for (path, handler) in routes().into_iter().filter(|(path, _)| is_wanted(path)) {
+        let handler = auth::middleware::route(&ctx.auth_context(), path, handler);
+        if PROBES.contains(&path) {
+            open = open.route(path, handler);
+        } else {
+            guarded = guarded.route(path, handler);
+        }
+    }
+    let guarded = guarded.layer(middleware::from_fn_with_state(ctx.clone(), guard::check));
+    open.merge(guarded)
+        .fallback(json::unknown)
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(middleware::map_response(guard::headers))
+        .with_state(ctx)
+}
+
+/// The paths of all routes.
+#[cfg(test)]
+pub(crate) fn paths() -> Vec<&'static str> {
+    routes().iter().map(|(path, _)| *path).collect()
+}

@@ -1,0 +1,15 @@
+//! Small helpers that several coordinator crates share: the wall clock, atomic file writes, text formatting and the version.
+
+mod atomic_file;
+mod clock;
+mod error_chain;
+mod text;
+mod time_format;
+mod version;
+
+pub use atomic_file::replace;
+pub use clock::wall_ms;
+pub use error_chain::error_chain;
+pub use text::shortened;
+pub use time_format::{instant, minute};
+pub use version::VERSION;

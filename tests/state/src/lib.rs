@@ -1,0 +1,347 @@
+//! A replicated state for the unit tests of the coordinator's crates, built with the same commands that the product uses.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_state::entity::{
+    Model, ModelVersion, NodeDevice, OutputRoot, ResolvedInput, RevisionSpec, Role, TaskResult,
+    TokenKind, VersionStatus,
+};
+use runyard_state::{
+    AdvanceRevision, Command, CreateToken, Deploy, FinishAttempt, Grant, IdempotencyKey, JoinNode,
+    NodeHello, Placement, Reply, ReportWorkers, Resolution, ResolveTasks, RevisionStep, SetUser,
+    Stamp, State, SubmitRun, WorkerPlacement, WorkerStep,
+};
+use runyard_types::{
+    AttemptKey, ByteSize, CpuMilli, Digest, DurationMs, NodeName, Outcome, ProjectName, Resources,
+    TaskKey, TimestampMs, Uid, WorkerKey,
+};
+
+/// 2026-01-01.
+const START_MS: u64 = 1_767_225_600_000;
+
+#[derive(Debug)]
+pub struct Env {
+    pub state: State,
+    index: u64,
+}
+
+impl Env {
+    pub fn new() -> Self {
+        Self { state: State::default(), index: 0 }
+    }
+
+    pub fn ok(&mut self, command: Command) -> Reply {
+        self.apply_after(1, command)
+    }
+
+    /// Lets time pass.
+    pub fn pass(&mut self, ms: u64) {
+        self.apply_after(ms, Command::Place(Vec::new()));
+    }
+
+    fn apply_after(&mut self, ms: u64, command: Command) -> Reply {
+        self.index += 1;
+        let at = Stamp { wall: TimestampMs(START_MS), delta: DurationMs(ms) };
+        self.state.apply(self.index, at, command).outcome.expect("it is applied")
+    }
+
+    /// A node that is ready and gives these host paths.
+    pub fn node(&mut self, name: &str, mounts: &[&str]) {
+        for command in node(name, mounts) {
+            self.ok(command);
+        }
+    }
+
+    /// The node has so many devices from now on, `n1:0` and so on.
+    pub fn devices(&mut self, name: &str, count: u32) {
+        self.ok(hello(name.parse().expect("a name"), &[], count));
+    }
+
+    pub fn submit(&mut self, text: &str) {
+        self.submit_to(&ProjectName::default_project(), text);
+    }
+
+    pub fn submit_to(&mut self, project: &ProjectName, text: &str) {
+        let key = ulid::Ulid::from_parts(START_MS, u128::from(self.index));
+        let mut submission = submission(text, Uid(key));
+        if let Command::SubmitRun(run) = &mut submission {
+            run.project.clone_from(project);
+        }
+        self.ok(submission);
+    }
+
+    /// What he may do in all projects who submits the runs. From the first time on somebody else is the group's admin, `ada`.
+    pub fn submitter(&mut self, role: Role, disabled: bool) {
+        if self.state.users.is_empty() {
+            self.ok(Command::CreateToken(CreateToken {
+                id: "first".into(),
+                kind: TokenKind::User,
+                name: "ada".into(),
+                hash: Digest::of(b"first"),
+                ttl: None,
+                principal: "test".into(),
+            }));
+        }
+        self.ok(Command::SetUser(SetUser {
+            name: "ann".into(),
+            grant: Some(Grant { project: None, role: Some(role) }),
+            disabled: Some(disabled),
+            principal: "ada".into(),
+        }));
+    }
+
+    pub fn queue(&mut self, key: &str, inputs: Vec<ResolvedInput>) {
+        self.queue_task(task(key), inputs);
+    }
+
+    pub fn queue_task(&mut self, key: TaskKey, inputs: Vec<ResolvedInput>) {
+        let resolution = Resolution::Queue {
+            content_key: None,
+            inputs,
+            env: BTreeMap::new(),
+            reason: String::new(),
+        };
+        let items = vec![(key, resolution)];
+        let reply = self.ok(Command::ResolveTasks(ResolveTasks { items }));
+        assert!(matches!(&reply, Reply::Items(items) if items[0].is_ok()), "{reply:?}");
+    }
+
+    /// More tasks that want a GPU than one pass considers: `crowd-1/a[0]` to `[4095]`, and behind them `crowd-1/b[0]` to `[9]`.
+    pub fn crowd(&mut self) {
+        let axis = |count: u32| format!("{:?}", (0..count).collect::<Vec<_>>());
+        let stage = |x, y| {
+            format!(
+                "{{ run: x, resources: {{ gpu: 1 }}, matrix: {{ axes: {{ x: {}, y: {} }} }} }}",
+                axis(x),
+                axis(y)
+            )
+        };
+        let (many, few) = (stage(64, 64), stage(10, 1));
+        self.submit(&format!("version: 1\nname: crowd\nstages:\n  a: {many}\n  b: {few}\n"));
+        for (stage, count) in [("a", 4_096), ("b", 10)] {
+            let resolution = Resolution::Queue {
+                content_key: None,
+                inputs: Vec::new(),
+                env: BTreeMap::new(),
+                reason: String::new(),
+            };
+            let key = |index| task(&format!("crowd-1/{stage}[{index}]"));
+            let items = (0..count).map(|index| (key(index), resolution.clone())).collect();
+            self.ok(Command::ResolveTasks(ResolveTasks { items }));
+        }
+    }
+
+    pub fn place(&mut self, key: &str, nodes: &[&str]) -> AttemptKey {
+        let on = |name: &&str| WorkerPlacement {
+            node: name.parse().expect("a name"),
+            devices: Vec::new(),
+        };
+        self.place_workers(key, nodes.iter().map(on).collect())
+    }
+
+    /// Places one worker on each of the devices.
+    pub fn place_on(&mut self, key: &str, devices: &str) -> AttemptKey {
+        let on = |uuid: &str| WorkerPlacement {
+            node: uuid.split(':').next().and_then(|name| name.parse().ok()).expect("a name"),
+            devices: vec![uuid.to_owned()],
+        };
+        self.place_workers(key, devices.split(' ').map(on).collect())
+    }
+
+    fn place_workers(&mut self, key: &str, workers: Vec<WorkerPlacement>) -> AttemptKey {
+        let placement = Placement { task: task(key), workers, after: None };
+        match self.ok(Command::Place(vec![placement])) {
+            Reply::Placed(mut items) => items.remove(0).expect("it has room"),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The whole life of a task that leaves an output.
+    pub fn work(&mut self, key: &str, node: &str, output: &str) {
+        self.queue(key, Vec::new());
+        let attempt = self.place(key, &[node]);
+        let root = OutputRoot {
+            root: Digest::of(key.as_bytes()),
+            kind: "data".into(),
+            bytes: 1,
+            files: 1,
+        };
+        let outputs = BTreeMap::from([(output.to_owned(), root)]);
+        let result = TaskResult { outputs, ..TaskResult::default() };
+        self.finish(attempt, Outcome::Succeeded, 0, result);
+    }
+
+    /// Ends an attempt by the end of its worker of that rank, and releases all of them.
+    pub fn finish(&mut self, attempt: AttemptKey, outcome: Outcome, rank: u32, result: TaskResult) {
+        let (_, known) = self.state.attempt(&attempt).expect("it was placed");
+        let nodes: Vec<NodeName> = known.workers.iter().map(|worker| worker.node.clone()).collect();
+        self.ok(Command::FinishAttempt(Box::new(FinishAttempt {
+            attempt: attempt.clone(),
+            outcome,
+            exit: None,
+            decisive: Some(rank),
+            result,
+            log_ends: vec![0; nodes.len()],
+            used: Vec::new(),
+        })));
+        for (node, rank) in nodes.into_iter().zip(0..) {
+            let items = vec![(WorkerKey { attempt: attempt.clone(), rank }, WorkerStep::Released)];
+            self.ok(Command::ReportWorkers(ReportWorkers { node, items }));
+        }
+    }
+}
+
+/// What makes a node that is ready and gives these host paths.
+pub fn node(name: &str, mounts: &[&str]) -> [Command; 3] {
+    let (token, secret) = (format!("join-{name}"), Digest::of(name.as_bytes()));
+    let name: NodeName = name.parse().expect("a name");
+    let create = CreateToken {
+        id: token.clone(),
+        kind: TokenKind::AgentJoin,
+        name: String::new(),
+        hash: secret,
+        ttl: None,
+        principal: "ops".into(),
+    };
+    let join = JoinNode { name: name.clone(), fingerprint: secret, token, secret_hash: secret };
+    [Command::CreateToken(create), Command::JoinNode(join), hello(name, mounts, 0)]
+}
+
+fn hello(name: NodeName, mounts: &[&str], devices: u32) -> Command {
+    let device = |index| NodeDevice {
+        index,
+        uuid: format!("{name}:{index}"),
+        model: "H100".into(),
+        memory: ByteSize(80 << 30),
+        simulated: true,
+        unhealthy: None,
+        busy: None,
+        sign: None,
+        versions: Default::default(),
+    };
+    let devices = (0..devices).map(device).collect();
+    Command::NodeHello(Box::new(NodeHello {
+        name,
+        boot_id: "boot".into(),
+        session_counter: 1,
+        version: "test".into(),
+        cpu: CpuMilli(8_000),
+        memory: ByteSize(8 << 30),
+        devices,
+        labels: BTreeMap::new(),
+        networks: Vec::new(),
+        isolation: "process".into(),
+        address: "127.0.0.1".into(),
+        gateway: String::new(),
+        platform: "linux".into(),
+        mounts: mounts.iter().map(ToString::to_string).collect(),
+        containers: String::new(),
+        until: None,
+        reach: Default::default(),
+        taints: Default::default(),
+        chains: true,
+        trouble: None,
+        workers: Vec::new(),
+    }))
+}
+
+/// A submission of a pipeline, under a key of its own.
+pub fn submission(text: &str, key: Uid) -> Command {
+    let parsed = runyard_pipeline::parse("runyard.yaml", text);
+    let pipeline = parsed.unwrap_or_else(|errors| panic!("{errors:#?}")).pipeline;
+    Command::SubmitRun(Box::new(SubmitRun {
+        project: ProjectName::default_project(),
+        idempotency: IdempotencyKey {
+            principal: "ann".into(),
+            key,
+            request: Digest::of(b"request"),
+        },
+        pipeline,
+        params: BTreeMap::new(),
+        code_root: None,
+        files: BTreeMap::new(),
+        git: Default::default(),
+        readers: BTreeMap::new(),
+        no_cache: false,
+        priority: 0,
+        again: None,
+    }))
+}
+
+pub fn task(key: &str) -> TaskKey {
+    TaskKey::parse(&ProjectName::default_project(), key).expect("a task")
+}
+
+/// A model `digits` with one version, and a deployment of it that grows by commands.
+impl Env {
+    pub fn model(&mut self) {
+        let name: runyard_types::ModelName = "digits".parse().expect("a name");
+        let version = ModelVersion {
+            number: 1,
+            root: Digest::of(b"model"),
+            task: task("digits-1/train"),
+            gate: None,
+            gate_record: None,
+            approver: None,
+            commit: String::new(),
+            created_at: TimestampMs(START_MS),
+            status: VersionStatus::Registered,
+        };
+        let project = ProjectName::default_project();
+        let model = Model {
+            project: project.clone(),
+            name: name.clone(),
+            versions: vec![version],
+            aliases: BTreeMap::new(),
+        };
+        self.state.models.insert_mut((project, name), Arc::new(model));
+    }
+
+    /// The next revision of the deployment `digits`: one replica with so many devices; its number.
+    pub fn deploy(&mut self, devices: u32, by: Option<&str>) -> u32 {
+        let mut resources = Resources::default();
+        resources.gpu.count = devices;
+        let spec = RevisionSpec {
+            model: "digits".parse().expect("a name"),
+            model_version: 1,
+            model_root: Digest::of(b"model"),
+            alias: None,
+            code_root: None,
+            python: None,
+            image: None,
+            port: None,
+            // What serves just this already is not deployed again.
+            command: format!("serve {}", self.index),
+            env: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            resources,
+            replicas: 1,
+            ready_path: "/".into(),
+            ready_within: DurationMs(60_000),
+            warm_up: String::new(),
+            canary_permille: 1_000,
+            hold: DurationMs::ZERO,
+            drain: DurationMs::ZERO,
+            keep_warm: DurationMs(600_000),
+        };
+        let reply = self.ok(Command::Deploy(Box::new(Deploy {
+            project: ProjectName::default_project(),
+            deployment: "digits".parse().expect("a name"),
+            spec,
+            task: by.map(task),
+        })));
+        let Reply::Revision(number) = reply else { panic!("{reply:?}") };
+        number
+    }
+
+    pub fn advance(&mut self, revision: u32, to: RevisionStep) {
+        self.ok(Command::AdvanceRevision(AdvanceRevision {
+            project: ProjectName::default_project(),
+            deployment: "digits".parse().expect("a name"),
+            revision,
+            to,
+            reason: String::new(),
+        }));
+    }
+}
