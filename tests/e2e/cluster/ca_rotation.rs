@@ -58,6 +58,7 @@ fn fooled(group: &Group, ca: &Ca) -> usize {
 }
 
 #[test]
+#[ignore = "long: rotates the CA of three coordinators and their agents"]
 fn f42_another_authority_takes_over_while_a_group_works() {
     let mut group = Group::start(BINARY, 3, 1);
     let folder = group.folder("held");

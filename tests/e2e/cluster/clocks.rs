@@ -14,6 +14,7 @@ fn now_ms() -> u64 {
 }
 
 #[test]
+#[ignore = "long: waits for several clock jumps to be detected"]
 fn f21_a_leader_whose_clock_jumps_lets_another_lead_and_the_states_time_stays_right() {
     let Some(clocks) = Clocks::find() else {
         return skip("no libfaketime");

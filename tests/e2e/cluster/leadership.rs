@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 
 #[test]
+#[ignore = "long: waits out a transfer to a dead coordinator"]
 fn the_coordinator_that_is_named_leads() {
     let mut group = Group::start(BINARY, 3, 0);
     for _ in 0..2 {

@@ -79,6 +79,7 @@ fn f12_whoever_was_given_one_address_goes_on_when_that_coordinator_is_killed() {
 }
 
 #[test]
+#[ignore = "long: waits for two coordinators to be given up"]
 fn f13_f18_what_coordinators_noted_outlives_them_and_the_last_one_says_what_it_can_still_do() {
     let mut group = Group::start(BINARY, 3, 1);
     let (root, folder) = (group.root().to_owned(), group.folder("makes"));

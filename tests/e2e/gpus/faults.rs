@@ -134,6 +134,7 @@ fn f37_a_program_that_fails_by_its_own_xid_is_a_failure_and_is_not_tried_again()
 }
 
 #[test]
+#[ignore = "long: waits out the timeout of driver calls"]
 fn f38_a_driver_that_hangs_disturbs_neither_agent_nor_worker_and_its_caller_dies_with_the_agent() {
     let (cluster, mut hosts) = cluster(1, 1);
     let host = &mut hosts[0];

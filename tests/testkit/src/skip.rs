@@ -18,6 +18,8 @@ pub enum AllowedSkip {
     /// The test needs the memory controller in the host's cgroup v2 hierarchy. A host that boots with cgroup v1 has
     /// bound it there for good. The runtime's tests cover cgroup v2 limits in a virtual machine.
     CgroupV2MemoryController,
+    /// The test lowers its OOM score, which needs `CAP_SYS_RESOURCE`. CI sandboxes withhold it even from root.
+    CapSysResource,
 }
 
 /// Reports that the calling test skips some or all of its checks. `reason` says what the machine lacks.

@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::common::until;
 use runyard_runtime::Account;
 use runyard_runtime::environment::{EnvironmentError, EnvironmentSpec, Environments};
-use runyard_testkit::skip;
+use runyard_testkit::{AllowedSkip, skip, skip_allowed};
 
 /// A wheel without dependencies; its one module says `WORD`.
 fn wheel(dir: &Path) {
@@ -202,7 +202,7 @@ fn a_build_is_not_spared_when_memory_runs_out_though_its_agent_is() {
         .env("SPARED_BUILDER", root.path());
     let status = builder.status().expect("started");
     if status.code() == Some(9) {
-        return skip("an agent that is spared when memory runs out: it needs root");
+        return skip_allowed(AllowedSkip::CapSysResource, "the OOM score cannot be lowered");
     }
     assert!(status.success(), "{status}");
     assert_eq!(std::fs::read_to_string(root.path().join("begun")).expect("it began"), "0\n");
@@ -235,8 +235,15 @@ fn a_lock_is_read_as_the_stages_user_and_without_the_settings_beside_it() {
     let nobody = Account::find("nobody").expect("the list of users");
     let nobody = nobody.filter(|_| nix::unistd::Uid::effective().is_root());
     let builder = nobody.map(|nobody| (nobody, root.path().join("home")));
-    for cache in [cache.clone(), cache.clone().built_by(builder.clone())] {
-        let list = cache.export_uv_lock(root.path()).expect("exported");
+    for (cache, is_other_user) in
+        [(cache.clone(), false), (cache.clone().built_by(builder.clone()), builder.is_some())]
+    {
+        let list = match cache.export_uv_lock(root.path()) {
+            Err(EnvironmentError::NoUv) if is_other_user => {
+                return skip("no uv on the PATH that the user `nobody` can read");
+            }
+            list => list.expect("exported"),
+        };
         assert!(list.lines().any(|line| line == "yardling==1.0"), "{list}");
         let mut names = std::fs::read_dir(root.path()).expect("listed").flatten();
         assert!(names.all(|one| one.path().is_file()), "it made a folder");
