@@ -30,7 +30,8 @@ where
             resume_unwind(panic)
         })
     });
-    tokio::spawn(ended.instrument(span))
+    // Boxed, so that tokio's task code is compiled once for each output type and not for each call site.
+    tokio::spawn(ended.boxed().instrument(span))
 }
 
 /// Runs a task without which the process must not go on: on an error or a panic it logs the cause
