@@ -41,6 +41,7 @@ struct HelpEntry {
 fn every_recorded_verb_and_flag_exists() {
     for release in Release::all() {
         let verbs: Vec<Verb> = release.json("cli.json");
+        assert!(!verbs[0].accepts("--no-such-flag"), "`accepts` must recognize the parser's error");
         let differences = verbs.iter().flat_map(|verb| {
             let differences = verb.differences().into_iter();
             differences.map(|difference| format!("`runyard {}`: {difference}", verb.verb))
