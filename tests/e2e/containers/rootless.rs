@@ -34,6 +34,7 @@ impl Nobody {
         command.args(["--reuid", &id, "--regid", &id, "--clear-groups", "--", program]).args(args);
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.env("HOME", home).env("XDG_RUNTIME_DIR", home.join("run"));
+        command.env("DOCKER_HOST", format!("unix://{}/no-docker.sock", home.display()));
         command.env("CONTAINERS_CONF", home.join("containers.conf"));
         command.env("CONTAINERS_REGISTRIES_CONF", home.join("registries.conf"));
         command.current_dir(home).stdin(Stdio::null());

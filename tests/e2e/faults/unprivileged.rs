@@ -24,6 +24,7 @@ fn by_nobody(home: &Path, program: &str, args: &[&str]) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--reuid", &id, "--regid", &id, "--clear-groups", "--", program]).args(args);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).env("HOME", home);
+    command.env("DOCKER_HOST", format!("unix://{}/no-docker.sock", home.display()));
     command.current_dir(home).stdin(Stdio::null());
     command
 }

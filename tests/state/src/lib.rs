@@ -20,7 +20,7 @@ use runyard_types::{
 /// 2026-01-01.
 const START_MS: u64 = 1_767_225_600_000;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Env {
     pub state: State,
     index: u64,
@@ -28,7 +28,7 @@ pub struct Env {
 
 impl Env {
     pub fn new() -> Self {
-        Self { state: State::default(), index: 0 }
+        Self::default()
     }
 
     pub fn ok(&mut self, command: Command) -> Reply {

@@ -134,9 +134,10 @@ impl<R: Send + 'static> Worker for Driver<R> {
             inputs.push(Input::Tell);
         }
         let outputs = self.core.step(inputs);
-        match self.core.has_to_tell() {
-            true => drop(self.state.tell_at.get_or_insert_with(|| Instant::now() + TELL_AFTER)),
-            false => self.state.tell_at = None,
+        if self.core.has_to_tell() {
+            self.state.tell_at.get_or_insert_with(|| Instant::now() + TELL_AFTER);
+        } else {
+            self.state.tell_at = None;
         }
         self.carry_out(outputs);
         self.report();
