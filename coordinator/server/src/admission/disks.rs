@@ -125,10 +125,10 @@ fn seen(disk: &Seen) -> Option<(Space, Instant)> {
     *disk.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn look(disk: &Seen, dir: PathBuf, is_there: fn(&Path) -> bool) {
+async fn look(disk: &Seen, dir: PathBuf, exists: fn(&Path) -> bool) {
     loop {
         let at = dir.clone();
-        let looked = spawn_blocking(move || is_there(&at).then(|| statvfs(&at))).await;
+        let looked = spawn_blocking(move || exists(&at).then(|| statvfs(&at))).await;
         // A disk that does not say is shown as it was.
         if let Ok(Some(Ok(found))) = looked {
             let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());

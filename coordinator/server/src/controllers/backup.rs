@@ -63,7 +63,8 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
         let wanted = Some((made, schedule.keep));
         if tidied != wanted && Instant::now() >= not_before {
             let (ctx, keep) = (ctx.clone(), schedule.keep);
-            match tokio::task::spawn_blocking(move || prune(&ctx.store, &ctx.group, keep)).await {
+            let prune_old = move || prune(&ctx.store, &ctx.group, keep).map_err(Box::new);
+            match tokio::task::spawn_blocking(prune_old).await {
                 Ok(Ok(())) => tidied = wanted,
                 Ok(Err(error)) => tracing::warn!(%error, "old backups stay for now"),
                 Err(error) => tracing::error!(%error, "old backups stay for now"),

@@ -38,7 +38,8 @@ pub(super) fn schedule(state: &State) -> BackupSchedule {
 pub(crate) async fn list(ctx: &Core) -> Result<ListBackupsResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let store = ctx.store.dir().to_owned();
-    let found = tokio::task::spawn_blocking(move || runyard_backup::list_in_store(&store)).await;
+    let list = move || runyard_backup::list_in_store(&store).map_err(Box::new);
+    let found = tokio::task::spawn_blocking(list).await;
     let found = found.map_err(|_| Status::aborted("looking for backups was cut off"))?;
     let found = found.map_err(|error| Status::internal(error.to_string()))?;
     Ok(ListBackupsResponse {
