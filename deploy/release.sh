@@ -1,12 +1,13 @@
 #!/bin/sh
-# Makes a release of a built program: what install.sh takes, a Debian package, and their checksums.
+# Makes a release of a built binary: an archive for install.sh, a Debian package, a Python wheel, and their checksums.
 #
 #   deploy/release.sh PROGRAM FOLDER [ADDRESS]
 #
-# LEVEL=1 packs in haste, for trials. ADDRESS is where releases will lie, as https://github.com/OWNER/REPOSITORY/releases; the install.sh in FOLDER knows it then.
+# ADDRESS is where releases will be published, such as https://github.com/OWNER/REPOSITORY/releases; it is written into FOLDER/install.sh.
+# The wheel needs maturin, and a PROGRAM that cargo built from this checkout. WHEEL=0 leaves it out. LEVEL=1 compresses faster, for tests.
 set -eu
 [ $# -ge 2 ] || {
-  sed -n '2,6s/^# \{0,1\}//p' "$0" >&2
+  sed -n '2,7s/^# \{0,1\}//p' "$0" >&2
   exit 3
 }
 program=$(realpath "$1")
@@ -18,6 +19,14 @@ arch=$(uname -m)
 
 aside=$(mktemp -d)
 trap 'rm -rf "$aside"' EXIT
+
+if [ "${WHEEL:-1}" != 0 ]; then
+  if command -v maturin >/dev/null; then
+    "$here/wheel/build.sh" "$program" "$out"
+  else
+    echo 'warning: no Python wheel was made, because maturin is not installed (pip install maturin)' >&2
+  fi
+fi
 
 # The archive. One release makes the same bytes again.
 tree=$aside/runyard
@@ -38,4 +47,7 @@ chmod 755 "$out/install.sh"
 
 cd "$out"
 sha256sum -- *.tar.gz *.deb install.sh >SHA256SUMS
+for wheel in *.whl; do
+  [ ! -e "$wheel" ] || sha256sum -- "$wheel" >>SHA256SUMS
+done
 cat SHA256SUMS

@@ -23,6 +23,8 @@ pub(crate) fn release() -> Result<&'static Path, String> {
             .arg(BINARY)
             .arg(folder.path())
             .env("LEVEL", "1")
+            // maturin would call cargo. `.ci/full install` tests the wheel.
+            .env("WHEEL", "0")
             .output()
             .expect("it starts");
         assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
