@@ -1,0 +1,86 @@
+# shellcheck shell=bash
+# Settings and functions shared by .ci/run and .ci/full. Source it from the repository root.
+
+# Stages get a private /tmp, so the binaries that tests start must not be below the host's.
+case "$PWD" in
+  /tmp/*) export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-/var/tmp/runyard-target}" ;;
+esac
+# A skipped test fails, unless its reason is listed in tests/testkit/src/skip.rs.
+export RUNYARD_TEST_STRICT=1
+# Nothing is built twice here, so incremental data would only cost time and disk space.
+export CARGO_INCREMENTAL=0
+export DEBIAN_FRONTEND=noninteractive
+
+# Programs that are unpacked here instead of installed on the host.
+tools=/var/tmp/runyard-ci
+export PATH="$PATH:$tools/python/bin:$tools/lint/bin"
+# Agents look for a Docker daemon. Keep them away from the host's; the Docker tests start their own.
+export DOCKER_HOST="unix://$tools/no-docker.sock"
+
+# Runs a command between two lines that name it and give its duration.
+step() {
+  local started=$SECONDS
+  echo "=== $*"
+  "$@"
+  echo "=== done in $((SECONDS - started)) s: $*"
+}
+
+# Without root, apt or micromamba, nothing is installed. A test that then lacks a program fails and names it.
+can_use_apt() {
+  [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null
+}
+
+apt_install() {
+  apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+}
+
+# For daemons that tests start themselves. Under systemd, installing them would also start them on the host.
+apt_install_daemons() {
+  if [ -d /run/systemd/system ]; then
+    echo "not installing $*: systemd would start them"
+  else
+    apt_install "$@"
+  fi
+}
+
+# conda_install FOLDER PACKAGE...
+conda_install() {
+  local prefix=$tools/$1
+  shift
+  if [ ! -d "$prefix/bin" ] && command -v micromamba >/dev/null; then
+    micromamba create -y -q -p "$prefix" -c conda-forge "$@" >/dev/null
+  fi
+}
+
+# Installs what the lints and the default tests need.
+install_default_tools() {
+  mkdir -p "$tools"
+  if can_use_apt; then
+    apt-get update -qq
+    apt_install iproute2 nftables make procps git util-linux libfaketime shellcheck tinyproxy-bin curl prometheus chromium \
+      openssl e2fsprogs binutils perl podman runc catatonit uidmap busybox-static docker-registry
+    apt_install_daemons openssh-client openssh-server
+    if [ ! -d "$tools/docker/usr" ]; then
+      mkdir -p "$tools/docker"
+      (cd "$tools/docker" && apt-get download -qq docker.io containerd && for deb in *.deb; do dpkg-deb -x "$deb" .; done)
+    fi
+  fi
+  if [ -d "$tools/docker/usr" ]; then
+    export RUNYARD_TEST_DOCKER="$tools/docker/usr"
+  fi
+  python3 -m venv "$tools/python"
+  "$tools/python/bin/pip" install --quiet --disable-pip-version-check uv 'ruff==0.17.*' 'mypy==2.5.*'
+  conda_install lint cargo-deny
+}
+
+# Installs what the long tests need in addition.
+install_long_tools() {
+  if can_use_apt; then
+    apt_install mmdebstrap qemu-system-x86
+    apt_install_daemons munge slurmctld slurmd slurm-client
+  fi
+  conda_install kubernetes kubernetes-server kubernetes-client etcd
+  if [ -d "$tools/kubernetes/bin" ]; then
+    export KUBEBUILDER_ASSETS="$tools/kubernetes/bin"
+  fi
+}
