@@ -38,9 +38,9 @@ fn is_name(text: &str) -> bool {
 }
 
 /// Reads a name where it stands: a state has millions.
-struct Text<T>(fn(&str) -> Result<T, IdError>);
+struct NameVisitor<T>(fn(&str) -> Result<T, IdError>);
 
-impl<T> Visitor<'_> for Text<T> {
+impl<T> Visitor<'_> for NameVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -97,7 +97,7 @@ macro_rules! name {
         }
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str(Text(Self::new))
+                deserializer.deserialize_str(NameVisitor(Self::new))
             }
         }
     };

@@ -23,11 +23,11 @@ const TAG_MAX: usize = 128;
 pub struct ImageRef {
     /// Registry and path.
     name: String,
-    version: Version,
+    version: TagOrDigest,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Version {
+enum TagOrDigest {
     /// A name that the registry may give to another image at any time.
     Tag(String),
     /// The SHA-256 of its manifest: always the same image.
@@ -61,23 +61,23 @@ impl ImageRef {
     /// The SHA-256 of its manifest, if that is how it is named.
     pub fn digest(&self) -> Option<Digest> {
         match &self.version {
-            Version::Tag(_) => None,
-            Version::Digest(digest) => Some(*digest),
+            TagOrDigest::Tag(_) => None,
+            TagOrDigest::Digest(digest) => Some(*digest),
         }
     }
 
     /// The image of this name that has this manifest.
     #[must_use]
     pub fn at(&self, digest: Digest) -> Self {
-        Self { name: self.name.clone(), version: Version::Digest(digest) }
+        Self { name: self.name.clone(), version: TagOrDigest::Digest(digest) }
     }
 }
 
 impl fmt::Display for ImageRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.version {
-            Version::Tag(tag) => write!(f, "{}:{tag}", self.name),
-            Version::Digest(digest) => write!(f, "{}@sha256:{digest}", self.name),
+            TagOrDigest::Tag(tag) => write!(f, "{}:{tag}", self.name),
+            TagOrDigest::Digest(digest) => write!(f, "{}@sha256:{digest}", self.name),
         }
     }
 }
@@ -112,7 +112,7 @@ fn parse(text: &str) -> Result<ImageRef, &'static str> {
         None => (rest, TAG_DEFAULT),
     };
     let name = full_name(name)?;
-    let version = digest.map_or_else(|| Version::Tag(tag.to_owned()), Version::Digest);
+    let version = digest.map_or_else(|| TagOrDigest::Tag(tag.to_owned()), TagOrDigest::Digest);
     Ok(ImageRef { name, version })
 }
 
