@@ -6,7 +6,7 @@ use crate::check;
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, SourceFile};
 use crate::model::{Pipeline, SecretName};
-use crate::read::{self, Cx};
+use crate::read::{self, ReadContext};
 use crate::yaml;
 
 /// A file that was accepted.
@@ -27,7 +27,7 @@ pub struct Parsed {
 /// least one is a [`Severity::Error`](crate::Severity::Error). Only a text that is not YAML is reported
 /// alone.
 pub fn parse(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
-    let mut cx = Cx::new(SourceFile::new(file_name, source));
+    let mut cx = ReadContext::new(SourceFile::new(file_name, source));
     let node = match yaml::read(source) {
         Ok(node) => node,
         Err(error) => {
@@ -53,8 +53,8 @@ pub fn missing_secrets(
     missing: &BTreeSet<SecretName>,
 ) -> Vec<Diagnostic> {
     let Ok(node) = yaml::read(source) else { return Vec::new() };
-    let draft = read::root(&mut Cx::new(SourceFile::new(file_name, source)), &node);
-    let mut cx = Cx::new(SourceFile::new(file_name, source));
+    let draft = read::root(&mut ReadContext::new(SourceFile::new(file_name, source)), &node);
+    let mut cx = ReadContext::new(SourceFile::new(file_name, source));
     for (name, place) in draft.secrets.iter().filter(|(name, _)| missing.contains(name)) {
         cx.error(Code::UnknownSecret, place, format!("the project has no secret `{name}`"));
         cx.help(format!("an admin of the project sets it: `runyard secrets set {name}`"));

@@ -24,29 +24,29 @@ const TEXT_BYTES_MAX: usize = 4 * FILE_BYTES_MAX;
 
 /// A value and the bytes it was written in.
 #[derive(Debug, Clone)]
-pub(crate) struct Node {
+pub(crate) struct YamlNode {
     pub(crate) span: Range<usize>,
-    pub(crate) value: Value,
+    pub(crate) value: YamlValue,
 }
 
 /// What a node holds.
 #[derive(Debug, Clone)]
-pub(crate) enum Value {
+pub(crate) enum YamlValue {
     Null,
     Bool(bool),
     /// An unquoted number, as it was written: `3.10` stays `3.10`.
     Number(String),
     Text(String),
-    List(Vec<Node>),
-    Map(Vec<Entry>),
+    List(Vec<YamlNode>),
+    Map(Vec<MapEntry>),
 }
 
 /// A key of a map with its value.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+pub(crate) struct MapEntry {
     pub(crate) key: String,
     pub(crate) key_span: Range<usize>,
-    pub(crate) node: Node,
+    pub(crate) node: YamlNode,
 }
 
 /// Why a text is no tree.
@@ -58,7 +58,7 @@ pub(crate) struct YamlError {
 }
 
 /// Reads one YAML document. Duplicate keys stay in the tree, for the caller to refuse all at once.
-pub(crate) fn read(source: &str) -> Result<Node, YamlError> {
+pub(crate) fn read(source: &str) -> Result<YamlNode, YamlError> {
     if source.len() > FILE_BYTES_MAX {
         let message = format!(
             "the file has {} bytes; a pipeline file has at most {FILE_BYTES_MAX} (1 MiB)",
@@ -71,13 +71,13 @@ pub(crate) fn read(source: &str) -> Result<Node, YamlError> {
         flow_nesting_limit: DEPTH_MAX + 1,
         block_nesting_limit: DEPTH_MAX + 1,
     };
-    let mut builder = Builder::default();
+    let mut builder = YamlTreeBuilder::default();
     for event in Parser::new_from_str_with_options(source, options) {
         let (event, span) = event.map_err(|error| scan_error(source, &error))?;
         let span = offset(source, &span.start)..offset(source, &span.end);
         builder.event(event, span)?;
     }
-    Ok(builder.root.unwrap_or(Node { span: 0..0, value: Value::Null }))
+    Ok(builder.root.unwrap_or(YamlNode { span: 0..0, value: YamlValue::Null }))
 }
 
 /// The byte that a marker points to.
@@ -117,54 +117,54 @@ fn too_complex(span: Range<usize>) -> YamlError {
 
 /// How much of the budget a part of the tree takes.
 #[derive(Debug, Clone, Copy, Default)]
-struct Cost {
+struct TreeSize {
     nodes: usize,
     bytes: usize,
 }
 
 /// A map or list whose end has not come.
-struct Open {
+struct OpenCollection {
     span: Range<usize>,
     anchor: usize,
     /// The cost of the tree when this began.
-    before: Cost,
+    before: TreeSize,
     /// The levels below.
     height: usize,
-    parts: Parts,
+    parts: CollectionItems,
 }
 
-enum Parts {
-    List(Vec<Node>),
+enum CollectionItems {
+    List(Vec<YamlNode>),
     Map {
-        entries: Vec<Entry>,
+        entries: Vec<MapEntry>,
         /// The maps of `<<`, which give what the entries do not.
-        merged: Vec<Node>,
-        key: Option<Key>,
+        merged: Vec<YamlNode>,
+        key: Option<MapKey>,
     },
 }
 
-struct Key {
+struct MapKey {
     text: String,
     span: Range<usize>,
     is_merge: bool,
 }
 
 /// A finished value that aliases may repeat.
-struct Anchored {
-    node: Node,
-    cost: Cost,
+struct AnchoredNode {
+    node: YamlNode,
+    cost: TreeSize,
     height: usize,
 }
 
 #[derive(Default)]
-struct Builder {
-    open: Vec<Open>,
-    anchors: BTreeMap<usize, Anchored>,
-    cost: Cost,
-    root: Option<Node>,
+struct YamlTreeBuilder {
+    open: Vec<OpenCollection>,
+    anchors: BTreeMap<usize, AnchoredNode>,
+    cost: TreeSize,
+    root: Option<YamlNode>,
 }
 
-impl Builder {
+impl YamlTreeBuilder {
     fn event(&mut self, event: Event<'_>, span: Range<usize>) -> Result<(), YamlError> {
         match event {
             Event::DocumentStart(..) if self.root.is_some() => {
@@ -173,10 +173,10 @@ impl Builder {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_text = text_tag(tag.as_deref(), &span)?;
                 let before = self.cost;
-                self.charge(Cost { nodes: 1, bytes: text.len() }, &span)?;
+                self.charge(TreeSize { nodes: 1, bytes: text.len() }, &span)?;
                 let is_plain = style == ScalarStyle::Plain && !is_text;
                 self.value(
-                    Node { span, value: scalar(text.into_owned(), is_plain) },
+                    YamlNode { span, value: scalar(text.into_owned(), is_plain) },
                     anchor,
                     before,
                     0,
@@ -184,11 +184,12 @@ impl Builder {
             }
             Event::SequenceStart(_, anchor, tag) => {
                 text_tag(tag.as_deref(), &span)?;
-                self.begin(span, anchor, Parts::List(Vec::new()))
+                self.begin(span, anchor, CollectionItems::List(Vec::new()))
             }
             Event::MappingStart(_, anchor, tag) => {
                 text_tag(tag.as_deref(), &span)?;
-                let parts = Parts::Map { entries: Vec::new(), merged: Vec::new(), key: None };
+                let parts =
+                    CollectionItems::Map { entries: Vec::new(), merged: Vec::new(), key: None };
                 self.begin(span, anchor, parts)
             }
             Event::SequenceEnd | Event::MappingEnd => self.end(),
@@ -198,7 +199,7 @@ impl Builder {
         }
     }
 
-    fn charge(&mut self, cost: Cost, span: &Range<usize>) -> Result<(), YamlError> {
+    fn charge(&mut self, cost: TreeSize, span: &Range<usize>) -> Result<(), YamlError> {
         self.cost.nodes = self.cost.nodes.saturating_add(cost.nodes);
         self.cost.bytes = self.cost.bytes.saturating_add(cost.bytes);
         if self.cost.nodes > NODES_MAX || self.cost.bytes > TEXT_BYTES_MAX {
@@ -207,26 +208,31 @@ impl Builder {
         Ok(())
     }
 
-    fn begin(&mut self, span: Range<usize>, anchor: usize, parts: Parts) -> Result<(), YamlError> {
+    fn begin(
+        &mut self,
+        span: Range<usize>,
+        anchor: usize,
+        parts: CollectionItems,
+    ) -> Result<(), YamlError> {
         if self.open.len() >= DEPTH_MAX {
             return Err(too_complex(span));
         }
         let before = self.cost;
-        self.charge(Cost { nodes: 1, bytes: 0 }, &span)?;
-        self.open.push(Open { span, anchor, before, height: 1, parts });
+        self.charge(TreeSize { nodes: 1, bytes: 0 }, &span)?;
+        self.open.push(OpenCollection { span, anchor, before, height: 1, parts });
         Ok(())
     }
 
     fn end(&mut self) -> Result<(), YamlError> {
         let Some(open) = self.open.pop() else { return Ok(()) };
         let value = match open.parts {
-            Parts::List(items) => Value::List(items),
-            Parts::Map { mut entries, merged, .. } => {
+            CollectionItems::List(items) => YamlValue::List(items),
+            CollectionItems::Map { mut entries, merged, .. } => {
                 merge(&mut entries, merged)?;
-                Value::Map(entries)
+                YamlValue::Map(entries)
             }
         };
-        self.value(Node { span: open.span, value }, open.anchor, open.before, open.height)
+        self.value(YamlNode { span: open.span, value }, open.anchor, open.before, open.height)
     }
 
     fn alias(&mut self, id: usize, span: Range<usize>) -> Result<(), YamlError> {
@@ -247,20 +253,20 @@ impl Builder {
     /// Puts a finished value into what is open.
     fn value(
         &mut self,
-        mut node: Node,
+        mut node: YamlNode,
         anchor: usize,
-        before: Cost,
+        before: TreeSize,
         height: usize,
     ) -> Result<(), YamlError> {
         if anchor > 0 {
-            let cost = Cost {
+            let cost = TreeSize {
                 nodes: self.cost.nodes - before.nodes,
                 bytes: self.cost.bytes - before.bytes,
             };
             // The copy counts as well.
             let span = node.span.clone();
             self.charge(cost, &span)?;
-            self.anchors.insert(anchor, Anchored { node: node.clone(), cost, height });
+            self.anchors.insert(anchor, AnchoredNode { node: node.clone(), cost, height });
         }
         let Some(open) = self.open.last_mut() else {
             self.root = Some(node);
@@ -268,16 +274,19 @@ impl Builder {
         };
         open.height = open.height.max(height + 1);
         match &mut open.parts {
-            Parts::List(items) => items.push(node),
-            Parts::Map { entries, merged, key } => match key.take() {
+            CollectionItems::List(items) => items.push(node),
+            CollectionItems::Map { entries, merged, key } => match key.take() {
                 None => *key = Some(as_key(node)?),
-                Some(Key { is_merge: true, .. }) => merged.push(node),
-                Some(Key { text, span, .. }) => {
+                Some(MapKey { is_merge: true, .. }) => merged.push(node),
+                Some(MapKey { text, span, .. }) => {
                     // A collection's own place is where it begins; its key says more to a reader.
-                    if matches!(node.value, Value::List(_) | Value::Map(_) | Value::Null) {
+                    if matches!(
+                        node.value,
+                        YamlValue::List(_) | YamlValue::Map(_) | YamlValue::Null
+                    ) {
                         node.span = span.clone();
                     }
-                    entries.push(Entry { key: text, key_span: span, node });
+                    entries.push(MapEntry { key: text, key_span: span, node });
                 }
             },
         }
@@ -295,16 +304,16 @@ fn text_tag(tag: Option<&Tag>, span: &Range<usize>) -> Result<bool, YamlError> {
 }
 
 /// The value of a scalar by YAML 1.2's core schema: `on` and `yes` are words.
-fn scalar(text: String, is_plain: bool) -> Value {
+fn scalar(text: String, is_plain: bool) -> YamlValue {
     if !is_plain {
-        return Value::Text(text);
+        return YamlValue::Text(text);
     }
     match text.as_str() {
-        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
-        "true" | "True" | "TRUE" => Value::Bool(true),
-        "false" | "False" | "FALSE" => Value::Bool(false),
-        number if is_number(number) => Value::Number(text),
-        _ => Value::Text(text),
+        "" | "~" | "null" | "Null" | "NULL" => YamlValue::Null,
+        "true" | "True" | "TRUE" => YamlValue::Bool(true),
+        "false" | "False" | "FALSE" => YamlValue::Bool(false),
+        number if is_number(number) => YamlValue::Number(text),
+        _ => YamlValue::Text(text),
     }
 }
 
@@ -317,22 +326,24 @@ fn is_number(text: &str) -> bool {
     plain || special.contains(&unsigned)
 }
 
-fn as_key(node: Node) -> Result<Key, YamlError> {
+fn as_key(node: YamlNode) -> Result<MapKey, YamlError> {
     let span = node.span;
     match node.value {
-        Value::Text(text) => {
+        YamlValue::Text(text) => {
             let is_merge = text == "<<" && span.len() == 2;
-            Ok(Key { text, span, is_merge })
+            Ok(MapKey { text, span, is_merge })
         }
-        Value::Number(text) => Ok(Key { text, span, is_merge: false }),
-        Value::Bool(value) => Ok(Key { text: value.to_string(), span, is_merge: false }),
-        Value::Null => Ok(Key { text: String::new(), span, is_merge: false }),
-        Value::List(_) | Value::Map(_) => Err(syntax(span, "a key is a text, not a list or map")),
+        YamlValue::Number(text) => Ok(MapKey { text, span, is_merge: false }),
+        YamlValue::Bool(value) => Ok(MapKey { text: value.to_string(), span, is_merge: false }),
+        YamlValue::Null => Ok(MapKey { text: String::new(), span, is_merge: false }),
+        YamlValue::List(_) | YamlValue::Map(_) => {
+            Err(syntax(span, "a key is a text, not a list or map"))
+        }
     }
 }
 
 /// Adds the entries of `<<` whose keys are not there.
-fn merge(entries: &mut Vec<Entry>, merged: Vec<Node>) -> Result<(), YamlError> {
+fn merge(entries: &mut Vec<MapEntry>, merged: Vec<YamlNode>) -> Result<(), YamlError> {
     if merged.is_empty() {
         return Ok(());
     }
@@ -340,12 +351,12 @@ fn merge(entries: &mut Vec<Entry>, merged: Vec<Node>) -> Result<(), YamlError> {
     let mut maps = Vec::new();
     for node in merged {
         match node.value {
-            Value::List(items) => maps.extend(items),
+            YamlValue::List(items) => maps.extend(items),
             _ => maps.push(node),
         }
     }
     for node in maps {
-        let Value::Map(more) = node.value else {
+        let YamlValue::Map(more) = node.value else {
             return Err(syntax(node.span, "`<<` takes a map or a list of maps"));
         };
         entries.extend(more.into_iter().filter(|entry| keys.insert(entry.key.clone())));
@@ -357,9 +368,9 @@ fn merge(entries: &mut Vec<Entry>, merged: Vec<Node>) -> Result<(), YamlError> {
 mod tests {
     use super::*;
 
-    fn entries(node: &Node) -> &[Entry] {
+    fn entries(node: &YamlNode) -> &[MapEntry] {
         match &node.value {
-            Value::Map(entries) => entries,
+            YamlValue::Map(entries) => entries,
             other => panic!("a map was expected, not {other:?}"),
         }
     }
@@ -369,17 +380,17 @@ mod tests {
         let source = "a: 3.10\nb: 1e-5\nc: \"1e-5\"\nd: [x, 'y z']\ne: yes\nf: true\ng:\n";
         let tree = read(source).unwrap();
         let entries = entries(&tree);
-        assert!(matches!(&entries[0].node.value, Value::Number(n) if n == "3.10"));
-        assert!(matches!(&entries[1].node.value, Value::Number(n) if n == "1e-5"));
-        assert!(matches!(&entries[2].node.value, Value::Text(n) if n == "1e-5"));
+        assert!(matches!(&entries[0].node.value, YamlValue::Number(n) if n == "3.10"));
+        assert!(matches!(&entries[1].node.value, YamlValue::Number(n) if n == "1e-5"));
+        assert!(matches!(&entries[2].node.value, YamlValue::Text(n) if n == "1e-5"));
         assert_eq!(&source[entries[0].key_span.clone()], "a");
         assert_eq!(&source[entries[0].node.span.clone()], "3.10");
-        let Value::List(items) = &entries[3].node.value else { panic!("a list") };
+        let YamlValue::List(items) = &entries[3].node.value else { panic!("a list") };
         assert_eq!(&source[items[0].span.clone()], "x");
         assert_eq!(&source[items[1].span.clone()], "'y z'");
-        assert!(matches!(&entries[4].node.value, Value::Text(t) if t == "yes"));
-        assert!(matches!(entries[5].node.value, Value::Bool(true)));
-        assert!(matches!(entries[6].node.value, Value::Null));
+        assert!(matches!(&entries[4].node.value, YamlValue::Text(t) if t == "yes"));
+        assert!(matches!(entries[5].node.value, YamlValue::Bool(true)));
+        assert!(matches!(entries[6].node.value, YamlValue::Null));
     }
 
     #[test]
@@ -387,7 +398,7 @@ mod tests {
         let source = "x-base: &b { cpu: 2 }\na:\n  <<: *b\n  memory: 1GB\nc: *b\n";
         let tree = read(source).unwrap();
         let entries = entries(&tree);
-        let Value::Map(merged) = &entries[1].node.value else { panic!("a map") };
+        let YamlValue::Map(merged) = &entries[1].node.value else { panic!("a map") };
         let mut keys: Vec<_> = merged.iter().map(|e| e.key.as_str()).collect();
         keys.sort_unstable();
         assert_eq!(keys, ["cpu", "memory"]);
@@ -396,9 +407,9 @@ mod tests {
     #[test]
     fn merges_give_what_the_map_has_not_and_refuse_what_is_no_map() {
         let tree = read("a: &a { k: 1, l: 2 }\nb: { <<: [*a, { m: 3 }], k: 9 }\n").unwrap();
-        let Value::Map(merged) = &entries(&tree)[1].node.value else { panic!("a map") };
+        let YamlValue::Map(merged) = &entries(&tree)[1].node.value else { panic!("a map") };
         let shown: Vec<_> = merged.iter().map(|e| (e.key.as_str(), &e.node.value)).collect();
-        assert!(matches!(shown[0], ("k", Value::Number(n)) if n == "9"), "{shown:?}");
+        assert!(matches!(shown[0], ("k", YamlValue::Number(n)) if n == "9"), "{shown:?}");
         assert_eq!(shown.iter().map(|(k, _)| *k).collect::<Vec<_>>(), ["k", "l", "m"]);
         assert_eq!(read("b: { <<: 1 }\n").unwrap_err().code, Code::Syntax);
         // Quoted, it is a key like any other.
@@ -411,7 +422,7 @@ mod tests {
             assert_eq!(read(source).unwrap_err().code, Code::Syntax, "{source}");
         }
         let tree = read("a: !!str 1\n").unwrap();
-        assert!(matches!(&entries(&tree)[0].node.value, Value::Text(t) if t == "1"));
+        assert!(matches!(&entries(&tree)[0].node.value, YamlValue::Text(t) if t == "1"));
     }
 
     #[test]

@@ -10,31 +10,31 @@ use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::expr::{Expr, ExprError, ExprErrorKind, Reference, Template, Type};
 use crate::model::Param;
-use crate::read::{Cx, Draft, Link, LinkKind, Spot, StageDraft};
+use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft, StageLink, StagePart};
 
 /// What `git.` knows. All of them are empty outside git.
 pub(crate) const GIT_NAMES: &[&str] = &["author", "branch", "commit", "message", "tag"];
 
-pub(super) fn check(cx: &mut Cx<'_>, draft: &mut Draft) {
-    let scope = Scope { params: &draft.params, names: &draft.param_names };
+pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
+    let scope = ExprScope { params: &draft.params, names: &draft.param_names };
     for stage in &mut draft.stages {
         if let Some(text) = stage.stage.condition.clone() {
-            let span = stage.spot(&Spot::Condition);
+            let span = stage.spot(&StagePart::Condition);
             condition(cx, &scope, stage, &text, &span);
         }
         for (key, text) in stage.stage.env.clone() {
-            let span = stage.spot(&Spot::Env(key));
+            let span = stage.spot(&StagePart::Env(key));
             variable(cx, &scope, stage, &text, &span);
         }
     }
 }
 
-struct Scope<'d> {
+struct ExprScope<'d> {
     params: &'d BTreeMap<Name, (Param, Range<usize>)>,
     names: &'d [(Name, Range<usize>)],
 }
 
-impl Scope<'_> {
+impl ExprScope<'_> {
     fn type_of(&self, reference: &Reference) -> Type {
         match reference {
             Reference::Param(name) => {
@@ -47,8 +47,8 @@ impl Scope<'_> {
 }
 
 fn condition(
-    cx: &mut Cx<'_>,
-    scope: &Scope<'_>,
+    cx: &mut ReadContext<'_>,
+    scope: &ExprScope<'_>,
     stage: &mut StageDraft,
     text: &str,
     span: &Range<usize>,
@@ -93,8 +93,8 @@ fn condition(
 }
 
 fn variable(
-    cx: &mut Cx<'_>,
-    scope: &Scope<'_>,
+    cx: &mut ReadContext<'_>,
+    scope: &ExprScope<'_>,
     stage: &mut StageDraft,
     text: &str,
     span: &Range<usize>,
@@ -122,7 +122,7 @@ fn variable(
     }
 }
 
-fn report(cx: &mut Cx<'_>, error: &ExprError, text: &str, span: &Range<usize>) {
+fn report(cx: &mut ReadContext<'_>, error: &ExprError, text: &str, span: &Range<usize>) {
     let code = match error.kind {
         ExprErrorKind::Syntax => Code::ExpressionSyntax,
         ExprErrorKind::Limit => Code::ExpressionLimit,
@@ -137,8 +137,8 @@ fn report(cx: &mut Cx<'_>, error: &ExprError, text: &str, span: &Range<usize>) {
 }
 
 fn known(
-    cx: &mut Cx<'_>,
-    scope: &Scope<'_>,
+    cx: &mut ReadContext<'_>,
+    scope: &ExprScope<'_>,
     stage: &mut StageDraft,
     reference: &Reference,
     place: Range<usize>,
@@ -176,7 +176,7 @@ fn known(
             match StageName::new(name) {
                 Ok(to) => {
                     let kind = LinkKind::Expression;
-                    stage.links.push(Link { to, output: None, span: place, kind });
+                    stage.links.push(StageLink { to, output: None, span: place, kind });
                 }
                 Err(error) => cx.error(Code::BadName, &place, error.to_string()),
             }

@@ -2,9 +2,9 @@
 
 use crate::codes::Code;
 use crate::model::{Against, Check, Gate, IfNone, OnFail, Source, StageKind};
-use crate::read::{Cx, Draft, Spot, StageDraft};
+use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 
-pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
+pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for stage in &draft.stages {
         let StageKind::Gate(gate) = &stage.stage.kind else { continue };
         let Some(judged) = draft.stages.iter().find(|s| s.stage.name == gate.results) else {
@@ -16,7 +16,7 @@ pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
                 gate.results,
                 judged.stage.kind.noun()
             );
-            cx.error(Code::WrongStage, &stage.spot(&Spot::GateResults), message);
+            cx.error(Code::WrongStage, &stage.spot(&StagePart::GateResults), message);
             cx.also(&judged.span, "the stage");
             cx.help("say what it hands over: `results: rows.csv`");
             continue;
@@ -31,7 +31,12 @@ pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
 }
 
 /// A comparison runs the same evaluation on the other model, in place of the one it names.
-fn comparable(cx: &mut Cx<'_>, stage: &StageDraft, judged: &StageDraft, against: &Against) {
+fn comparable(
+    cx: &mut ReadContext<'_>,
+    stage: &StageDraft,
+    judged: &StageDraft,
+    against: &Against,
+) {
     if against.stored_allow {
         return;
     }
@@ -40,7 +45,7 @@ fn comparable(cx: &mut Cx<'_>, stage: &StageDraft, judged: &StageDraft, against:
             "`{}` has a matrix, and `{}` can only be judged by a stage without one",
             judged.stage.name, against.model
         );
-        cx.error(Code::WrongStage, &stage.spot(&Spot::Against), message);
+        cx.error(Code::WrongStage, &stage.spot(&StagePart::Against), message);
         cx.also(&judged.span, "the evaluation");
         cx.help("evaluate all of it in one task, and name the part in a column: `by: suite`");
         return;
@@ -62,16 +67,16 @@ fn comparable(cx: &mut Cx<'_>, stage: &StageDraft, judged: &StageDraft, against:
             judged.stage.name, against.model
         ),
     };
-    cx.error(Code::WrongStage, &stage.spot(&Spot::Against), message);
+    cx.error(Code::WrongStage, &stage.spot(&StagePart::Against), message);
     cx.also(&judged.span, "the evaluation");
     cx.help("name the one model there: `evaluates: { model: train.model }`");
 }
 
 fn input_spots(stage: &StageDraft) -> usize {
-    stage.spans.keys().filter(|spot| matches!(spot, Spot::Input(_))).count()
+    stage.spans.keys().filter(|spot| matches!(spot, StagePart::Input(_))).count()
 }
 
-fn absolute(cx: &mut Cx<'_>, stage: &StageDraft, gate: &Gate, against: &Against) {
+fn absolute(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate, against: &Against) {
     let holds = |check: &Check| {
         check.on_fail == OnFail::Reject && (check.min.is_some() || check.max.is_some())
     };
@@ -80,12 +85,12 @@ fn absolute(cx: &mut Cx<'_>, stage: &StageDraft, gate: &Gate, against: &Against)
             "without `{}` no check has a `min` or `max` to hold the first model to",
             against.model
         );
-        cx.warn(Code::NothingAbsolute, &stage.spot(&Spot::Checks), message);
+        cx.warn(Code::NothingAbsolute, &stage.spot(&StagePart::Checks), message);
         cx.help("give a check a `min` or `max`, or write `if-none: block`");
     }
 }
 
-fn promoted(cx: &mut Cx<'_>, stage: &StageDraft, judged: &StageDraft, gate: &Gate) {
+fn promoted(cx: &mut ReadContext<'_>, stage: &StageDraft, judged: &StageDraft, gate: &Gate) {
     let Some(promote) = &gate.promote else { return };
     let is_it = |source: &Source| {
         matches!(source, Source::Output { stage, output }
@@ -103,18 +108,26 @@ fn promoted(cx: &mut Cx<'_>, stage: &StageDraft, judged: &StageDraft, gate: &Gat
         "the gate promotes `{}.{}`, but `{}` does not judge it",
         promote.stage, promote.output, judged.stage.name
     );
-    cx.error(Code::WrongStage, &stage.spot(&Spot::Promote), message);
+    cx.error(Code::WrongStage, &stage.spot(&StagePart::Promote), message);
     cx.also(&judged.span, "the evaluation");
     cx.help("only what was tested may pass: promote an input of the evaluation");
 }
 
 /// A matrix leaves as many models as it has tasks. Which of them was judged, and is to be promoted or compared,
 /// only the user's own code can tell.
-fn one_model(cx: &mut Cx<'_>, draft: &Draft, stage: &StageDraft, judged: &StageDraft, gate: &Gate) {
-    let promoted = gate.promote.as_ref().map(|promote| (&promote.stage, Spot::Promote));
+fn one_model(
+    cx: &mut ReadContext<'_>,
+    draft: &PipelineDraft,
+    stage: &StageDraft,
+    judged: &StageDraft,
+    gate: &Gate,
+) {
+    let promoted = gate.promote.as_ref().map(|promote| (&promote.stage, StagePart::Promote));
     let compared = judged.stage.evaluates.iter().filter_map(|name| {
         match &judged.stage.inputs.get(name)?.source {
-            Source::Output { stage, .. } if gate.against.is_some() => Some((stage, Spot::Against)),
+            Source::Output { stage, .. } if gate.against.is_some() => {
+                Some((stage, StagePart::Against))
+            }
             _ => None,
         }
     });

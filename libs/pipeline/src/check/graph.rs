@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use crate::codes::Code;
 use crate::model::Stage;
-use crate::read::{Cx, Draft, StageDraft};
+use crate::read::{PipelineDraft, ReadContext, StageDraft};
 
 /// A stage with the names of all that it waits for.
 pub(super) fn with_needs(draft: StageDraft) -> Stage {
@@ -15,7 +15,7 @@ pub(super) fn with_needs(draft: StageDraft) -> Stage {
 }
 
 /// The indexes of the stages, each behind what it needs, else in the order of the file.
-pub(super) fn order(cx: &mut Cx<'_>, draft: &Draft) -> Option<Vec<usize>> {
+pub(super) fn order(cx: &mut ReadContext<'_>, draft: &PipelineDraft) -> Option<Vec<usize>> {
     let index: BTreeMap<_, _> =
         draft.stages.iter().enumerate().map(|(i, s)| (s.stage.name.as_str(), i)).collect();
     let needs: Vec<Vec<usize>> = draft
@@ -36,7 +36,7 @@ pub(super) fn order(cx: &mut Cx<'_>, draft: &Draft) -> Option<Vec<usize>> {
 }
 
 /// The path of the circle, each edge with its place.
-fn report(cx: &mut Cx<'_>, draft: &Draft, circle: &[usize]) {
+fn report(cx: &mut ReadContext<'_>, draft: &PipelineDraft, circle: &[usize]) {
     let name = |index: usize| &draft.stages[index].stage.name;
     let path: Vec<_> = circle.iter().chain(circle.first()).map(|i| name(*i).as_str()).collect();
     let message = match circle {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use runyard_types::Name;
 
 use crate::codes::Code;
-use crate::read::{Cx, Draft, LinkKind, StageDraft};
+use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft};
 
-pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
+pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let stages: BTreeMap<&str, &StageDraft> =
         draft.stages.iter().map(|stage| (stage.stage.name.as_str(), stage)).collect();
     for stage in &draft.stages {
@@ -31,13 +31,13 @@ pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
 }
 
 fn known_output(
-    cx: &mut Cx<'_>,
+    cx: &mut ReadContext<'_>,
     target: &StageDraft,
     output: &Name,
     span: &std::ops::Range<usize>,
 ) {
     // Outputs that were refused are declared all the same.
-    let spot = crate::read::Spot::Output(output.clone());
+    let spot = crate::read::StagePart::Output(output.clone());
     if target.stage.outputs.contains_key(output) || target.spans.contains_key(&spot) {
         return;
     }

@@ -1,6 +1,6 @@
 //! Second pass: references are followed, the graph is ordered, names and expressions are checked.
 
-mod collide;
+mod collisions;
 mod expressions;
 mod gates;
 mod graph;
@@ -12,15 +12,15 @@ mod variables;
 use runyard_types::PipelineName;
 
 use crate::model::{Pipeline, Stage};
-use crate::read::{Cx, Draft};
+use crate::read::{PipelineDraft, ReadContext};
 
 /// Checks what the first pass left. `None` where the graph has no order or the name is missing; the
 /// findings say why.
-pub(crate) fn check(cx: &mut Cx<'_>, mut draft: Draft) -> Option<Pipeline> {
+pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Option<Pipeline> {
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);
     gates::check(cx, &draft);
-    collide::check(cx, &draft);
+    collisions::check(cx, &draft);
     secrets::check(cx, &draft);
     sizes::check(cx, &draft);
     variables::check(cx, &draft);

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::codes::Code;
 use crate::diagnostic::nearest;
 use crate::model::SecretName;
-use crate::read::{Cx, Draft, Spot};
+use crate::read::{PipelineDraft, ReadContext, StagePart};
 
-pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
+pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     // Nearness is measured in lower case.
     let known: BTreeMap<String, &SecretName> =
         draft.secrets.keys().map(|name| (name.as_str().to_lowercase(), name)).collect();
@@ -15,7 +15,7 @@ pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
     for stage in &draft.stages {
         for name in &stage.stage.secrets {
             given.insert(name);
-            let place = stage.spot(&Spot::Secret(name.clone()));
+            let place = stage.spot(&StagePart::Secret(name.clone()));
             if !draft.secrets.contains_key(name) {
                 cx.error(Code::UnknownSecret, &place, format!("there is no secret `{name}` here"));
                 let near = nearest(name.as_str(), known.keys().map(String::as_str));
@@ -27,7 +27,7 @@ pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
             if stage.stage.env.contains_key(name.as_str()) {
                 let message = format!("`{name}` is both a secret and a variable under `env:`");
                 cx.error(Code::NamesCollide, &place, message);
-                cx.also(&stage.spot(&Spot::Env(name.to_string())), "the variable");
+                cx.also(&stage.spot(&StagePart::Env(name.to_string())), "the variable");
                 cx.help("rename one of them");
             }
         }

@@ -2,9 +2,9 @@
 
 use crate::codes::Code;
 use crate::matrix::{MatrixError, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand, points_before_exclude};
-use crate::read::{Cx, Draft, Spot};
+use crate::read::{PipelineDraft, ReadContext, StagePart};
 
-pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
+pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let mut total: u64 = 0;
     let mut largest = None;
     for stage in &draft.stages {
@@ -18,7 +18,7 @@ pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
                 total += tasks;
                 if let Some(Err(MatrixError::Empty)) = stage.stage.matrix.as_ref().map(expand) {
                     let message = format!("`exclude` leaves no task of `{}`", stage.stage.name);
-                    cx.error(Code::OutOfRange, &stage.spot(&Spot::Matrix), message);
+                    cx.error(Code::OutOfRange, &stage.spot(&StagePart::Matrix), message);
                 }
                 if largest.is_none_or(|(most, _)| tasks > most) {
                     largest = Some((tasks, stage));
@@ -30,14 +30,14 @@ pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
                     "the matrix of `{}` has {count} tasks; a stage has at most {STAGE_TASKS_MAX}",
                     stage.stage.name
                 );
-                cx.error(Code::MatrixTooLarge, &stage.spot(&Spot::Matrix), message);
+                cx.error(Code::MatrixTooLarge, &stage.spot(&StagePart::Matrix), message);
                 cx.help("counted as the product of the axes, before `exclude`");
             }
         }
     }
     if let (true, Some((most, stage))) = (total > RUN_TASKS_MAX, largest) {
         let message = format!("the run has {total} tasks; at most {RUN_TASKS_MAX} are allowed");
-        cx.error(Code::RunTooLarge, &stage.spot(&Spot::Matrix), message);
+        cx.error(Code::RunTooLarge, &stage.spot(&StagePart::Matrix), message);
         cx.note(format!("the largest stage, with {most}"));
     }
 }

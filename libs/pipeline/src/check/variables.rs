@@ -9,9 +9,9 @@ use crate::codes::Code;
 use crate::env::{input_variable, matrix_variable, param_variable};
 use crate::expr::{Expr, Reference, Template};
 use crate::model::{Stage, StageKind};
-use crate::read::{Cx, Draft, Spot, StageDraft};
+use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 
-pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
+pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let params: Vec<_> = draft.param_names.iter().map(|(name, _)| param_variable(name)).collect();
     for stage in &draft.stages {
         unknown(cx, stage, &params);
@@ -20,7 +20,7 @@ pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
     unused(cx, draft);
 }
 
-fn unused(cx: &mut Cx<'_>, draft: &Draft) {
+fn unused(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let stages = || draft.stages.iter().map(|stage| &stage.stage);
     if stages().any(|stage| stage.args.is_some()) {
         return;
@@ -69,11 +69,11 @@ fn mentions(run: &str, expanded: bool) -> impl Iterator<Item = &str> {
     })
 }
 
-fn unknown(cx: &mut Cx<'_>, stage: &StageDraft, params: &[String]) {
+fn unknown(cx: &mut ReadContext<'_>, stage: &StageDraft, params: &[String]) {
     let Some(run) = stage.stage.command() else { return };
     let inputs = stage.spans.keys().filter_map(|spot| match spot {
-        Spot::Input(name) => Some(input_variable(name)),
-        Spot::Axis(name) => Some(matrix_variable(name)),
+        StagePart::Input(name) => Some(input_variable(name)),
+        StagePart::Axis(name) => Some(matrix_variable(name)),
         _ => None,
     });
     let known: BTreeSet<_> = inputs.chain(params.iter().cloned()).collect();
@@ -87,7 +87,7 @@ fn unknown(cx: &mut Cx<'_>, stage: &StageDraft, params: &[String]) {
         }
         let message = format!("`${word}` will not be set in `{}`", stage.stage.name);
         let at = run.find(word).unwrap_or(0);
-        let place = cx.inner(&stage.spot(&Spot::Run), run, &(at..at + word.len()));
+        let place = cx.inner(&stage.spot(&StagePart::Run), run, &(at..at + word.len()));
         cx.warn(Code::UnknownVariable, &place, message);
         let near = crate::diagnostic::nearest(word, known.iter().map(String::as_str));
         // All of them begin alike, so nearness needs the end to be near too.
@@ -98,7 +98,7 @@ fn unknown(cx: &mut Cx<'_>, stage: &StageDraft, params: &[String]) {
     }
 }
 
-fn torchrun(cx: &mut Cx<'_>, stage: &StageDraft) {
+fn torchrun(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     if matches!(stage.stage.kind, StageKind::Gate(_) | StageKind::Deploy(_)) {
         return;
     }
@@ -117,7 +117,7 @@ fn torchrun(cx: &mut Cx<'_>, stage: &StageDraft) {
             "`run` begins with `torchrun`, which starts processes that Runyard could start itself"
         }
     };
-    cx.warn(Code::TorchrunInRun, &stage.spot(&Spot::Run), message);
+    cx.warn(Code::TorchrunInRun, &stage.spot(&StagePart::Run), message);
     cx.help(match stage.stage.launch {
         Launch::Torchrun => "write the command without it, as `python train.py`",
         Launch::PerGpu | Launch::None => "write the command without it, and `launch: per-gpu`",

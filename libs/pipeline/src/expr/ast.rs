@@ -44,31 +44,31 @@ pub enum Status {
 
 /// An index into [`Ast::items`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Id(u32);
+pub(super) struct NodeId(u32);
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Node {
+pub(super) enum ExprNode {
     Literal(Value),
     Name(Reference),
     Status(Status),
     /// `always()`: true, and a status function.
     Always,
-    Not(Id),
-    Negate(Id),
-    Binary(Op, Id, Id),
+    Not(NodeId),
+    Negate(NodeId),
+    Binary(BinaryOp, NodeId, NodeId),
     Choose {
-        condition: Id,
-        yes: Id,
-        no: Id,
+        condition: NodeId,
+        yes: NodeId,
+        no: NodeId,
     },
-    List(Vec<Id>),
-    Index(Id, Id),
-    Call(Function, Vec<Id>),
+    List(Vec<NodeId>),
+    Index(NodeId, NodeId),
+    Call(Function, Vec<NodeId>),
 }
 
 /// Operators with two operands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Op {
+pub(super) enum BinaryOp {
     Or,
     And,
     Equal,
@@ -85,7 +85,7 @@ pub(super) enum Op {
     Remainder,
 }
 
-impl Op {
+impl BinaryOp {
     pub(super) fn symbol(self) -> &'static str {
         match self {
             Self::Or => "||",
@@ -144,12 +144,12 @@ impl Function {
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Ast {
-    items: Vec<Item>,
+    items: Vec<AstItem>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct Item {
-    node: Node,
+struct AstItem {
+    node: ExprNode,
     span: Range<usize>,
     /// How deep a walk below this node recurses.
     height: usize,
@@ -157,42 +157,44 @@ struct Item {
 
 impl Ast {
     /// Adds a node whose children are there already; refused where the tree would grow too high.
-    pub(super) fn push(&mut self, node: Node, span: Range<usize>) -> Result<Id, ExprError> {
-        let below = |ids: &[Id]| ids.iter().map(|id| self.item(*id).height + 1).max().unwrap_or(0);
+    pub(super) fn push(&mut self, node: ExprNode, span: Range<usize>) -> Result<NodeId, ExprError> {
+        let below =
+            |ids: &[NodeId]| ids.iter().map(|id| self.item(*id).height + 1).max().unwrap_or(0);
         let height = match &node {
-            Node::Literal(_) | Node::Name(_) | Node::Status(_) | Node::Always => 0,
-            Node::Not(operand) | Node::Negate(operand) => below(&[*operand]),
+            ExprNode::Literal(_) | ExprNode::Name(_) | ExprNode::Status(_) | ExprNode::Always => 0,
+            ExprNode::Not(operand) | ExprNode::Negate(operand) => below(&[*operand]),
             // The left side of a chain is walked in a loop.
-            Node::Binary(_, left, right) => self.item(*left).height.max(below(&[*right])),
-            Node::Choose { condition, yes, no } => below(&[*condition, *yes, *no]),
-            Node::List(items) => below(items),
-            Node::Index(list, index) => below(&[*list, *index]),
-            Node::Call(_, arguments) => below(arguments),
+            ExprNode::Binary(_, left, right) => self.item(*left).height.max(below(&[*right])),
+            ExprNode::Choose { condition, yes, no } => below(&[*condition, *yes, *no]),
+            ExprNode::List(items) => below(items),
+            ExprNode::Index(list, index) => below(&[*list, *index]),
+            ExprNode::Call(_, arguments) => below(arguments),
         };
         if height > DEPTH_MAX {
             let message = format!("the expression is nested deeper than {DEPTH_MAX} levels");
             return Err(ExprError::new(ExprErrorKind::Limit, span, message));
         }
-        let id = Id(u32::try_from(self.items.len()).expect("a source of 4 KiB has fewer nodes"));
-        self.items.push(Item { node, span, height });
+        let id =
+            NodeId(u32::try_from(self.items.len()).expect("a source of 4 KiB has fewer nodes"));
+        self.items.push(AstItem { node, span, height });
         Ok(id)
     }
 
-    fn item(&self, id: Id) -> &Item {
+    fn item(&self, id: NodeId) -> &AstItem {
         &self.items[id.0 as usize]
     }
 
-    pub(super) fn node(&self, id: Id) -> &Node {
+    pub(super) fn node(&self, id: NodeId) -> &ExprNode {
         &self.item(id).node
     }
 
-    pub(super) fn span(&self, id: Id) -> Range<usize> {
+    pub(super) fn span(&self, id: NodeId) -> Range<usize> {
         self.item(id).span.clone()
     }
 
     /// The last node, which is the parent of all; a parsed tree has one.
-    pub(super) fn root(&self) -> Option<Id> {
-        Some(Id(u32::try_from(self.items.len().checked_sub(1)?).ok()?))
+    pub(super) fn root(&self) -> Option<NodeId> {
+        Some(NodeId(u32::try_from(self.items.len().checked_sub(1)?).ok()?))
     }
 
     pub(super) fn root_span(&self) -> Range<usize> {
@@ -201,12 +203,12 @@ impl Ast {
 
     pub(super) fn references(&self) -> impl Iterator<Item = (&Reference, Range<usize>)> {
         self.items.iter().filter_map(|item| match &item.node {
-            Node::Name(reference) => Some((reference, item.span.clone())),
+            ExprNode::Name(reference) => Some((reference, item.span.clone())),
             _ => None,
         })
     }
 
     pub(super) fn asks_status(&self) -> bool {
-        self.items.iter().any(|item| matches!(item.node, Node::Status(_) | Node::Always))
+        self.items.iter().any(|item| matches!(item.node, ExprNode::Status(_) | ExprNode::Always))
     }
 }

@@ -3,8 +3,8 @@
 
 use std::ops::Range;
 
-use crate::expr::ast::{Ast, Id, Node, Op};
-use crate::expr::ops::{self, Fault};
+use crate::expr::ast::{Ast, BinaryOp, ExprNode, NodeId};
+use crate::expr::ops::{self, OpError};
 use crate::expr::{Env, ExprError, ExprErrorKind, STEPS_MAX, Status, Value};
 
 pub(super) fn eval(ast: &Ast, env: &dyn Env) -> Result<Value, ExprError> {
@@ -20,12 +20,12 @@ struct Evaluator<'a> {
     steps: usize,
 }
 
-fn at(span: Range<usize>) -> impl FnOnce(Fault) -> ExprError {
+fn at(span: Range<usize>) -> impl FnOnce(OpError) -> ExprError {
     move |(kind, message)| ExprError::new(kind, span, message)
 }
 
 impl Evaluator<'_> {
-    fn value(&mut self, id: Id) -> Result<Value, ExprError> {
+    fn value(&mut self, id: NodeId) -> Result<Value, ExprError> {
         self.steps += 1;
         let span = self.ast.span(id);
         if self.steps > STEPS_MAX {
@@ -33,32 +33,32 @@ impl Evaluator<'_> {
             return Err(ExprError::new(ExprErrorKind::Limit, span, message));
         }
         match self.ast.node(id) {
-            Node::Literal(value) => Ok(value.clone()),
-            Node::Name(reference) => self.env.get(reference).ok_or_else(|| {
+            ExprNode::Literal(value) => Ok(value.clone()),
+            ExprNode::Name(reference) => self.env.get(reference).ok_or_else(|| {
                 let message = format!("`{reference}` has no value");
                 ExprError::new(ExprErrorKind::Undefined, span, message)
             }),
-            Node::Status(status) => Ok(Value::Bool(match status {
+            ExprNode::Status(status) => Ok(Value::Bool(match status {
                 Status::Success => self.env.status(Status::Success),
                 Status::Failure => self.env.status(Status::Failure),
             })),
-            Node::Always => Ok(Value::Bool(true)),
-            Node::Not(operand) => {
+            ExprNode::Always => Ok(Value::Bool(true)),
+            ExprNode::Not(operand) => {
                 let value = self.bool(*operand, "`!`")?;
                 Ok(Value::Bool(!value))
             }
-            Node::Negate(operand) => self.negate(*operand),
-            Node::Binary(..) => self.chain(id),
-            Node::Choose { condition, yes, no } => {
+            ExprNode::Negate(operand) => self.negate(*operand),
+            ExprNode::Binary(..) => self.chain(id),
+            ExprNode::Choose { condition, yes, no } => {
                 let chosen = if self.bool(*condition, "`?`")? { yes } else { no };
                 self.value(*chosen)
             }
-            Node::List(items) => {
+            ExprNode::List(items) => {
                 let items = items.iter().map(|item| self.value(*item));
                 Ok(Value::List(items.collect::<Result<_, _>>()?))
             }
-            Node::Index(list, index) => self.index(*list, *index),
-            Node::Call(function, arguments) => {
+            ExprNode::Index(list, index) => self.index(*list, *index),
+            ExprNode::Call(function, arguments) => {
                 let arguments: Vec<_> =
                     arguments.iter().map(|a| self.value(*a)).collect::<Result<_, _>>()?;
                 ops::call(*function, &arguments).map_err(at(span))
@@ -67,19 +67,19 @@ impl Evaluator<'_> {
     }
 
     /// A chain of operators, from its leftmost operand on.
-    fn chain(&mut self, id: Id) -> Result<Value, ExprError> {
-        let mut pending: Vec<(Op, Id, Range<usize>)> = Vec::new();
+    fn chain(&mut self, id: NodeId) -> Result<Value, ExprError> {
+        let mut pending: Vec<(BinaryOp, NodeId, Range<usize>)> = Vec::new();
         let mut leftmost = id;
-        while let Node::Binary(op, left, right) = self.ast.node(leftmost) {
+        while let ExprNode::Binary(op, left, right) = self.ast.node(leftmost) {
             pending.push((*op, *right, self.ast.span(leftmost)));
             leftmost = *left;
         }
         let mut value = self.value(leftmost)?;
         while let Some((op, right, span)) = pending.pop() {
             let decided = match (op, &value) {
-                (Op::Or, Value::Bool(true)) | (Op::And, Value::Bool(false)) => true,
-                (Op::Or | Op::And, Value::Bool(_)) => false,
-                (Op::Or | Op::And, other) => {
+                (BinaryOp::Or, Value::Bool(true)) | (BinaryOp::And, Value::Bool(false)) => true,
+                (BinaryOp::Or | BinaryOp::And, Value::Bool(_)) => false,
+                (BinaryOp::Or | BinaryOp::And, other) => {
                     let message =
                         format!("`{}` takes bools, but this is {}", op.symbol(), other.kind());
                     return Err(ExprError::new(ExprErrorKind::Type, span, message));
@@ -94,7 +94,7 @@ impl Evaluator<'_> {
         Ok(value)
     }
 
-    fn bool(&mut self, id: Id, what: &str) -> Result<bool, ExprError> {
+    fn bool(&mut self, id: NodeId, what: &str) -> Result<bool, ExprError> {
         match self.value(id)? {
             Value::Bool(value) => Ok(value),
             other => {
@@ -104,7 +104,7 @@ impl Evaluator<'_> {
         }
     }
 
-    fn negate(&mut self, id: Id) -> Result<Value, ExprError> {
+    fn negate(&mut self, id: NodeId) -> Result<Value, ExprError> {
         let span = self.ast.span(id);
         match self.value(id)? {
             Value::Int(value) => value.checked_neg().map(Value::Int).ok_or_else(|| {
@@ -118,7 +118,7 @@ impl Evaluator<'_> {
         }
     }
 
-    fn index(&mut self, list: Id, index: Id) -> Result<Value, ExprError> {
+    fn index(&mut self, list: NodeId, index: NodeId) -> Result<Value, ExprError> {
         let items = self.value(list)?;
         let position = self.value(index)?;
         let span = self.ast.span(index);

@@ -1,6 +1,6 @@
 //! The type of a tree, before there are values.
 
-use crate::expr::ast::{Ast, Id, Node};
+use crate::expr::ast::{Ast, ExprNode, NodeId};
 use crate::expr::ops::{binary_type, call_type};
 use crate::expr::{ExprError, ExprErrorKind, Reference, Type};
 
@@ -9,7 +9,13 @@ pub(super) fn infer(ast: &Ast, types: &dyn Fn(&Reference) -> Type) -> Result<Typ
     kind(ast, types, root)
 }
 
-fn demand(ast: &Ast, id: Id, found: Type, allowed: &[Type], what: &str) -> Result<(), ExprError> {
+fn demand(
+    ast: &Ast,
+    id: NodeId,
+    found: Type,
+    allowed: &[Type],
+    what: &str,
+) -> Result<(), ExprError> {
     if found == Type::Any || allowed.contains(&found) {
         return Ok(());
     }
@@ -18,25 +24,25 @@ fn demand(ast: &Ast, id: Id, found: Type, allowed: &[Type], what: &str) -> Resul
 }
 
 /// Recursion is bounded as in the evaluator.
-fn kind(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: Id) -> Result<Type, ExprError> {
-    let of = |id: Id| kind(ast, types, id);
+fn kind(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: NodeId) -> Result<Type, ExprError> {
+    let of = |id: NodeId| kind(ast, types, id);
     match ast.node(id) {
-        Node::Literal(value) => Ok(value.kind()),
-        Node::Name(reference) => Ok(types(reference)),
-        Node::Status(_) | Node::Always => Ok(Type::Bool),
-        Node::Not(operand) => {
+        ExprNode::Literal(value) => Ok(value.kind()),
+        ExprNode::Name(reference) => Ok(types(reference)),
+        ExprNode::Status(_) | ExprNode::Always => Ok(Type::Bool),
+        ExprNode::Not(operand) => {
             demand(ast, *operand, of(*operand)?, &[Type::Bool], "`!` takes a bool")?;
             Ok(Type::Bool)
         }
-        Node::Negate(operand) => {
+        ExprNode::Negate(operand) => {
             let found = of(*operand)?;
             demand(ast, *operand, found, &[Type::Int, Type::Float], "`-` takes a number")?;
             Ok(found)
         }
-        Node::Binary(..) => {
+        ExprNode::Binary(..) => {
             let mut pending = Vec::new();
             let mut leftmost = id;
-            while let Node::Binary(op, left, right) = ast.node(leftmost) {
+            while let ExprNode::Binary(op, left, right) = ast.node(leftmost) {
                 pending.push((*op, *right, ast.span(leftmost)));
                 leftmost = *left;
             }
@@ -47,23 +53,23 @@ fn kind(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: Id) -> Result<Type, E
             }
             Ok(left)
         }
-        Node::Choose { condition, yes, no } => {
+        ExprNode::Choose { condition, yes, no } => {
             demand(ast, *condition, of(*condition)?, &[Type::Bool], "`?` takes a bool")?;
             let (yes, no) = (of(*yes)?, of(*no)?);
             Ok(if yes == no { yes } else { Type::Any })
         }
-        Node::List(items) => {
+        ExprNode::List(items) => {
             for item in items {
                 of(*item)?;
             }
             Ok(Type::List)
         }
-        Node::Index(list, index) => {
+        ExprNode::Index(list, index) => {
             demand(ast, *list, of(*list)?, &[Type::List], "`[ ]` takes a list")?;
             demand(ast, *index, of(*index)?, &[Type::Int], "`[ ]` takes an int")?;
             Ok(Type::Any)
         }
-        Node::Call(function, arguments) => {
+        ExprNode::Call(function, arguments) => {
             let arguments: Vec<_> = arguments.iter().map(|a| of(*a)).collect::<Result<_, _>>()?;
             call_type(*function, &arguments)
                 .map_err(|(kind, message)| ExprError::new(kind, ast.span(id), message))

@@ -2,39 +2,43 @@
 
 use std::cmp::Ordering;
 
-use crate::expr::ast::{Function, Op};
+use crate::expr::ast::{BinaryOp, Function};
 use crate::expr::{ExprErrorKind, STRING_BYTES_MAX, Type, Value};
 use crate::params::{TWO_63, compare_int};
 
 /// A fault without its place, which the caller knows.
-pub(super) type Fault = (ExprErrorKind, String);
+pub(super) type OpError = (ExprErrorKind, String);
 
-fn mismatch(op: Op, left: Type, right: Type) -> Fault {
+fn mismatch(op: BinaryOp, left: Type, right: Type) -> OpError {
     (ExprErrorKind::Type, format!("`{}` between {left} and {right}", op.symbol()))
 }
 
 /// The type of `left op right`; `Any` goes with everything.
-pub(super) fn binary_type(op: Op, left: Type, right: Type) -> Result<Type, Fault> {
+pub(super) fn binary_type(op: BinaryOp, left: Type, right: Type) -> Result<Type, OpError> {
     use Type::{Any, Bool, Float, Int, List, String};
     let numeric = |t: Type| matches!(t, Int | Float | Any);
     let both = |a: Type| (left == a || left == Any) && (right == a || right == Any);
     let numbers = numeric(left) && numeric(right);
     let result = match op {
-        Op::Or | Op::And => both(Bool).then_some(Bool),
-        Op::Equal | Op::NotEqual => (numbers || both(left) || both(right)).then_some(Bool),
-        Op::Less | Op::LessEqual | Op::Greater | Op::GreaterEqual => {
+        BinaryOp::Or | BinaryOp::And => both(Bool).then_some(Bool),
+        BinaryOp::Equal | BinaryOp::NotEqual => {
+            (numbers || both(left) || both(right)).then_some(Bool)
+        }
+        BinaryOp::Less | BinaryOp::LessEqual | BinaryOp::Greater | BinaryOp::GreaterEqual => {
             (numbers || both(String)).then_some(Bool)
         }
-        Op::In => matches!(right, List | Any).then_some(Bool),
-        Op::Remainder => both(Int).then_some(Int),
-        Op::Add | Op::Subtract | Op::Multiply | Op::Divide => match (left, right) {
-            (Int, Int) => Some(Int),
-            (Int | Float, Int | Float) => Some(Float),
-            (String, String) if op == Op::Add => Some(String),
-            (Any, Int | Float | Any) | (Int | Float, Any) => Some(Any),
-            (Any, String) | (String, Any) if op == Op::Add => Some(String),
-            _ => None,
-        },
+        BinaryOp::In => matches!(right, List | Any).then_some(Bool),
+        BinaryOp::Remainder => both(Int).then_some(Int),
+        BinaryOp::Add | BinaryOp::Subtract | BinaryOp::Multiply | BinaryOp::Divide => {
+            match (left, right) {
+                (Int, Int) => Some(Int),
+                (Int | Float, Int | Float) => Some(Float),
+                (String, String) if op == BinaryOp::Add => Some(String),
+                (Any, Int | Float | Any) | (Int | Float, Any) => Some(Any),
+                (Any, String) | (String, Any) if op == BinaryOp::Add => Some(String),
+                _ => None,
+            }
+        }
     };
     result.ok_or_else(|| mismatch(op, left, right))
 }
@@ -62,36 +66,38 @@ fn equal(left: &Value, right: &Value) -> bool {
 }
 
 /// `left op right`. `&&` and `||` are decided by the evaluator, which may skip the right side.
-pub(super) fn binary(op: Op, left: Value, right: Value) -> Result<Value, Fault> {
+pub(super) fn binary(op: BinaryOp, left: Value, right: Value) -> Result<Value, OpError> {
     binary_type(op, left.kind(), right.kind())?;
     let order =
         |accept: fn(Ordering) -> bool| Ok(Value::Bool(compare(&left, &right).is_some_and(accept)));
     match op {
-        Op::Equal => Ok(Value::Bool(equal(&left, &right))),
-        Op::NotEqual => Ok(Value::Bool(!equal(&left, &right))),
-        Op::Less => order(Ordering::is_lt),
-        Op::LessEqual => order(Ordering::is_le),
-        Op::Greater => order(Ordering::is_gt),
-        Op::GreaterEqual => order(Ordering::is_ge),
-        Op::In => match &right {
+        BinaryOp::Equal => Ok(Value::Bool(equal(&left, &right))),
+        BinaryOp::NotEqual => Ok(Value::Bool(!equal(&left, &right))),
+        BinaryOp::Less => order(Ordering::is_lt),
+        BinaryOp::LessEqual => order(Ordering::is_le),
+        BinaryOp::Greater => order(Ordering::is_gt),
+        BinaryOp::GreaterEqual => order(Ordering::is_ge),
+        BinaryOp::In => match &right {
             Value::List(items) => Ok(Value::Bool(items.iter().any(|item| equal(&left, item)))),
             other => Err(mismatch(op, left.kind(), other.kind())),
         },
-        Op::Or | Op::And => match (left, right) {
+        BinaryOp::Or | BinaryOp::And => match (left, right) {
             (Value::Bool(a), Value::Bool(b)) => {
-                Ok(Value::Bool(if op == Op::Or { a || b } else { a && b }))
+                Ok(Value::Bool(if op == BinaryOp::Or { a || b } else { a && b }))
             }
             (left, right) => Err(mismatch(op, left.kind(), right.kind())),
         },
-        Op::Add | Op::Subtract | Op::Multiply | Op::Divide | Op::Remainder => {
-            arithmetic(op, left, right)
-        }
+        BinaryOp::Add
+        | BinaryOp::Subtract
+        | BinaryOp::Multiply
+        | BinaryOp::Divide
+        | BinaryOp::Remainder => arithmetic(op, left, right),
     }
 }
 
-fn arithmetic(op: Op, left: Value, right: Value) -> Result<Value, Fault> {
+fn arithmetic(op: BinaryOp, left: Value, right: Value) -> Result<Value, OpError> {
     match (left, right) {
-        (Value::String(mut a), Value::String(b)) if op == Op::Add => {
+        (Value::String(mut a), Value::String(b)) if op == BinaryOp::Add => {
             if a.len() + b.len() > STRING_BYTES_MAX {
                 return Err((ExprErrorKind::Limit, too_long()));
             }
@@ -100,10 +106,10 @@ fn arithmetic(op: Op, left: Value, right: Value) -> Result<Value, Fault> {
         }
         (Value::Int(a), Value::Int(b)) => {
             let result = match op {
-                Op::Add => a.checked_add(b),
-                Op::Subtract => a.checked_sub(b),
-                Op::Multiply => a.checked_mul(b),
-                Op::Divide => a.checked_div(b),
+                BinaryOp::Add => a.checked_add(b),
+                BinaryOp::Subtract => a.checked_sub(b),
+                BinaryOp::Multiply => a.checked_mul(b),
+                BinaryOp::Divide => a.checked_div(b),
                 _ => a.checked_rem(b),
             };
             result.map(Value::Int).ok_or_else(|| arithmetic_fault(op, b == 0))
@@ -114,11 +120,11 @@ fn arithmetic(op: Op, left: Value, right: Value) -> Result<Value, Fault> {
                 return Err(mismatch(op, kinds.0, kinds.1));
             };
             let result = match op {
-                Op::Add => a + b,
-                Op::Subtract => a - b,
-                Op::Multiply => a * b,
-                Op::Divide if b == 0.0 => return Err(arithmetic_fault(op, true)),
-                Op::Divide => a / b,
+                BinaryOp::Add => a + b,
+                BinaryOp::Subtract => a - b,
+                BinaryOp::Multiply => a * b,
+                BinaryOp::Divide if b == 0.0 => return Err(arithmetic_fault(op, true)),
+                BinaryOp::Divide => a / b,
                 _ => return Err(mismatch(op, kinds.0, kinds.1)),
             };
             // A metric may be NaN or infinite; a calculation does not become so by itself.
@@ -130,8 +136,8 @@ fn arithmetic(op: Op, left: Value, right: Value) -> Result<Value, Fault> {
     }
 }
 
-fn arithmetic_fault(op: Op, zero: bool) -> Fault {
-    let divides = matches!(op, Op::Divide | Op::Remainder);
+fn arithmetic_fault(op: BinaryOp, zero: bool) -> OpError {
+    let divides = matches!(op, BinaryOp::Divide | BinaryOp::Remainder);
     let message = if zero && divides {
         "a division by zero".to_owned()
     } else {
@@ -154,7 +160,7 @@ fn as_float(value: &Value) -> Option<f64> {
 }
 
 /// The type of a call, its arguments counted by the parser.
-pub(super) fn call_type(function: Function, arguments: &[Type]) -> Result<Type, Fault> {
+pub(super) fn call_type(function: Function, arguments: &[Type]) -> Result<Type, OpError> {
     use Type::{Any, Bool, Float, Int, List, String};
     let (allowed, result): (&[Type], Type) = match function {
         Function::Size => (&[String, List], Int),
@@ -173,7 +179,7 @@ pub(super) fn call_type(function: Function, arguments: &[Type]) -> Result<Type, 
 }
 
 /// The value of a call.
-pub(super) fn call(function: Function, arguments: &[Value]) -> Result<Value, Fault> {
+pub(super) fn call(function: Function, arguments: &[Value]) -> Result<Value, OpError> {
     let kinds: Vec<_> = arguments.iter().map(Value::kind).collect();
     call_type(function, &kinds)?;
     let convert = |text: String| (ExprErrorKind::Arithmetic, text);
@@ -219,7 +225,7 @@ fn count(value: usize) -> i64 {
 }
 
 /// A value as text, as `string()` and `${{ }}` write it.
-pub(super) fn text_of(value: &Value) -> Result<String, Fault> {
+pub(super) fn text_of(value: &Value) -> Result<String, OpError> {
     Ok(match value {
         Value::Bool(value) => value.to_string(),
         Value::Int(value) => value.to_string(),

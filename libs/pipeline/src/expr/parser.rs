@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use crate::expr::ast::{Ast, Function, Id, Node, Op, Reference, Status};
+use crate::expr::ast::{Ast, BinaryOp, ExprNode, Function, NodeId, Reference, Status};
 use crate::expr::lexer::{Token, tokens};
 use crate::expr::{DEPTH_MAX, ExprError, ExprErrorKind, SOURCE_BYTES_MAX, Value};
 
@@ -42,22 +42,22 @@ struct Parser {
 /// The binding power of `? :`, the weakest.
 const CHOOSE_POWER: u8 = 1;
 
-fn operator(token: &Token) -> Option<(Op, u8)> {
+fn operator(token: &Token) -> Option<(BinaryOp, u8)> {
     Some(match token {
-        Token::Symbol("||") => (Op::Or, 2),
-        Token::Symbol("&&") => (Op::And, 3),
-        Token::Symbol("==") => (Op::Equal, 4),
-        Token::Symbol("!=") => (Op::NotEqual, 4),
-        Token::Symbol("<") => (Op::Less, 4),
-        Token::Symbol("<=") => (Op::LessEqual, 4),
-        Token::Symbol(">") => (Op::Greater, 4),
-        Token::Symbol(">=") => (Op::GreaterEqual, 4),
-        Token::Word(word) if word == "in" => (Op::In, 4),
-        Token::Symbol("+") => (Op::Add, 5),
-        Token::Symbol("-") => (Op::Subtract, 5),
-        Token::Symbol("*") => (Op::Multiply, 6),
-        Token::Symbol("/") => (Op::Divide, 6),
-        Token::Symbol("%") => (Op::Remainder, 6),
+        Token::Symbol("||") => (BinaryOp::Or, 2),
+        Token::Symbol("&&") => (BinaryOp::And, 3),
+        Token::Symbol("==") => (BinaryOp::Equal, 4),
+        Token::Symbol("!=") => (BinaryOp::NotEqual, 4),
+        Token::Symbol("<") => (BinaryOp::Less, 4),
+        Token::Symbol("<=") => (BinaryOp::LessEqual, 4),
+        Token::Symbol(">") => (BinaryOp::Greater, 4),
+        Token::Symbol(">=") => (BinaryOp::GreaterEqual, 4),
+        Token::Word(word) if word == "in" => (BinaryOp::In, 4),
+        Token::Symbol("+") => (BinaryOp::Add, 5),
+        Token::Symbol("-") => (BinaryOp::Subtract, 5),
+        Token::Symbol("*") => (BinaryOp::Multiply, 6),
+        Token::Symbol("/") => (BinaryOp::Divide, 6),
+        Token::Symbol("%") => (BinaryOp::Remainder, 6),
         _ => return None,
     })
 }
@@ -101,7 +101,7 @@ impl Parser {
     }
 
     /// Operators that bind more strongly than `power`.
-    fn expression(&mut self, power: u8) -> Result<Id, ExprError> {
+    fn expression(&mut self, power: u8) -> Result<NodeId, ExprError> {
         let mut left = self.unary()?;
         while let Some((op, op_power)) = self.peek().and_then(operator) {
             if op_power <= power {
@@ -110,19 +110,19 @@ impl Parser {
             self.at += 1;
             let right = self.expression(op_power)?;
             let span = self.ast.span(left).start..self.ast.span(right).end;
-            left = self.ast.push(Node::Binary(op, left, right), span)?;
+            left = self.ast.push(ExprNode::Binary(op, left, right), span)?;
         }
         if power < CHOOSE_POWER && self.eat("?") {
             let yes = self.nested(|p| p.expression(0))?;
             self.expect(":")?;
             let no = self.nested(|p| p.expression(0))?;
             let span = self.ast.span(left).start..self.ast.span(no).end;
-            left = self.ast.push(Node::Choose { condition: left, yes, no }, span)?;
+            left = self.ast.push(ExprNode::Choose { condition: left, yes, no }, span)?;
         }
         Ok(left)
     }
 
-    fn unary(&mut self) -> Result<Id, ExprError> {
+    fn unary(&mut self) -> Result<NodeId, ExprError> {
         let start = self.here().start;
         let negate = match self.peek() {
             Some(Token::Symbol("!")) => false,
@@ -132,12 +132,12 @@ impl Parser {
         self.at += 1;
         let operand = self.nested(Self::unary)?;
         let span = start..self.ast.span(operand).end;
-        let node = if negate { Node::Negate(operand) } else { Node::Not(operand) };
+        let node = if negate { ExprNode::Negate(operand) } else { ExprNode::Not(operand) };
         self.ast.push(node, span)
     }
 
     /// `x[i]` and `x.method(…)`.
-    fn postfix(&mut self) -> Result<Id, ExprError> {
+    fn postfix(&mut self) -> Result<NodeId, ExprError> {
         let mut value = self.primary()?;
         loop {
             let start = self.ast.span(value).start;
@@ -145,7 +145,7 @@ impl Parser {
                 let index = self.nested(|p| p.expression(0))?;
                 self.expect("]")?;
                 let end = self.tokens[self.at - 1].1.end;
-                value = self.ast.push(Node::Index(value, index), start..end)?;
+                value = self.ast.push(ExprNode::Index(value, index), start..end)?;
             } else if self.eat(".") {
                 let (name, span) = self.word("a method")?;
                 let Some(function) = Function::named(&name) else {
@@ -170,7 +170,7 @@ impl Parser {
         }
     }
 
-    fn primary(&mut self) -> Result<Id, ExprError> {
+    fn primary(&mut self) -> Result<NodeId, ExprError> {
         let Some((token, span)) = self.tokens.get(self.at).cloned() else {
             return Err(syntax(self.here(), "a value is missing here"));
         };
@@ -187,7 +187,7 @@ impl Parser {
             Token::Symbol("[") => {
                 let items = self.list("]")?;
                 let end = self.tokens[self.at - 1].1.end;
-                return self.ast.push(Node::List(items), span.start..end);
+                return self.ast.push(ExprNode::List(items), span.start..end);
             }
             Token::Symbol(_) => return Err(syntax(span, "a value is missing here")),
             Token::Word(word) => match word.as_str() {
@@ -197,11 +197,11 @@ impl Parser {
                 _ => return self.reference(word, span),
             },
         };
-        self.ast.push(Node::Literal(value), span)
+        self.ast.push(ExprNode::Literal(value), span)
     }
 
     /// Items up to `close`, which is eaten.
-    fn list(&mut self, close: &str) -> Result<Vec<Id>, ExprError> {
+    fn list(&mut self, close: &str) -> Result<Vec<NodeId>, ExprError> {
         let mut items = Vec::new();
         if self.eat(close) {
             return Ok(items);
@@ -215,11 +215,11 @@ impl Parser {
         }
     }
 
-    fn function(&mut self, name: &str, span: Range<usize>) -> Result<Id, ExprError> {
+    fn function(&mut self, name: &str, span: Range<usize>) -> Result<NodeId, ExprError> {
         let node = match name {
-            "success" => Node::Status(Status::Success),
-            "failure" => Node::Status(Status::Failure),
-            "always" => Node::Always,
+            "success" => ExprNode::Status(Status::Success),
+            "failure" => ExprNode::Status(Status::Failure),
+            "always" => ExprNode::Always,
             _ => {
                 let Some(function) = Function::named(name) else {
                     return Err(unknown_function(span, name));
@@ -236,10 +236,10 @@ impl Parser {
     fn call(
         &mut self,
         function: Function,
-        mut arguments: Vec<Id>,
+        mut arguments: Vec<NodeId>,
         start: usize,
         name: Range<usize>,
-    ) -> Result<Id, ExprError> {
+    ) -> Result<NodeId, ExprError> {
         arguments.extend(self.list(")")?);
         if arguments.len() != function.arity() {
             let message =
@@ -247,11 +247,11 @@ impl Parser {
             return Err(syntax(name, message));
         }
         let end = self.tokens[self.at - 1].1.end;
-        self.ast.push(Node::Call(function, arguments), start..end)
+        self.ast.push(ExprNode::Call(function, arguments), start..end)
     }
 
     /// `params.x`, `git.x`, `matrix.x`, `stage.metrics["x"]`, `stage.values.x`, `stages["s"].…`
-    fn reference(&mut self, root: String, span: Range<usize>) -> Result<Id, ExprError> {
+    fn reference(&mut self, root: String, span: Range<usize>) -> Result<NodeId, ExprError> {
         let reference = match root.as_str() {
             "params" => Reference::Param(self.member("params.lr")?),
             "git" => Reference::Git(self.member("git.branch")?),
@@ -282,7 +282,7 @@ impl Parser {
             }
         };
         let end = self.tokens[self.at - 1].1.end;
-        self.ast.push(Node::Name(reference), span.start..end)
+        self.ast.push(ExprNode::Name(reference), span.start..end)
     }
 
     /// `.name` or `["name"]`.

@@ -9,11 +9,11 @@ use crate::expr::{Env, Expr, ExprError, ExprErrorKind, Reference, STRING_BYTES_M
 /// A parsed text.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Template {
-    parts: Vec<Part>,
+    parts: Vec<TemplateSegment>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Part {
+enum TemplateSegment {
     Text(String),
     /// With the place of its source in the text.
     Expression(Expr, usize),
@@ -29,7 +29,7 @@ impl Template {
         let mut at = 0;
         while let Some(open) = text[at..].find("${{").map(|found| at + found) {
             if open > at {
-                parts.push(Part::Text(text[at..open].to_owned()));
+                parts.push(TemplateSegment::Text(text[at..open].to_owned()));
             }
             let start = open + 3;
             let Some(end) = closing(text, start) else {
@@ -37,11 +37,11 @@ impl Template {
                 return Err(ExprError::new(ExprErrorKind::Syntax, open..text.len(), message));
             };
             let expr = Expr::parse(&text[start..end]).map_err(|error| shift(error, start))?;
-            parts.push(Part::Expression(expr, start));
+            parts.push(TemplateSegment::Expression(expr, start));
             at = end + 2;
         }
         if at < text.len() {
-            parts.push(Part::Text(text[at..].to_owned()));
+            parts.push(TemplateSegment::Text(text[at..].to_owned()));
         }
         Ok(Self { parts })
     }
@@ -49,8 +49,8 @@ impl Template {
     /// The expressions with their offset in the text.
     pub fn expressions(&self) -> impl Iterator<Item = (&Expr, usize)> {
         self.parts.iter().filter_map(|part| match part {
-            Part::Text(_) => None,
-            Part::Expression(expr, at) => Some((expr, *at)),
+            TemplateSegment::Text(_) => None,
+            TemplateSegment::Expression(expr, at) => Some((expr, *at)),
         })
     }
 
@@ -69,8 +69,8 @@ impl Template {
         let mut out = String::new();
         for part in &self.parts {
             match part {
-                Part::Text(text) => out.push_str(text),
-                Part::Expression(expr, at) => {
+                TemplateSegment::Text(text) => out.push_str(text),
+                TemplateSegment::Expression(expr, at) => {
                     let value = expr.eval(env).map_err(|error| shift(error, *at))?;
                     let text = text_of(&value)
                         .map_err(|(kind, message)| ExprError::new(kind, *at..*at, message))?;

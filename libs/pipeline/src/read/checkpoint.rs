@@ -2,10 +2,10 @@
 
 use crate::codes::Code;
 use crate::model::{Checkpoint, Collect, Notice};
-use crate::read::cx::{Cx, Shape};
-use crate::yaml::{Node, Value};
+use crate::read::context::{MapShape, ReadContext};
+use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const CHECKPOINT: Shape = Shape {
+pub(crate) const CHECKPOINT: MapShape = MapShape {
     what: "`checkpoint`",
     keys: &["path", "keep", "signal", "grace", "from"],
     unbuilt: &[],
@@ -20,10 +20,10 @@ const SIGNALS: &[(&str, Notice)] = &[
 ];
 
 /// Reads `checkpoint:`, a path or a map.
-pub(super) fn checkpoint(cx: &mut Cx<'_>, node: &Node) -> Option<Checkpoint> {
+pub(super) fn checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Checkpoint> {
     const FROM: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
     let mut checkpoint = Checkpoint::default();
-    if !matches!(node.value, Value::Map(_)) {
+    if !matches!(node.value, YamlValue::Map(_)) {
         checkpoint.path = cx.path(node, "`checkpoint`")?;
         return Some(checkpoint);
     }

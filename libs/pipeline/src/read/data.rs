@@ -8,16 +8,16 @@ use runyard_types::{AliasName, ModelName, Name, StageName};
 use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::model::{Collect, Input, ModelAt, ModelRef, Output, Source};
-use crate::read::cx::{Cx, Fields, Shape};
-use crate::read::draft::{Link, LinkKind, Spot, StageDraft};
+use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::scalar::{host_path, relative_path};
-use crate::yaml::{Node, Value};
+use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const INPUT: Shape =
-    Shape { what: "an input", keys: &["from", "at", "digest"], unbuilt: &[] };
+pub(crate) const INPUT: MapShape =
+    MapShape { what: "an input", keys: &["from", "at", "digest"], unbuilt: &[] };
 
-pub(crate) const OUTPUT: Shape =
-    Shape { what: "an output", keys: &["path", "type", "from"], unbuilt: &[] };
+pub(crate) const OUTPUT: MapShape =
+    MapShape { what: "an output", keys: &["path", "type", "from"], unbuilt: &[] };
 
 /// Schemes whose fetching is not built yet.
 const REMOTE: &[(&str, Code)] = &[
@@ -31,17 +31,17 @@ const REMOTE: &[(&str, Code)] = &[
 ];
 
 /// Reads `inputs:` and `evaluates:`, which are inputs that another model may take the place of.
-pub(crate) fn inputs(cx: &mut Cx<'_>, fields: Fields<'_>, draft: &mut StageDraft) {
+pub(crate) fn inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     for (key, what) in [("inputs", "`inputs`"), ("evaluates", "`evaluates`")] {
         let Some(node) = fields.get(key) else { continue };
         for (name, entry) in cx.named(node, what, Name::new) {
-            if draft.spans.contains_key(&Spot::Input(name.clone())) {
+            if draft.spans.contains_key(&StagePart::Input(name.clone())) {
                 let message = format!("`{name}` stands in `inputs` and in `evaluates`");
                 cx.error(Code::DuplicateKey, &entry.key_span, message);
                 cx.help("what `evaluates` names is an input already");
                 continue;
             }
-            draft.spans.insert(Spot::Input(name.clone()), entry.key_span.clone());
+            draft.spans.insert(StagePart::Input(name.clone()), entry.key_span.clone());
             if let Some(input) = input(cx, &entry.node, &mut draft.links) {
                 if key == "evaluates" {
                     draft.stage.evaluates.insert(name.clone());
@@ -52,8 +52,8 @@ pub(crate) fn inputs(cx: &mut Cx<'_>, fields: Fields<'_>, draft: &mut StageDraft
     }
 }
 
-fn input(cx: &mut Cx<'_>, node: &Node, links: &mut Vec<Link>) -> Option<Input> {
-    if !matches!(node.value, Value::Map(_)) {
+fn input(cx: &mut ReadContext<'_>, node: &YamlNode, links: &mut Vec<StageLink>) -> Option<Input> {
+    if !matches!(node.value, YamlValue::Map(_)) {
         return Some(Input { source: source(cx, node, false, links)?, at: None });
     }
     let fields = cx.fields(node, &INPUT)?;
@@ -69,7 +69,12 @@ fn input(cx: &mut Cx<'_>, node: &Node, links: &mut Vec<Link>) -> Option<Input> {
 }
 
 /// Reads `from:`.
-fn source(cx: &mut Cx<'_>, node: &Node, digest: bool, links: &mut Vec<Link>) -> Option<Source> {
+fn source(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    digest: bool,
+    links: &mut Vec<StageLink>,
+) -> Option<Source> {
     let text = cx.filled(node, "an input's source")?;
     if let Some((scheme, code)) = REMOTE.iter().find(|(scheme, _)| text.starts_with(scheme)) {
         cx.not_built(*code, &node.span, &format!("`{scheme}`"));
@@ -101,8 +106,8 @@ fn source(cx: &mut Cx<'_>, node: &Node, digest: bool, links: &mut Vec<Link>) -> 
 }
 
 fn checked_path(
-    cx: &mut Cx<'_>,
-    node: &Node,
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
     path: &str,
     check: fn(&str) -> Result<String, &'static str>,
 ) -> Option<String> {
@@ -120,10 +125,10 @@ fn checked_path(
 
 /// Reads `stage.output` or `stage.outputs.NAME`, to be followed in the second pass.
 pub(crate) fn output_ref(
-    cx: &mut Cx<'_>,
-    node: &Node,
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
     kind: LinkKind,
-    links: &mut Vec<Link>,
+    links: &mut Vec<StageLink>,
 ) -> Option<(StageName, Name)> {
     let text = cx.filled(node, "a reference")?;
     let parts = text.split_once('.').and_then(|(stage, output)| {
@@ -137,12 +142,12 @@ pub(crate) fn output_ref(
         return None;
     };
     let span = node.span.clone();
-    links.push(Link { to: stage.clone(), output: Some(output.clone()), span, kind });
+    links.push(StageLink { to: stage.clone(), output: Some(output.clone()), span, kind });
     Some((stage, output))
 }
 
 /// Reads `NAME@VERSION-or-ALIAS`.
-pub(crate) fn model_ref(cx: &mut Cx<'_>, node: &Node, text: &str) -> Option<ModelRef> {
+pub(crate) fn model_ref(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<ModelRef> {
     let Some((name, at)) = text.split_once('@') else {
         let message = format!("`{}` says no version or alias", shown(text));
         cx.error(Code::BadReference, &node.span, message);
@@ -174,19 +179,19 @@ pub(crate) fn model_ref(cx: &mut Cx<'_>, node: &Node, text: &str) -> Option<Mode
 }
 
 /// Reads `outputs:`.
-pub(crate) fn outputs(cx: &mut Cx<'_>, node: &Node, draft: &mut StageDraft) {
+pub(crate) fn outputs(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
     for (name, entry) in cx.named(node, "`outputs`", Name::new) {
-        draft.spans.insert(Spot::Output(name.clone()), entry.key_span.clone());
+        draft.spans.insert(StagePart::Output(name.clone()), entry.key_span.clone());
         if let Some(output) = output(cx, &entry.node) {
             draft.stage.outputs.insert(name, output);
         }
     }
 }
 
-fn output(cx: &mut Cx<'_>, node: &Node) -> Option<Output> {
+fn output(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Output> {
     const FROM: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
     let kind = "files".to_owned();
-    if !matches!(node.value, Value::Map(_)) {
+    if !matches!(node.value, YamlValue::Map(_)) {
         let path = cx.path(node, "an output's path")?;
         return Some(Output { path, kind, from: Collect::First });
     }
@@ -202,12 +207,12 @@ fn output(cx: &mut Cx<'_>, node: &Node) -> Option<Output> {
 
 /// Reads `env:`. Expressions in the values are checked in the second pass.
 pub(crate) fn env(
-    cx: &mut Cx<'_>,
-    node: &Node,
-    spans: &mut BTreeMap<Spot, Range<usize>>,
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    spans: &mut BTreeMap<StagePart, Range<usize>>,
 ) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
-    let Value::Map(entries) = &node.value else {
+    let YamlValue::Map(entries) = &node.value else {
         cx.wrong_type(node, "`env`", "a map");
         return env;
     };
@@ -232,7 +237,7 @@ pub(crate) fn env(
             continue;
         }
         if let Some(value) = cx.text(&entry.node, &format!("`{key}`")) {
-            spans.insert(Spot::Env(key.to_owned()), entry.node.span.clone());
+            spans.insert(StagePart::Env(key.to_owned()), entry.node.span.clone());
             env.insert(key.to_owned(), value.to_owned());
         }
     }

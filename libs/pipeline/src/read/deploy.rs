@@ -5,11 +5,11 @@ use runyard_types::{DeploymentName, DurationMs};
 use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::model::{Canary, Deploy, Protocol, Ready};
-use crate::read::cx::{Cx, Shape};
+use crate::read::context::{MapShape, ReadContext};
 use crate::read::data::model_ref;
-use crate::read::draft::{Spot, StageDraft};
+use crate::read::draft::{StageDraft, StagePart};
 use crate::read::stage::shell;
-use crate::yaml::{Node, Value};
+use crate::yaml::{YamlNode, YamlValue};
 
 /// The most replicas of a deployment.
 const REPLICAS_MAX: u32 = 1_000;
@@ -18,7 +18,7 @@ const DRAIN_DEFAULT: DurationMs = DurationMs(5 * 60_000);
 const KEEP_WARM_DEFAULT: DurationMs = DurationMs(10 * 60_000);
 const HOLD_DEFAULT: DurationMs = DurationMs(10 * 60_000);
 
-pub(crate) const DEPLOY: Shape = Shape {
+pub(crate) const DEPLOY: MapShape = MapShape {
     what: "`deploy`",
     keys: &[
         "name",
@@ -35,7 +35,7 @@ pub(crate) const DEPLOY: Shape = Shape {
     unbuilt: &[("preset", Code::ServingNotBuilt)],
 };
 
-pub(crate) const READY: Shape = Shape {
+pub(crate) const READY: MapShape = MapShape {
     what: "`ready`",
     keys: &["path", "within", "warm-up"],
     unbuilt: &[
@@ -45,11 +45,15 @@ pub(crate) const READY: Shape = Shape {
     ],
 };
 
-pub(crate) const ROLLOUT: Shape =
-    Shape { what: "`rollout`", keys: &["strategy", "steps", "hold"], unbuilt: &[] };
+pub(crate) const ROLLOUT: MapShape =
+    MapShape { what: "`rollout`", keys: &["strategy", "steps", "hold"], unbuilt: &[] };
 
 /// Reads `deploy:`.
-pub(crate) fn deploy(cx: &mut Cx<'_>, node: &Node, draft: &mut StageDraft) -> Option<Deploy> {
+pub(crate) fn deploy(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    draft: &mut StageDraft,
+) -> Option<Deploy> {
     let fields = cx.fields(node, &DEPLOY)?;
     let name =
         fields.require(cx, "name").and_then(|node| cx.name(node, "`name`", DeploymentName::new));
@@ -61,7 +65,7 @@ pub(crate) fn deploy(cx: &mut Cx<'_>, node: &Node, draft: &mut StageDraft) -> Op
         // Its image has one.
         None if draft.stage.image.is_some() => Some(String::new()),
         _ => fields.require(cx, "run").and_then(|node| {
-            draft.spans.insert(Spot::Run, node.span.clone());
+            draft.spans.insert(StagePart::Run, node.span.clone());
             shell(cx, node, "`run`")
         }),
     };
@@ -103,7 +107,7 @@ pub(crate) fn deploy(cx: &mut Cx<'_>, node: &Node, draft: &mut StageDraft) -> Op
 
 /// Two revisions of a deployment run side by side while one replaces the other: with one port on one network the second
 /// could not start.
-fn port(cx: &mut Cx<'_>, node: &Node, draft: &StageDraft) -> Option<u16> {
+fn port(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &StageDraft) -> Option<u16> {
     let port = cx.integer(node, "`port`", 1, u16::MAX.into())?;
     if draft.stage.image.is_none() {
         let message =
@@ -114,8 +118,8 @@ fn port(cx: &mut Cx<'_>, node: &Node, draft: &StageDraft) -> Option<u16> {
     u16::try_from(port).ok()
 }
 
-fn ready(cx: &mut Cx<'_>, node: &Node) -> Option<Ready> {
-    if !matches!(node.value, Value::Map(_)) {
+fn ready(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Ready> {
+    if !matches!(node.value, YamlValue::Map(_)) {
         let path = url_path(cx, node)?;
         return Some(Ready { path, within: READY_WITHIN_DEFAULT, warm_up: None });
     }
@@ -137,7 +141,7 @@ fn ready(cx: &mut Cx<'_>, node: &Node) -> Option<Ready> {
 }
 
 /// A path of a request, with its query.
-fn url_path(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
+fn url_path(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`path`")?;
     let plain = text.starts_with('/')
         && text.len() <= 1_024
@@ -151,8 +155,8 @@ fn url_path(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
     None
 }
 
-fn protocol(cx: &mut Cx<'_>, node: &Node) {
-    if let Value::Text(text) = &node.value
+fn protocol(cx: &mut ReadContext<'_>, node: &YamlNode) {
+    if let YamlValue::Text(text) = &node.value
         && ["grpc", "tcp", "none", "http2"].contains(&text.as_str())
     {
         cx.not_built(Code::ServingNotBuilt, &node.span, &format!("`protocol: {text}`"));
@@ -162,10 +166,10 @@ fn protocol(cx: &mut Cx<'_>, node: &Node) {
 }
 
 /// One canary weight: `steps: [20%, 100%]` or `steps: [20%]`; `[100%]` moves all at once.
-fn rollout(cx: &mut Cx<'_>, node: &Node) -> Option<Canary> {
+fn rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Canary> {
     let fields = cx.fields(node, &ROLLOUT)?;
     if let Some(node) = fields.get("strategy") {
-        if let Value::Text(text) = &node.value
+        if let YamlValue::Text(text) = &node.value
             && ["recreate", "blue-green", "rolling"].contains(&text.as_str())
         {
             cx.not_built(Code::RolloutNotBuilt, &node.span, &format!("`strategy: {text}`"));

@@ -9,7 +9,7 @@ use crate::model::{Param, SecretName, Stage};
 
 /// A file as read, its references not yet followed.
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub(crate) struct PipelineDraft {
     pub(crate) name: Option<PipelineName>,
     pub(crate) params: BTreeMap<Name, (Param, Range<usize>)>,
     /// The declarations that were refused too: their names are known.
@@ -26,13 +26,13 @@ pub(crate) struct StageDraft {
     pub(crate) stage: Stage,
     /// The stage's key.
     pub(crate) span: Range<usize>,
-    pub(crate) links: Vec<Link>,
-    pub(crate) spans: BTreeMap<Spot, Range<usize>>,
+    pub(crate) links: Vec<StageLink>,
+    pub(crate) spans: BTreeMap<StagePart, Range<usize>>,
 }
 
 /// Parts of a stage whose place the second pass needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Spot {
+pub(crate) enum StagePart {
     Condition,
     Run,
     Matrix,
@@ -51,7 +51,7 @@ pub(crate) enum Spot {
 
 /// A mention of another stage.
 #[derive(Debug, Clone)]
-pub(crate) struct Link {
+pub(crate) struct StageLink {
     pub(crate) to: StageName,
     pub(crate) output: Option<Name>,
     pub(crate) span: Range<usize>,
@@ -83,7 +83,7 @@ impl LinkKind {
 
 impl StageDraft {
     /// The place of a part, or else of the stage.
-    pub(crate) fn spot(&self, spot: &Spot) -> Range<usize> {
+    pub(crate) fn spot(&self, spot: &StagePart) -> Range<usize> {
         self.spans.get(spot).unwrap_or(&self.span).clone()
     }
 }

@@ -4,10 +4,10 @@ use runyard_types::{LEASE_DEFAULT, LEASE_MIN};
 
 use crate::codes::Code;
 use crate::model::Stage;
-use crate::read::cx::{Cx, Fields};
+use crate::read::context::{MapFields, ReadContext};
 
 /// Reads `exclusive:` and `lease:`, and refuses what can't stand beside them. The rest of the stage was read.
-pub(super) fn exclusive(cx: &mut Cx<'_>, fields: Fields<'_>, stage: &mut Stage) {
+pub(super) fn exclusive(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &mut Stage) {
     let written = fields.get("exclusive").and_then(|node| cx.boolean(node, "`exclusive`"));
     let length = fields.get("lease").and_then(|node| Some((node, cx.duration(node, "`lease`")?)));
     if written != Some(true) {

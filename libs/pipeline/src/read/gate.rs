@@ -7,10 +7,10 @@ use crate::diagnostic::shown;
 use crate::model::{
     Against, Check, Correction, Gate, Goal, IfNone, Inconclusive, ModelAt, OnFail, Promote,
 };
-use crate::read::cx::{Cx, Fields, Shape};
+use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data::{model_ref, output_ref};
-use crate::read::draft::{Link, LinkKind, Spot, StageDraft};
-use crate::yaml::{Node, Value};
+use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
+use crate::yaml::{YamlNode, YamlValue};
 
 /// What `method` may be. How they work is the matter of who judges.
 pub const METHODS: &[&str] = &[
@@ -31,45 +31,50 @@ const OF_SETS: &[&str] = &["f1", "auc", "roc_auc", "ece", "rmse", "precision", "
 /// The one-sided level where none is written.
 const ALPHA_DEFAULT: f64 = 0.05;
 
-pub(crate) const GATE: Shape = Shape {
+pub(crate) const GATE: MapShape = MapShape {
     what: "`gate`",
     keys: &["results", "against", "checks", "correct", "inconclusive", "promote"],
     unbuilt: &[],
 };
 
-pub(crate) const AGAINST: Shape = Shape {
+pub(crate) const AGAINST: MapShape = MapShape {
     what: "`against`",
     keys: &["model", "if-none", "stored"],
     unbuilt: &[("anchor", Code::AnchorNotBuilt)],
 };
 
-pub(crate) const CHECK: Shape = Shape {
+pub(crate) const CHECK: MapShape = MapShape {
     what: "a check",
     keys: &["metric", "stat", "goal", "min", "max", "margin", "by", "alpha", "method", "on-fail"],
     unbuilt: &[],
 };
 
-pub(crate) const PROMOTE: Shape = Shape { what: "`promote`", keys: &["model", "to"], unbuilt: &[] };
+pub(crate) const PROMOTE: MapShape =
+    MapShape { what: "`promote`", keys: &["model", "to"], unbuilt: &[] };
 
 /// Reads `gate:`.
-pub(crate) fn gate(cx: &mut Cx<'_>, node: &Node, draft: &mut StageDraft) -> Option<Gate> {
+pub(crate) fn gate(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    draft: &mut StageDraft,
+) -> Option<Gate> {
     let fields = cx.fields(node, &GATE)?;
     let results = fields.require(cx, "results").and_then(|node| {
-        draft.spans.insert(Spot::GateResults, node.span.clone());
+        draft.spans.insert(StagePart::GateResults, node.span.clone());
         let to = cx.name(node, "`results`", StageName::new)?;
         let span = node.span.clone();
-        draft.links.push(Link { to: to.clone(), output: None, span, kind: LinkKind::Results });
+        draft.links.push(StageLink { to: to.clone(), output: None, span, kind: LinkKind::Results });
         Some(to)
     });
     let against = fields.get("against").and_then(|node| {
-        draft.spans.insert(Spot::Against, node.span.clone());
+        draft.spans.insert(StagePart::Against, node.span.clone());
         against(cx, node)
     });
     let checks = fields.require(cx, "checks");
     let mut named = std::collections::BTreeMap::new();
     if let Some(node) = checks {
-        draft.spans.insert(Spot::Checks, node.span.clone());
-        if matches!(&node.value, Value::Map(entries) if entries.is_empty()) {
+        draft.spans.insert(StagePart::Checks, node.span.clone());
+        if matches!(&node.value, YamlValue::Map(entries) if entries.is_empty()) {
             cx.error(Code::OutOfRange, &node.span, "a gate without checks would pass everything");
         }
         for (name, entry) in cx.named(node, "`checks`", Name::new) {
@@ -104,8 +109,8 @@ pub(crate) fn gate(cx: &mut Cx<'_>, node: &Node, draft: &mut StageDraft) -> Opti
 }
 
 /// `digits@champion` or a map.
-fn against(cx: &mut Cx<'_>, node: &Node) -> Option<Against> {
-    if !matches!(node.value, Value::Map(_)) {
+fn against(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Against> {
+    if !matches!(node.value, YamlValue::Map(_)) {
         let text = cx.filled(node, "`against`")?;
         let model = model_ref(cx, node, text)?;
         return Some(Against { model, if_none: IfNone::default(), stored_allow: false });
@@ -128,7 +133,7 @@ fn against(cx: &mut Cx<'_>, node: &Node) -> Option<Against> {
     })
 }
 
-fn check(cx: &mut Cx<'_>, name: &Name, node: &Node, compared: bool) -> Option<Check> {
+fn check(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode, compared: bool) -> Option<Check> {
     let fields = cx.fields(node, &CHECK)?;
     let metric = fields.require(cx, "metric").and_then(|node| {
         let metric = cx.filled(node, "`metric`")?;
@@ -179,7 +184,7 @@ fn check(cx: &mut Cx<'_>, name: &Name, node: &Node, compared: bool) -> Option<Ch
 }
 
 /// Refuses a check that checks nothing, and a margin with nothing to compare with.
-fn bounds(cx: &mut Cx<'_>, name: &Name, fields: Fields<'_>, compared: bool) {
+fn bounds(cx: &mut ReadContext<'_>, name: &Name, fields: MapFields<'_>, compared: bool) {
     if ["min", "max", "margin"].iter().all(|key| fields.get(key).is_none()) {
         cx.error(Code::MissingKey, fields.span, format!("the check `{name}` has no bound"));
         cx.help("give it a `min` or `max`, or a `margin` to the model that it is compared with");
@@ -193,7 +198,7 @@ fn bounds(cx: &mut Cx<'_>, name: &Name, fields: Fields<'_>, compared: bool) {
 }
 
 /// `mean`, or a quantile.
-fn stat(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
+fn stat(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`stat`")?;
     let quantile = text.strip_prefix('p').and_then(|q| q.parse::<u8>().ok());
     let quantile = quantile.filter(|q| (1..=99).contains(q) && text == format!("p{q}"));
@@ -206,8 +211,8 @@ fn stat(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
     None
 }
 
-fn margin(cx: &mut Cx<'_>, node: &Node) -> Option<f64> {
-    if let Value::Text(text) = &node.value
+fn margin(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
+    if let YamlValue::Text(text) = &node.value
         && text.ends_with('%')
     {
         let message = format!("`margin: {}` could mean points or a part of the value", shown(text));
@@ -225,7 +230,7 @@ fn margin(cx: &mut Cx<'_>, node: &Node) -> Option<f64> {
     Some(margin + 0.0)
 }
 
-fn alpha(cx: &mut Cx<'_>, node: &Node) -> Option<f64> {
+fn alpha(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
     let alpha = cx.ratio(node, "`alpha`")?;
     if alpha > 0.0 && alpha < 0.5 {
         return Some(alpha);
@@ -235,10 +240,10 @@ fn alpha(cx: &mut Cx<'_>, node: &Node) -> Option<f64> {
 }
 
 /// `{ model: train.model, to: churn@champion }`
-fn promote(cx: &mut Cx<'_>, node: &Node, draft: &mut StageDraft) -> Option<Promote> {
+fn promote(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) -> Option<Promote> {
     let fields = cx.fields(node, &PROMOTE)?;
     let output = fields.require(cx, "model").and_then(|node| {
-        draft.spans.insert(Spot::Promote, node.span.clone());
+        draft.spans.insert(StagePart::Promote, node.span.clone());
         output_ref(cx, node, LinkKind::Promote, &mut draft.links)
     });
     let node = fields.require(cx, "to")?;

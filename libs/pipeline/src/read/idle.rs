@@ -2,19 +2,19 @@
 
 use crate::codes::Code;
 use crate::model::{Idle, Stage, WhenIdle};
-use crate::read::cx::{Cx, Fields, Shape};
-use crate::yaml::{Node, Value};
+use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const IDLE: Shape =
-    Shape { what: "`idle`", keys: &["after", "below", "then"], unbuilt: &[] };
+pub(crate) const IDLE: MapShape =
+    MapShape { what: "`idle`", keys: &["after", "below", "then"], unbuilt: &[] };
 
 const THEN: &[(&str, WhenIdle)] =
     &[("allow", WhenIdle::Allow), ("warn", WhenIdle::Warn), ("stop", WhenIdle::Stop)];
 
 /// Reads `idle:`, a word or a map.
-pub(super) fn idle(cx: &mut Cx<'_>, node: &Node) -> Option<Idle> {
+pub(super) fn idle(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Idle> {
     let mut idle = Idle::default();
-    if !matches!(node.value, Value::Map(_)) {
+    if !matches!(node.value, YamlValue::Map(_)) {
         idle.then = cx.choice(node, "`idle`", THEN)?;
         return Some(idle);
     }
@@ -37,7 +37,7 @@ pub(super) fn idle(cx: &mut Cx<'_>, node: &Node) -> Option<Idle> {
 }
 
 /// Refuses a rule of its own for a stage that has no devices.
-pub(super) fn needs_devices(cx: &mut Cx<'_>, fields: Fields<'_>, stage: &Stage) {
+pub(super) fn needs_devices(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &Stage) {
     if let Some(entry) = fields.entry("idle").filter(|_| stage.resources.gpu.count == 0) {
         cx.error(
             Code::KeyOutOfPlace,

@@ -3,11 +3,11 @@
 use runyard_types::ImageRef;
 
 use crate::codes::Code;
-use crate::read::cx::{Cx, Fields};
-use crate::yaml::Node;
+use crate::read::context::{MapFields, ReadContext};
+use crate::yaml::YamlNode;
 
 /// Reads `image:`.
-pub(crate) fn image(cx: &mut Cx<'_>, node: &Node) -> Option<ImageRef> {
+pub(crate) fn image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRef> {
     let text = cx.text(node, "`image`")?;
     match ImageRef::parse(text) {
         Ok(image) => Some(image),
@@ -20,7 +20,7 @@ pub(crate) fn image(cx: &mut Cx<'_>, node: &Node) -> Option<ImageRef> {
 }
 
 /// Refuses a stage, or `defaults`, with two environments.
-pub(crate) fn beside_python(cx: &mut Cx<'_>, fields: Fields<'_>) {
+pub(crate) fn beside_python(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     let (Some(image), Some(python)) = (fields.entry("image"), fields.entry("python")) else {
         return;
     };

@@ -8,14 +8,14 @@ use runyard_types::Name;
 use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::model::Matrix;
-use crate::read::cx::{Cx, Shape};
-use crate::read::draft::Spot;
-use crate::yaml::{Node, Value};
+use crate::read::context::{MapShape, ReadContext};
+use crate::read::draft::StagePart;
+use crate::yaml::{YamlNode, YamlValue};
 
 /// The longest value of an axis, in bytes: values are parts of folder names.
 const VALUE_BYTES_MAX: usize = 100;
 
-pub(crate) const MATRIX: Shape = Shape {
+pub(crate) const MATRIX: MapShape = MapShape {
     what: "`matrix`",
     keys: &["axes", "exclude", "fail-fast", "max-parallel"],
     unbuilt: &[],
@@ -23,9 +23,9 @@ pub(crate) const MATRIX: Shape = Shape {
 
 /// Reads `matrix:`.
 pub(crate) fn matrix(
-    cx: &mut Cx<'_>,
-    node: &Node,
-    spans: &mut BTreeMap<Spot, Range<usize>>,
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    spans: &mut BTreeMap<StagePart, Range<usize>>,
 ) -> Option<Matrix> {
     let fields = cx.fields(node, &MATRIX)?;
     let mut matrix = Matrix::default();
@@ -35,19 +35,19 @@ pub(crate) fn matrix(
     }
     let axes = axes?;
     for (name, entry) in cx.named(axes, "`axes`", Name::new) {
-        spans.insert(Spot::Axis(name.clone()), entry.key_span.clone());
+        spans.insert(StagePart::Axis(name.clone()), entry.key_span.clone());
         if let Some(values) = values(cx, &name, &entry.node) {
             matrix.axes.insert(name, values);
         }
     }
-    if matches!(&axes.value, Value::Map(entries) if entries.is_empty()) {
+    if matches!(&axes.value, YamlValue::Map(entries) if entries.is_empty()) {
         cx.error(Code::OutOfRange, &axes.span, "`axes` is empty");
     }
     if let Some(node) = fields.get("exclude") {
         let items: Vec<_> = match &node.value {
-            Value::List(items) => items.iter().collect(),
-            Value::Map(_) => vec![node],
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => {
+            YamlValue::List(items) => items.iter().collect(),
+            YamlValue::Map(_) => vec![node],
+            YamlValue::Null | YamlValue::Bool(_) | YamlValue::Number(_) | YamlValue::Text(_) => {
                 cx.wrong_type(node, "`exclude`", "a list of maps");
                 Vec::new()
             }
@@ -65,8 +65,8 @@ pub(crate) fn matrix(
     Some(matrix)
 }
 
-fn values(cx: &mut Cx<'_>, name: &Name, node: &Node) -> Option<Vec<String>> {
-    let Value::List(items) = &node.value else {
+fn values(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Vec<String>> {
+    let YamlValue::List(items) = &node.value else {
         cx.wrong_type(node, &format!("the axis `{name}`"), "a list");
         return None;
     };
@@ -94,7 +94,11 @@ fn values(cx: &mut Cx<'_>, name: &Name, node: &Node) -> Option<Vec<String>> {
 }
 
 /// One entry of `exclude`, whose axes and values must exist.
-fn exclude(cx: &mut Cx<'_>, matrix: &Matrix, node: &Node) -> Option<BTreeMap<Name, String>> {
+fn exclude(
+    cx: &mut ReadContext<'_>,
+    matrix: &Matrix,
+    node: &YamlNode,
+) -> Option<BTreeMap<Name, String>> {
     let mut point = BTreeMap::new();
     let named = cx.named(node, "an entry of `exclude`", Name::new);
     for (name, entry) in named {
@@ -116,7 +120,7 @@ fn exclude(cx: &mut Cx<'_>, matrix: &Matrix, node: &Node) -> Option<BTreeMap<Nam
         }
     }
     if point.is_empty() {
-        if matches!(&node.value, Value::Map(entries) if entries.is_empty()) {
+        if matches!(&node.value, YamlValue::Map(entries) if entries.is_empty()) {
             cx.error(
                 Code::OutOfRange,
                 &node.span,

@@ -1,7 +1,7 @@
 //! First pass: the tree becomes typed drafts. Each reader reports what it finds and reads on.
 
 mod checkpoint;
-mod cx;
+mod context;
 mod data;
 mod deploy;
 mod draft;
@@ -19,15 +19,15 @@ mod scalar;
 mod secrets;
 mod stage;
 
-pub(crate) use cx::Cx;
-pub(crate) use draft::{Draft, Link, LinkKind, Spot, StageDraft};
+pub(crate) use context::ReadContext;
+pub(crate) use draft::{LinkKind, PipelineDraft, StageDraft, StageLink, StagePart};
 pub use gate::METHODS;
 pub(crate) use root::root;
 pub(crate) use scalar::parse_float;
 
 /// Every map of the file, for the test that holds the schema against the reader.
 #[cfg(test)]
-pub(crate) const SHAPES: &[(&str, &cx::Shape)] = &[
+pub(crate) const SHAPES: &[(&str, &context::MapShape)] = &[
     ("File", &root::ROOT),
     ("Defaults", &stage::DEFAULTS),
     ("Stage", &stage::STAGE),

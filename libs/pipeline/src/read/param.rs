@@ -6,11 +6,11 @@ use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::model::{Param, ParamType, ParamValue};
 use crate::params::{check_value, parse_value};
-use crate::read::cx::{Cx, Shape};
+use crate::read::context::{MapShape, ReadContext};
 use crate::read::scalar::parse_float;
-use crate::yaml::{Node, Value};
+use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const PARAM: Shape = Shape {
+pub(crate) const PARAM: MapShape = MapShape {
     what: "a parameter",
     keys: &["type", "default", "min", "max", "choices", "help"],
     unbuilt: &[],
@@ -24,8 +24,8 @@ const TYPES: &[(&str, ParamType)] = &[
 ];
 
 /// Reads one declaration.
-pub(crate) fn param(cx: &mut Cx<'_>, name: &Name, node: &Node) -> Option<Param> {
-    if !matches!(node.value, Value::Map(_)) {
+pub(crate) fn param(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Param> {
+    if !matches!(node.value, YamlValue::Map(_)) {
         let default = literal(cx, name, node)?;
         let kind = default.kind();
         return Some(Param {
@@ -74,11 +74,13 @@ pub(crate) fn param(cx: &mut Cx<'_>, name: &Name, node: &Node) -> Option<Param> 
 }
 
 /// A value whose type is seen from its writing.
-fn literal(cx: &mut Cx<'_>, name: &Name, node: &Node) -> Option<ParamValue> {
+fn literal(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<ParamValue> {
     match &node.value {
-        Value::Bool(value) => Some(ParamValue::Bool(*value)),
-        Value::Text(_) => cx.text(node, "the value").map(|text| ParamValue::String(text.into())),
-        Value::Number(text) => {
+        YamlValue::Bool(value) => Some(ParamValue::Bool(*value)),
+        YamlValue::Text(_) => {
+            cx.text(node, "the value").map(|text| ParamValue::String(text.into()))
+        }
+        YamlValue::Number(text) => {
             let value = match text.parse() {
                 Ok(int) => Some(ParamValue::Int(int)),
                 Err(_) => parse_float(text).map(ParamValue::Float),
@@ -90,7 +92,7 @@ fn literal(cx: &mut Cx<'_>, name: &Name, node: &Node) -> Option<ParamValue> {
             }
             value
         }
-        Value::Null | Value::List(_) | Value::Map(_) => {
+        YamlValue::Null | YamlValue::List(_) | YamlValue::Map(_) => {
             cx.wrong_type(node, &format!("parameter `{name}`"), "a value or a declaration");
             None
         }
@@ -98,7 +100,12 @@ fn literal(cx: &mut Cx<'_>, name: &Name, node: &Node) -> Option<ParamValue> {
 }
 
 /// A value of the parameter's type and within its limits.
-fn typed(cx: &mut Cx<'_>, name: &Name, param: &Param, node: &Node) -> Option<ParamValue> {
+fn typed(
+    cx: &mut ReadContext<'_>,
+    name: &Name,
+    param: &Param,
+    node: &YamlNode,
+) -> Option<ParamValue> {
     let text = cx.text(node, &format!("parameter `{name}`"))?;
     let value = parse_value(name, param.kind, text)
         .and_then(|value| check_value(name, param, &value).map(|()| value));
@@ -111,7 +118,12 @@ fn typed(cx: &mut Cx<'_>, name: &Name, param: &Param, node: &Node) -> Option<Par
     }
 }
 
-fn bound(cx: &mut Cx<'_>, param: &Param, node: Option<&Node>, what: &str) -> Option<f64> {
+fn bound(
+    cx: &mut ReadContext<'_>,
+    param: &Param,
+    node: Option<&YamlNode>,
+    what: &str,
+) -> Option<f64> {
     let node = node?;
     if !matches!(param.kind, ParamType::Int | ParamType::Float) {
         let message = format!("{what} is for int and float, but the parameter is {}", param.kind);

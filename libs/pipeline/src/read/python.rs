@@ -3,11 +3,11 @@
 use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::model::{Python, PythonSource};
-use crate::read::cx::{Cx, Shape};
+use crate::read::context::{MapShape, ReadContext};
 use crate::read::scalar::{host_path, relative_path};
-use crate::yaml::{Node, Value};
+use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const PYTHON: Shape = Shape {
+pub(crate) const PYTHON: MapShape = MapShape {
     what: "`python`",
     keys: &["requirements", "project", "lock", "venv", "version", "index"],
     unbuilt: &[("conda", Code::CondaNotBuilt)],
@@ -16,7 +16,7 @@ pub(crate) const PYTHON: Shape = Shape {
 const SOURCES: &[&str] = &["requirements", "project", "lock", "venv"];
 
 /// Reads `python:`, a file's name or a map.
-pub(crate) fn python(cx: &mut Cx<'_>, node: &Node) -> Option<Python> {
+pub(crate) fn python(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
     let python = environment(cx, node)?;
     match &python.source {
         PythonSource::Requirements(path)
@@ -27,8 +27,8 @@ pub(crate) fn python(cx: &mut Cx<'_>, node: &Node) -> Option<Python> {
     Some(python)
 }
 
-fn environment(cx: &mut Cx<'_>, node: &Node) -> Option<Python> {
-    if !matches!(node.value, Value::Map(_)) {
+fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
+    if !matches!(node.value, YamlValue::Map(_)) {
         let path = cx.path(node, "`python`")?;
         let file = path.rsplit('/').next().unwrap_or(&path);
         let source = if file == "pyproject.toml" {
@@ -74,7 +74,7 @@ fn environment(cx: &mut Cx<'_>, node: &Node) -> Option<Python> {
 }
 
 /// Of the kinds of lock files, the one that can be installed.
-fn uv_lock(cx: &mut Cx<'_>, node: &Node, path: String) -> Option<String> {
+fn uv_lock(cx: &mut ReadContext<'_>, node: &YamlNode, path: String) -> Option<String> {
     if path.rsplit('/').next() == Some("uv.lock") {
         return Some(path);
     }
@@ -84,14 +84,14 @@ fn uv_lock(cx: &mut Cx<'_>, node: &Node, path: String) -> Option<String> {
 }
 
 /// A project may be the workspace itself.
-fn project(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
-    if matches!(&node.value, Value::Text(text) if text == "." || text == "./") {
+fn project(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+    if matches!(&node.value, YamlValue::Text(text) if text == "." || text == "./") {
         return Some("pyproject.toml".into());
     }
     cx.path(node, "`project`")
 }
 
-fn venv(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
+fn venv(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`venv`")?;
     let path = if text.starts_with('/') { host_path(text) } else { relative_path(text) };
     if let Err(reason) = &path {
@@ -102,7 +102,7 @@ fn venv(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
 }
 
 /// `3`, `3.11` or `3.11.4`. YAML would read `3.10` as 3.1; the text as written counts.
-fn version(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
+fn version(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`version`")?;
     let parts: Vec<_> = text.split('.').collect();
     let numeric =
@@ -116,7 +116,7 @@ fn version(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
     None
 }
 
-fn index(cx: &mut Cx<'_>, node: &Node) -> Option<String> {
+fn index(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`index`")?;
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     let host = host.map(|rest| rest.split(['/', '?', '#']).next().unwrap_or(""));

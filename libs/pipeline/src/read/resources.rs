@@ -9,16 +9,19 @@ use runyard_types::{
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
-use crate::read::cx::{Cx, Shape};
-use crate::yaml::{Node, Value};
+use crate::read::context::{MapShape, ReadContext};
+use crate::yaml::{YamlNode, YamlValue};
 
 /// The most devices of one worker.
 const DEVICES_MAX: u32 = 1_024;
 
-pub(crate) const RESOURCES: Shape =
-    Shape { what: "`resources`", keys: &["gpu", "cpu", "memory", "arch", "labels"], unbuilt: &[] };
+pub(crate) const RESOURCES: MapShape = MapShape {
+    what: "`resources`",
+    keys: &["gpu", "cpu", "memory", "arch", "labels"],
+    unbuilt: &[],
+};
 
-pub(crate) const GPU: Shape = Shape {
+pub(crate) const GPU: MapShape = MapShape {
     what: "`gpu`",
     keys: &["any", "count", "memory", "driver", "cuda", "compute-capability"],
     unbuilt: &[("mig", Code::DeviceShareNotBuilt), ("nvlink", Code::DeviceShareNotBuilt)],
@@ -37,12 +40,12 @@ const REPLICA_CPU: CpuMilli = CpuMilli(100);
 
 /// `resources:` as written: how many CPUs are meant where none are named depends on the stage's kind.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Written {
+pub(crate) struct DeclaredResources {
     resources: Resources,
     names_cpu: bool,
 }
 
-impl Written {
+impl DeclaredResources {
     pub(crate) fn of_a_task(self) -> Resources {
         self.resources
     }
@@ -53,7 +56,7 @@ impl Written {
 }
 
 /// Reads `resources:`.
-pub(crate) fn resources(cx: &mut Cx<'_>, node: &Node) -> Option<Written> {
+pub(crate) fn resources(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DeclaredResources> {
     let fields = cx.fields(node, &RESOURCES)?;
     let mut resources = Resources::default();
     let mut constraints = Constraints::default();
@@ -78,15 +81,19 @@ pub(crate) fn resources(cx: &mut Cx<'_>, node: &Node) -> Option<Written> {
     {
         resources.memory = memory;
     }
-    Some(Written { resources, names_cpu: fields.get("cpu").is_some() })
+    Some(DeclaredResources { resources, names_cpu: fields.get("cpu").is_some() })
 }
 
 /// `2` | `H100` | `H100:4` | `24GB:2` | `{ any, count, memory, … }`, of which the rest is where it may go.
-fn gpu(cx: &mut Cx<'_>, node: &Node, constraints: &mut Constraints) -> Option<GpuRequest> {
+fn gpu(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    constraints: &mut Constraints,
+) -> Option<GpuRequest> {
     match &node.value {
-        Value::Map(_) => gpu_map(cx, node, constraints),
-        Value::Number(text) => gpu_count(cx, node, text).map(plain),
-        Value::Text(text) => {
+        YamlValue::Map(_) => gpu_map(cx, node, constraints),
+        YamlValue::Number(text) => gpu_count(cx, node, text).map(plain),
+        YamlValue::Text(text) => {
             let text = text.trim();
             if text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
                 && text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b))
@@ -101,7 +108,7 @@ fn gpu(cx: &mut Cx<'_>, node: &Node, constraints: &mut Constraints) -> Option<Gp
             }
             Some(GpuRequest { models: vec![model(cx, node, kind)?], ..request })
         }
-        Value::Null | Value::Bool(_) | Value::List(_) => {
+        YamlValue::Null | YamlValue::Bool(_) | YamlValue::List(_) => {
             cx.wrong_type(node, "`gpu`", "a number, `H100:4`, `24GB:2` or a map");
             None
         }
@@ -113,7 +120,7 @@ fn plain(count: u32) -> GpuRequest {
 }
 
 /// A count of whole devices. A share is understood, and not built yet.
-fn gpu_count(cx: &mut Cx<'_>, node: &Node, text: &str) -> Option<u32> {
+fn gpu_count(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<u32> {
     let milli = match GpuMilli::parse(text) {
         Ok(milli) => milli.get(),
         Err(error) => {
@@ -143,7 +150,11 @@ fn gpu_count(cx: &mut Cx<'_>, node: &Node, text: &str) -> Option<u32> {
     count
 }
 
-fn gpu_map(cx: &mut Cx<'_>, node: &Node, constraints: &mut Constraints) -> Option<GpuRequest> {
+fn gpu_map(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    constraints: &mut Constraints,
+) -> Option<GpuRequest> {
     let fields = cx.fields(node, &GPU)?;
     for (key, range) in [
         ("driver", &mut constraints.driver),
@@ -178,12 +189,12 @@ fn gpu_map(cx: &mut Cx<'_>, node: &Node, constraints: &mut Constraints) -> Optio
 }
 
 /// What the host is known by: of each label one value, or several that will do.
-fn labels(cx: &mut Cx<'_>, node: &Node) -> BTreeMap<String, BTreeSet<String>> {
+fn labels(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, BTreeSet<String>> {
     let mut labels = BTreeMap::new();
     for (key, entry) in cx.named(node, "`labels`", |key| Ok(key.to_owned())) {
         let what = format!("the label `{}`", shown(&key));
         let items = cx.items(&entry.node, &what);
-        if matches!(&entry.node.value, Value::List(none) if none.is_empty()) {
+        if matches!(&entry.node.value, YamlValue::List(none) if none.is_empty()) {
             cx.error(Code::OutOfRange, &entry.node.span, format!("{what} has no value"));
             cx.help("name those that will do, such as `disk: [nvme, ssd]`");
         }
@@ -194,13 +205,13 @@ fn labels(cx: &mut Cx<'_>, node: &Node) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 /// Reads `tolerations:`: taints of nodes that don't keep the stage away.
-pub(crate) fn tolerations(cx: &mut Cx<'_>, node: &Node) -> BTreeSet<Taint> {
+pub(crate) fn tolerations(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeSet<Taint> {
     let items = cx.items(node, "`tolerations`").into_iter();
     items.filter_map(|item| cx.quantity(item, "`tolerations`", str::parse)).collect()
 }
 
 /// A part of a device's model name.
-fn model(cx: &mut Cx<'_>, node: &Node, text: &str) -> Option<String> {
+fn model(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<String> {
     let fits = (1..=63).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_. ".contains(&b));
     if fits {
@@ -213,7 +224,7 @@ fn model(cx: &mut Cx<'_>, node: &Node, text: &str) -> Option<String> {
 }
 
 /// `24GB` (at least) | `80GB..` | `40GB..80GB` | `..80GB`.
-fn memory(cx: &mut Cx<'_>, node: &Node, text: &str) -> Option<DeviceMemory> {
+fn memory(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<DeviceMemory> {
     let (min, max) = text.split_once("..").unwrap_or((text, ""));
     let mut size = |text: &str| match text.trim() {
         "" => Some(None),

@@ -3,19 +3,19 @@
 use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::model::{ErrorRows, Missing, Results};
-use crate::read::cx::{Cx, Shape};
+use crate::read::context::{MapShape, ReadContext};
 use crate::read::scalar::parse_float;
-use crate::yaml::{Node, Value};
+use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const RESULTS: Shape =
-    Shape { what: "`results`", keys: &["files", "id", "error-rows", "missing"], unbuilt: &[] };
+pub(crate) const RESULTS: MapShape =
+    MapShape { what: "`results`", keys: &["files", "id", "error-rows", "missing"], unbuilt: &[] };
 
 /// Reads `results:`, patterns or a map.
-pub(crate) fn results(cx: &mut Cx<'_>, node: &Node) -> Results {
+pub(crate) fn results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {
     const ERROR_ROWS: &[(&str, ErrorRows)] =
         &[("zero", ErrorRows::Zero), ("drop", ErrorRows::Drop), ("fail", ErrorRows::Fail)];
     let mut results = Results::default();
-    if !matches!(node.value, Value::Map(_)) {
+    if !matches!(node.value, YamlValue::Map(_)) {
         results.files = files(cx, node, "`results`");
         return results;
     }
@@ -34,7 +34,7 @@ pub(crate) fn results(cx: &mut Cx<'_>, node: &Node) -> Results {
 }
 
 /// Patterns of files that can be read. Refused here, and not after hours of training.
-fn files(cx: &mut Cx<'_>, node: &Node, what: &str) -> Vec<String> {
+fn files(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Vec<String> {
     let files = cx.globs(node, what);
     if let Some(file) = files.iter().find(|file| file.to_lowercase().ends_with(".parquet")) {
         let message = format!("{what} names `{}`", shown(file));
@@ -45,7 +45,7 @@ fn files(cx: &mut Cx<'_>, node: &Node, what: &str) -> Vec<String> {
 }
 
 /// `drop <= 1%`
-fn missing(cx: &mut Cx<'_>, node: &Node) -> Option<Missing> {
+fn missing(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Missing> {
     let text = cx.text(node, "`missing`")?;
     let limit = text.trim().strip_prefix("drop").map(str::trim_start);
     let limit = limit.and_then(|rest| rest.strip_prefix("<=")).map(str::trim);

@@ -6,20 +6,20 @@ use runyard_types::{Name, PipelineName, StageName};
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
-use crate::read::cx::{Cx, Shape};
-use crate::read::draft::Draft;
+use crate::read::context::{MapShape, ReadContext};
+use crate::read::draft::PipelineDraft;
 use crate::read::{param, secrets, stage};
-use crate::yaml::{Node, Value};
+use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const ROOT: Shape = Shape {
+pub(crate) const ROOT: MapShape = MapShape {
     what: "the file",
     keys: &["version", "name", "params", "secrets", "defaults", "stages"],
     unbuilt: &[("triggers", Code::TriggersNotBuilt), ("concurrency", Code::ConcurrencyNotBuilt)],
 };
 
 /// Reads the whole tree.
-pub(crate) fn root(cx: &mut Cx<'_>, node: &Node) -> Draft {
-    let mut draft = Draft {
+pub(crate) fn root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
+    let mut draft = PipelineDraft {
         name: None,
         params: BTreeMap::new(),
         param_names: Vec::new(),
@@ -48,11 +48,11 @@ pub(crate) fn root(cx: &mut Cx<'_>, node: &Node) -> Draft {
     }
     let defaults = match fields.get("defaults") {
         Some(node) => stage::defaults(cx, node),
-        None => stage::Defaults::default(),
+        None => stage::StageDefaults::default(),
     };
     if let Some(node) = fields.require(cx, "stages") {
         let named = cx.named(node, "`stages`", StageName::new);
-        if matches!(&node.value, Value::Map(entries) if entries.is_empty()) {
+        if matches!(&node.value, YamlValue::Map(entries) if entries.is_empty()) {
             cx.error(Code::NoStages, &node.span, "the pipeline has no stages");
         }
         for (name, entry) in named {
@@ -67,7 +67,7 @@ pub(crate) fn root(cx: &mut Cx<'_>, node: &Node) -> Draft {
     draft
 }
 
-fn version(cx: &mut Cx<'_>, node: &Node) {
+fn version(cx: &mut ReadContext<'_>, node: &YamlNode) {
     let Some(text) = cx.text(node, "`version`") else { return };
     if text != "1" {
         let message = format!("`version: {}` is not known", shown(text));

@@ -6,25 +6,25 @@ use runyard_types::{ByteSize, DurationMs, IdError};
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
-use crate::read::cx::{Cx, list};
-use crate::yaml::{Node, Value};
+use crate::read::context::{ReadContext, list};
+use crate::yaml::{YamlNode, YamlValue};
 
 /// The longest path or pattern, in bytes.
 const PATH_BYTES_MAX: usize = 1_024;
 
 /// The text of a scalar, however it was written.
-fn scalar(node: &Node) -> Option<&str> {
+fn scalar(node: &YamlNode) -> Option<&str> {
     match &node.value {
-        Value::Text(text) | Value::Number(text) => Some(text),
-        Value::Bool(true) => Some("true"),
-        Value::Bool(false) => Some("false"),
-        Value::Null | Value::List(_) | Value::Map(_) => None,
+        YamlValue::Text(text) | YamlValue::Number(text) => Some(text),
+        YamlValue::Bool(true) => Some("true"),
+        YamlValue::Bool(false) => Some("false"),
+        YamlValue::Null | YamlValue::List(_) | YamlValue::Map(_) => None,
     }
 }
 
-impl Cx<'_> {
+impl ReadContext<'_> {
     /// A text. A number or bool is taken as it was written.
-    pub(crate) fn text<'n>(&mut self, node: &'n Node, what: &str) -> Option<&'n str> {
+    pub(crate) fn text<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
         let text = scalar(node);
         match text {
             None => self.wrong_type(node, what, "a text"),
@@ -39,7 +39,7 @@ impl Cx<'_> {
     }
 
     /// A text that says something.
-    pub(crate) fn filled<'n>(&mut self, node: &'n Node, what: &str) -> Option<&'n str> {
+    pub(crate) fn filled<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
         let text = self.text(node, what)?;
         if text.trim().is_empty() {
             self.error(Code::OutOfRange, &node.span, format!("{what} is empty"));
@@ -49,20 +49,20 @@ impl Cx<'_> {
     }
 
     /// One item or a list of them.
-    pub(crate) fn items<'n>(&mut self, node: &'n Node, what: &str) -> Vec<&'n Node> {
+    pub(crate) fn items<'n>(&mut self, node: &'n YamlNode, what: &str) -> Vec<&'n YamlNode> {
         match &node.value {
-            Value::List(items) => items.iter().collect(),
-            Value::Map(_) | Value::Null => {
+            YamlValue::List(items) => items.iter().collect(),
+            YamlValue::Map(_) | YamlValue::Null => {
                 self.wrong_type(node, what, "a text or a list");
                 Vec::new()
             }
-            Value::Bool(_) | Value::Number(_) | Value::Text(_) => vec![node],
+            YamlValue::Bool(_) | YamlValue::Number(_) | YamlValue::Text(_) => vec![node],
         }
     }
 
     /// `true` or `false`.
-    pub(crate) fn boolean(&mut self, node: &Node, what: &str) -> Option<bool> {
-        if let Value::Bool(value) = node.value {
+    pub(crate) fn boolean(&mut self, node: &YamlNode, what: &str) -> Option<bool> {
+        if let YamlValue::Bool(value) = node.value {
             return Some(value);
         }
         self.wrong_type(node, what, "`true` or `false`");
@@ -70,7 +70,7 @@ impl Cx<'_> {
     }
 
     /// A finite number, also where YAML read it as a text (`1e-5`, `"0.1"`).
-    pub(crate) fn number(&mut self, node: &Node, what: &str) -> Option<f64> {
+    pub(crate) fn number(&mut self, node: &YamlNode, what: &str) -> Option<f64> {
         let number = scalar(node).and_then(parse_float);
         if number.is_none() {
             self.wrong_number(node, what, "a number");
@@ -79,7 +79,7 @@ impl Cx<'_> {
     }
 
     /// A number, where `1pt` and `1%` are hundredths.
-    pub(crate) fn ratio(&mut self, node: &Node, what: &str) -> Option<f64> {
+    pub(crate) fn ratio(&mut self, node: &YamlNode, what: &str) -> Option<f64> {
         let text = scalar(node).unwrap_or("");
         for suffix in ["pt", "%"] {
             if let Some(number) = text.strip_suffix(suffix).map(str::trim_end) {
@@ -93,7 +93,7 @@ impl Cx<'_> {
     }
 
     /// A part of a whole in thousandths, written in percent.
-    pub(crate) fn permille(&mut self, node: &Node, what: &str) -> Option<u16> {
+    pub(crate) fn permille(&mut self, node: &YamlNode, what: &str) -> Option<u16> {
         let text = self.text(node, what)?;
         let permille = text
             .strip_suffix('%')
@@ -108,7 +108,7 @@ impl Cx<'_> {
         permille.map(|permille| permille as u16)
     }
 
-    fn wrong_number(&mut self, node: &Node, what: &str, wanted: &str) {
+    fn wrong_number(&mut self, node: &YamlNode, what: &str, wanted: &str) {
         match scalar(node) {
             Some(text) => {
                 let message = format!("{what} is {wanted}, but this is `{}`", shown(text));
@@ -119,7 +119,13 @@ impl Cx<'_> {
     }
 
     /// A whole number from `min` to `max`.
-    pub(crate) fn integer(&mut self, node: &Node, what: &str, min: u32, max: u32) -> Option<u32> {
+    pub(crate) fn integer(
+        &mut self,
+        node: &YamlNode,
+        what: &str,
+        min: u32,
+        max: u32,
+    ) -> Option<u32> {
         let text = scalar(node).filter(|text| {
             let digits = text.strip_prefix('-').unwrap_or(text);
             !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())
@@ -139,7 +145,7 @@ impl Cx<'_> {
     /// A value with a unit, whose parser's error is the message.
     pub(crate) fn quantity<T, E: fmt::Display>(
         &mut self,
-        node: &Node,
+        node: &YamlNode,
         what: &str,
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Option<T> {
@@ -157,19 +163,19 @@ impl Cx<'_> {
     }
 
     /// A duration above zero.
-    pub(crate) fn duration(&mut self, node: &Node, what: &str) -> Option<DurationMs> {
+    pub(crate) fn duration(&mut self, node: &YamlNode, what: &str) -> Option<DurationMs> {
         let value = self.quantity(node, what, DurationMs::parse)?;
         self.above_zero(node, what, value.get()).map(DurationMs)
     }
 
     /// A size above zero.
-    pub(crate) fn size(&mut self, node: &Node, what: &str) -> Option<ByteSize> {
+    pub(crate) fn size(&mut self, node: &YamlNode, what: &str) -> Option<ByteSize> {
         let value = self.quantity(node, what, ByteSize::parse)?;
         self.above_zero(node, what, value.get()).map(ByteSize)
     }
 
     /// Refuses a quantity of nothing.
-    pub(crate) fn above_zero(&mut self, node: &Node, what: &str, value: u64) -> Option<u64> {
+    pub(crate) fn above_zero(&mut self, node: &YamlNode, what: &str, value: u64) -> Option<u64> {
         if value == 0 {
             self.error(Code::OutOfRange, &node.span, format!("{what} is zero"));
             self.help("leave the key out for the default");
@@ -181,7 +187,7 @@ impl Cx<'_> {
     /// One of a few words.
     pub(crate) fn choice<T: Copy>(
         &mut self,
-        node: &Node,
+        node: &YamlNode,
         what: &str,
         choices: &[(&'static str, T)],
     ) -> Option<T> {
@@ -199,7 +205,7 @@ impl Cx<'_> {
     /// A checked name.
     pub(crate) fn name<N>(
         &mut self,
-        node: &Node,
+        node: &YamlNode,
         what: &str,
         parse: impl Fn(&str) -> Result<N, IdError>,
     ) -> Option<N> {
@@ -214,7 +220,7 @@ impl Cx<'_> {
     }
 
     /// A path relative to the workspace, without `./` and trailing `/`.
-    pub(crate) fn path(&mut self, node: &Node, what: &str) -> Option<String> {
+    pub(crate) fn path(&mut self, node: &YamlNode, what: &str) -> Option<String> {
         let text = self.text(node, what)?;
         match relative_path(text) {
             Ok(path) => Some(path),
@@ -230,7 +236,7 @@ impl Cx<'_> {
     }
 
     /// File patterns relative to the workspace.
-    pub(crate) fn globs(&mut self, node: &Node, what: &str) -> Vec<String> {
+    pub(crate) fn globs(&mut self, node: &YamlNode, what: &str) -> Vec<String> {
         let mut globs = Vec::new();
         for item in self.items(node, what) {
             let Some(pattern) = self.path(item, what) else { continue };

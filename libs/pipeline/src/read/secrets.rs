@@ -5,14 +5,17 @@ use std::ops::Range;
 
 use crate::codes::Code;
 use crate::model::SecretName;
-use crate::read::cx::Cx;
-use crate::yaml::Node;
+use crate::read::context::ReadContext;
+use crate::yaml::YamlNode;
 
 /// More than any project has.
 const SECRETS_MAX: usize = 256;
 
 /// Reads the names, each with its place.
-pub(crate) fn secrets(cx: &mut Cx<'_>, node: &Node) -> BTreeMap<SecretName, Range<usize>> {
+pub(crate) fn secrets(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+) -> BTreeMap<SecretName, Range<usize>> {
     let mut names = BTreeMap::new();
     let items = cx.items(node, "`secrets`");
     if items.len() > SECRETS_MAX {

@@ -8,14 +8,14 @@ use runyard_types::{DurationMs, ImageRef, Launch, Name, Resources, StageName, Ta
 use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::model::{Args, Idle, Priority, Python, Retry, RetryOn, Stage, StageKind};
-use crate::read::cx::{Cx, Fields, Shape};
-use crate::read::draft::{Link, LinkKind, Spot, StageDraft};
-use crate::read::resources::Written;
+use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
+use crate::read::resources::DeclaredResources;
 use crate::read::{
     checkpoint, data, deploy, exclusive, gate, idle, image, matrix, python, resources, results,
     secrets,
 };
-use crate::yaml::{Entry, Node, Value};
+use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
 /// The most workers of a gang.
 const NODES_MAX: u32 = 4_096;
@@ -24,7 +24,7 @@ const RETRIES_MAX: u32 = 100;
 
 const STAGE_UNBUILT: &[(&str, Code)] = &[("tune", Code::TuneNotBuilt)];
 
-pub(crate) const STAGE: Shape = Shape {
+pub(crate) const STAGE: MapShape = MapShape {
     what: "a stage",
     keys: &[
         "needs",
@@ -61,7 +61,7 @@ pub(crate) const STAGE: Shape = Shape {
     unbuilt: STAGE_UNBUILT,
 };
 
-pub(crate) const DEFAULTS: Shape = Shape {
+pub(crate) const DEFAULTS: MapShape = MapShape {
     what: "`defaults`",
     keys: &[
         "resources",
@@ -81,8 +81,8 @@ pub(crate) const DEFAULTS: Shape = Shape {
     unbuilt: STAGE_UNBUILT,
 };
 
-pub(crate) const RETRY: Shape =
-    Shape { what: "`retry`", keys: &["max", "on", "backoff"], unbuilt: &[] };
+pub(crate) const RETRY: MapShape =
+    MapShape { what: "`retry`", keys: &["max", "on", "backoff"], unbuilt: &[] };
 
 /// The keys that have a meaning in a gate.
 const GATE_KEYS: &[&str] = &["needs", "if", "gate"];
@@ -105,14 +105,14 @@ const BLOCKS: &[&str] = &["gate", "deploy", "results", "evaluates"];
 
 /// What stages take where they say nothing themselves. A value replaces, `env` is merged.
 #[derive(Debug, Default)]
-pub(crate) struct Defaults {
-    common: Common,
-    spans: BTreeMap<Spot, Range<usize>>,
+pub(crate) struct StageDefaults {
+    common: CommonSettings,
+    spans: BTreeMap<StagePart, Range<usize>>,
 }
 
 #[derive(Debug, Default)]
-struct Common {
-    resources: Option<Written>,
+struct CommonSettings {
+    resources: Option<DeclaredResources>,
     retry: Option<Retry>,
     timeout: Option<DurationMs>,
     cache: Option<bool>,
@@ -128,20 +128,24 @@ struct Common {
 }
 
 /// Reads `defaults:`.
-pub(crate) fn defaults(cx: &mut Cx<'_>, node: &Node) -> Defaults {
-    let Some(fields) = cx.fields(node, &DEFAULTS) else { return Defaults::default() };
+pub(crate) fn defaults(cx: &mut ReadContext<'_>, node: &YamlNode) -> StageDefaults {
+    let Some(fields) = cx.fields(node, &DEFAULTS) else { return StageDefaults::default() };
     let mut spans = BTreeMap::new();
-    Defaults { common: common(cx, fields, &mut spans), spans }
+    StageDefaults { common: common(cx, fields, &mut spans), spans }
 }
 
 /// The keys that stand in `defaults` and in stages alike.
-fn common(cx: &mut Cx<'_>, fields: Fields<'_>, spans: &mut BTreeMap<Spot, Range<usize>>) -> Common {
+fn common(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    spans: &mut BTreeMap<StagePart, Range<usize>>,
+) -> CommonSettings {
     let mut env = BTreeMap::new();
     if let Some(node) = fields.get("env") {
         env = data::env(cx, node, spans);
     }
     image::beside_python(cx, fields);
-    Common {
+    CommonSettings {
         resources: fields.get("resources").and_then(|node| resources::resources(cx, node)),
         retry: fields.get("retry").and_then(|node| retry(cx, node)),
         timeout: fields.get("timeout").and_then(|node| cx.duration(node, "`timeout`")),
@@ -166,10 +170,10 @@ fn common(cx: &mut Cx<'_>, fields: Fields<'_>, spans: &mut BTreeMap<Spot, Range<
 
 /// Reads one stage. What could not be read keeps its default, and the finding refuses the file.
 pub(crate) fn stage(
-    cx: &mut Cx<'_>,
+    cx: &mut ReadContext<'_>,
     name: StageName,
-    entry: &Entry,
-    defaults: &Defaults,
+    entry: &MapEntry,
+    defaults: &StageDefaults,
 ) -> StageDraft {
     let mut draft = StageDraft {
         stage: empty(name),
@@ -203,7 +207,7 @@ pub(crate) fn stage(
     needs(cx, fields, &mut draft);
     if let Some(node) = fields.get("if") {
         draft.stage.condition = cx.filled(node, "`if`").map(str::to_owned);
-        draft.spans.insert(Spot::Condition, node.span.clone());
+        draft.spans.insert(StagePart::Condition, node.span.clone());
     }
     block_of(cx, fields);
     if let Some(node) = fields.get("gate") {
@@ -268,18 +272,18 @@ fn empty(name: StageName) -> Stage {
     }
 }
 
-fn needs(cx: &mut Cx<'_>, fields: Fields<'_>, draft: &mut StageDraft) {
+fn needs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     let Some(node) = fields.get("needs") else { return };
     for item in cx.items(node, "`needs`") {
         if let Some(to) = cx.name(item, "`needs`", StageName::new) {
             let span = item.span.clone();
-            draft.links.push(Link { to, output: None, span, kind: LinkKind::Needs });
+            draft.links.push(StageLink { to, output: None, span, kind: LinkKind::Needs });
         }
     }
 }
 
 /// Refuses a stage with the blocks of two kinds.
-fn block_of(cx: &mut Cx<'_>, fields: Fields<'_>) {
+fn block_of(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     let mut blocks = BLOCKS.iter().filter_map(|key| fields.entry(key));
     let Some(first) = blocks.next() else { return };
     for other in blocks {
@@ -295,7 +299,7 @@ fn block_of(cx: &mut Cx<'_>, fields: Fields<'_>) {
 }
 
 /// Refuses keys that have no meaning in a stage of this kind.
-fn refuse_others(cx: &mut Cx<'_>, fields: Fields<'_>, kind: &str, allowed: &[&str]) {
+fn refuse_others(cx: &mut ReadContext<'_>, fields: MapFields<'_>, kind: &str, allowed: &[&str]) {
     for key in STAGE.keys.iter().filter(|key| !allowed.contains(key) && !BLOCKS.contains(key)) {
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` has no meaning in a {kind} stage");
@@ -307,16 +311,16 @@ fn refuse_others(cx: &mut Cx<'_>, fields: Fields<'_>, kind: &str, allowed: &[&st
     }
 }
 
-fn given_secrets(cx: &mut Cx<'_>, fields: Fields<'_>, draft: &mut StageDraft) {
+fn given_secrets(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     let Some(node) = fields.get("secrets") else { return };
     for (name, span) in secrets::secrets(cx, node) {
-        draft.spans.insert(Spot::Secret(name.clone()), span);
+        draft.spans.insert(StagePart::Secret(name.clone()), span);
         draft.stage.secrets.insert(name);
     }
 }
 
 /// The keys of a task or an evaluation.
-fn command(cx: &mut Cx<'_>, fields: Fields<'_>, draft: &mut StageDraft) {
+fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     if fields.get("evaluates").is_some() || fields.get("results").is_some() {
         draft.stage.kind = StageKind::Evaluation;
         draft.stage.results = Some(match fields.get("results") {
@@ -338,7 +342,7 @@ fn command(cx: &mut Cx<'_>, fields: Fields<'_>, draft: &mut StageDraft) {
         data::outputs(cx, node, draft);
     }
     if let Some(node) = fields.get("checkpoint") {
-        draft.spans.insert(Spot::Checkpoint, node.span.clone());
+        draft.spans.insert(StagePart::Checkpoint, node.span.clone());
         draft.stage.checkpoint = checkpoint::checkpoint(cx, node);
     }
     let stage = &mut draft.stage;
@@ -346,7 +350,7 @@ fn command(cx: &mut Cx<'_>, fields: Fields<'_>, draft: &mut StageDraft) {
         stage.nodes = cx.integer(node, "`nodes`", 1, NODES_MAX).unwrap_or(1);
     }
     if let Some(node) = fields.get("launch") {
-        draft.spans.insert(Spot::Launch, node.span.clone());
+        draft.spans.insert(StagePart::Launch, node.span.clone());
         stage.launch = launch(cx, node);
         if stage.launch == Launch::PerGpu && stage.resources.gpu.count == 0 {
             cx.error(
@@ -361,14 +365,14 @@ fn command(cx: &mut Cx<'_>, fields: Fields<'_>, draft: &mut StageDraft) {
         stage.network = cx.name(node, "`network`", Name::new).map(|name| name.as_str().to_owned());
     }
     if let Some(node) = fields.get("matrix") {
-        draft.spans.insert(Spot::Matrix, node.span.clone());
+        draft.spans.insert(StagePart::Matrix, node.span.clone());
         stage.matrix = matrix::matrix(cx, node, &mut draft.spans);
     }
 }
 
-fn run(cx: &mut Cx<'_>, node: &Node, draft: &mut StageDraft) {
-    draft.spans.insert(Spot::Run, node.span.clone());
-    if let Value::List(_) = node.value {
+fn run(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
+    draft.spans.insert(StagePart::Run, node.span.clone());
+    if let YamlValue::List(_) = node.value {
         cx.wrong_type(node, "`run`", "one shell command");
         cx.help("write several commands as lines of a `run: |` block");
         return;
@@ -377,7 +381,7 @@ fn run(cx: &mut Cx<'_>, node: &Node, draft: &mut StageDraft) {
 }
 
 /// A shell command, into which nothing is ever substituted (RELIABILITY A4).
-pub(crate) fn shell(cx: &mut Cx<'_>, node: &Node, what: &str) -> Option<String> {
+pub(crate) fn shell(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Option<String> {
     let text = cx.filled(node, what)?;
     if let Some(at) = text.find("${{") {
         let end = text[at..].find("}}").map_or(text.len(), |end| at + end + 2);
@@ -403,10 +407,10 @@ fn shell_help(expression: &str) -> String {
     }
 }
 
-fn launch(cx: &mut Cx<'_>, node: &Node) -> Launch {
+fn launch(cx: &mut ReadContext<'_>, node: &YamlNode) -> Launch {
     const LAUNCHERS: &[(&str, Launch)] =
         &[("none", Launch::None), ("per-gpu", Launch::PerGpu), ("torchrun", Launch::Torchrun)];
-    if matches!(&node.value, Value::Text(text) if text == "mpi") {
+    if matches!(&node.value, YamlValue::Text(text) if text == "mpi") {
         cx.not_built(Code::LaunchNotBuilt, &node.span, "`launch: mpi`");
         cx.help(format!(
             "`torchrun` and `per-gpu` start a process for each device on all nodes; on one node `run:` can call `mpirun` \
@@ -419,11 +423,11 @@ fn launch(cx: &mut Cx<'_>, node: &Node) -> Launch {
 }
 
 /// `retry: 2` tries errors and failures again; absent, only errors are.
-fn retry(cx: &mut Cx<'_>, node: &Node) -> Option<Retry> {
+fn retry(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Retry> {
     const KINDS: &[(&str, RetryOn)] = &[("error", RetryOn::Error), ("failure", RetryOn::Failure)];
     let both = BTreeSet::from([RetryOn::Error, RetryOn::Failure]);
     let backoff = Retry::default().backoff;
-    if !matches!(node.value, Value::Map(_)) {
+    if !matches!(node.value, YamlValue::Map(_)) {
         let max = cx.integer(node, "`retry`", 0, RETRIES_MAX)?;
         return Some(Retry { max, on: both, backoff });
     }

@@ -7,22 +7,22 @@ use runyard_types::Name;
 
 use crate::codes::Code;
 use crate::env::variable_suffix;
-use crate::read::{Cx, Draft, Spot, StageDraft};
+use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 
-pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
+pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let params = draft.param_names.iter().map(|(name, span)| (name, span.clone()));
     variables(cx, "parameters", "RUNYARD_PARAM_", params);
     for stage in &draft.stages {
-        let spots = |pick: fn(&Spot) -> Option<&Name>| {
+        let spots = |pick: fn(&StagePart) -> Option<&Name>| {
             stage.spans.iter().filter_map(move |(spot, span)| Some((pick(spot)?, span.clone())))
         };
         let inputs = spots(|spot| match spot {
-            Spot::Input(name) => Some(name),
+            StagePart::Input(name) => Some(name),
             _ => None,
         });
         variables(cx, "inputs", "RUNYARD_INPUT_", inputs);
         let axes = spots(|spot| match spot {
-            Spot::Axis(name) => Some(name),
+            StagePart::Axis(name) => Some(name),
             _ => None,
         });
         variables(cx, "axes", "RUNYARD_MATRIX_", axes);
@@ -31,7 +31,7 @@ pub(super) fn check(cx: &mut Cx<'_>, draft: &Draft) {
 }
 
 fn variables<'d>(
-    cx: &mut Cx<'_>,
+    cx: &mut ReadContext<'_>,
     what: &str,
     prefix: &str,
     names: impl Iterator<Item = (&'d Name, Range<usize>)>,
@@ -54,20 +54,20 @@ fn variables<'d>(
     }
 }
 
-fn paths(cx: &mut Cx<'_>, stage: &StageDraft) {
+fn paths(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     let outputs = stage.stage.outputs.iter().map(|(name, output)| {
-        (output.path.as_str(), name, stage.spot(&Spot::Output(name.clone())))
+        (output.path.as_str(), name, stage.spot(&StagePart::Output(name.clone())))
     });
     overlaps(cx, "outputs", outputs.collect());
     let inputs = stage.stage.inputs.iter().filter_map(|(name, input)| {
-        Some((input.at.as_deref()?, name, stage.spot(&Spot::Input(name.clone()))))
+        Some((input.at.as_deref()?, name, stage.spot(&StagePart::Input(name.clone()))))
     });
     overlaps(cx, "inputs", inputs.collect());
     checkpoints(cx, stage);
 }
 
 /// What lies where checkpoints do would be taken for one, and a `mount:` can't be written to.
-fn checkpoints(cx: &mut Cx<'_>, stage: &StageDraft) {
+fn checkpoints(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     let Some(checkpoint) = &stage.stage.checkpoint else { return };
     let holds = |outer: &str, inner: &str| {
         inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -75,11 +75,11 @@ fn checkpoints(cx: &mut Cx<'_>, stage: &StageDraft) {
     for (name, input) in &stage.stage.inputs {
         let Some(at) = &input.at else { continue };
         if holds(at, &checkpoint.path) || holds(&checkpoint.path, at) {
-            let span = stage.spot(&Spot::Checkpoint);
+            let span = stage.spot(&StagePart::Checkpoint);
             let message =
                 format!("checkpoints in `{}` and the input `{name}` collide", checkpoint.path);
             cx.error(Code::PathsCollide, &span, message);
-            cx.also(&stage.spot(&Spot::Input(name.clone())), "the input");
+            cx.also(&stage.spot(&StagePart::Input(name.clone())), "the input");
             cx.help("give the checkpoints a folder of their own");
         }
     }
@@ -87,7 +87,7 @@ fn checkpoints(cx: &mut Cx<'_>, stage: &StageDraft) {
 
 /// Two equal paths, or one inside the other. Sorted by their parts, an outer path stands directly
 /// before those inside it.
-fn overlaps(cx: &mut Cx<'_>, what: &str, mut paths: Vec<(&str, &Name, Range<usize>)>) {
+fn overlaps(cx: &mut ReadContext<'_>, what: &str, mut paths: Vec<(&str, &Name, Range<usize>)>) {
     paths.sort_by(|a, b| a.0.split('/').cmp(b.0.split('/')).then(a.2.start.cmp(&b.2.start)));
     let mut outer: Option<(&str, &Name, Range<usize>)> = None;
     for (path, name, span) in paths {

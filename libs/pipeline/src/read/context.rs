@@ -7,14 +7,14 @@ use runyard_types::IdError;
 
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, Severity, SourceFile, nearest, shown};
-use crate::yaml::{Entry, Node, Value};
+use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
 /// More findings than this help nobody; a hostile file must not make millions.
 const DIAGNOSTICS_MAX: usize = 200;
 
 /// A map of the file: which keys it has, and which it will have.
 #[derive(Debug)]
-pub(crate) struct Shape {
+pub(crate) struct MapShape {
     /// How messages call the map, such as "a stage".
     pub(crate) what: &'static str,
     pub(crate) keys: &'static [&'static str],
@@ -23,34 +23,34 @@ pub(crate) struct Shape {
 
 /// The file being read and what was found in it so far.
 #[derive(Debug)]
-pub(crate) struct Cx<'a> {
+pub(crate) struct ReadContext<'a> {
     pub(crate) source: SourceFile<'a>,
     diagnostics: Vec<Diagnostic>,
     /// Where the file names files that lie beside it.
     pub(crate) files: BTreeMap<String, Label>,
 }
 
-/// The entries of a map whose keys were checked against a [`Shape`].
+/// The entries of a map whose keys were checked against a [`MapShape`].
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Fields<'n> {
-    entries: &'n [Entry],
+pub(crate) struct MapFields<'n> {
+    entries: &'n [MapEntry],
     pub(crate) span: &'n Range<usize>,
     what: &'static str,
 }
 
-impl<'n> Fields<'n> {
+impl<'n> MapFields<'n> {
     /// The value of `key`; the first one where the key stands twice.
-    pub(crate) fn get(&self, key: &str) -> Option<&'n Node> {
+    pub(crate) fn get(&self, key: &str) -> Option<&'n YamlNode> {
         self.entry(key).map(|entry| &entry.node)
     }
 
     /// The key with its value.
-    pub(crate) fn entry(&self, key: &str) -> Option<&'n Entry> {
+    pub(crate) fn entry(&self, key: &str) -> Option<&'n MapEntry> {
         self.entries.iter().find(|entry| entry.key == key)
     }
 
     /// The value of `key`, whose absence is reported.
-    pub(crate) fn require(&self, cx: &mut Cx<'_>, key: &str) -> Option<&'n Node> {
+    pub(crate) fn require(&self, cx: &mut ReadContext<'_>, key: &str) -> Option<&'n YamlNode> {
         let found = self.get(key);
         if found.is_none() {
             cx.error(Code::MissingKey, self.span, format!("{} has no `{key}`", self.what));
@@ -59,7 +59,7 @@ impl<'n> Fields<'n> {
     }
 }
 
-impl<'a> Cx<'a> {
+impl<'a> ReadContext<'a> {
     pub(crate) fn new(source: SourceFile<'a>) -> Self {
         Self { source, diagnostics: Vec::new(), files: BTreeMap::new() }
     }
@@ -140,7 +140,11 @@ impl<'a> Cx<'a> {
     }
 
     /// The entries of a map, its keys checked against `shape`.
-    pub(crate) fn fields<'n>(&mut self, node: &'n Node, shape: &Shape) -> Option<Fields<'n>> {
+    pub(crate) fn fields<'n>(
+        &mut self,
+        node: &'n YamlNode,
+        shape: &MapShape,
+    ) -> Option<MapFields<'n>> {
         let entries = self.entries(node, shape.what)?;
         for entry in entries {
             let key = entry.key.as_str();
@@ -158,7 +162,7 @@ impl<'a> Cx<'a> {
                 self.help(format!("it takes {}", list(shape.keys)));
             }
         }
-        Some(Fields { entries, span: &node.span, what: shape.what })
+        Some(MapFields { entries, span: &node.span, what: shape.what })
     }
 
     /// Refuses a right key or value that this release cannot serve.
@@ -170,10 +174,10 @@ impl<'a> Cx<'a> {
     /// The entries of a map with free names. Names that are refused are left out.
     pub(crate) fn named<'n, N: Ord>(
         &mut self,
-        node: &'n Node,
+        node: &'n YamlNode,
         what: &'static str,
         parse: impl Fn(&str) -> Result<N, IdError>,
-    ) -> Vec<(N, &'n Entry)> {
+    ) -> Vec<(N, &'n MapEntry)> {
         let Some(entries) = self.entries(node, what) else { return Vec::new() };
         let mut named = BTreeMap::new();
         for (index, entry) in entries.iter().enumerate() {
@@ -192,12 +196,12 @@ impl<'a> Cx<'a> {
     }
 
     /// The entries of a map; keys that stand twice are reported with both places.
-    fn entries<'n>(&mut self, node: &'n Node, what: &str) -> Option<&'n [Entry]> {
-        let Value::Map(entries) = &node.value else {
+    fn entries<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n [MapEntry]> {
+        let YamlValue::Map(entries) = &node.value else {
             self.wrong_type(node, what, "a map");
             return None;
         };
-        let mut seen: BTreeMap<&str, &Entry> = BTreeMap::new();
+        let mut seen: BTreeMap<&str, &MapEntry> = BTreeMap::new();
         for entry in entries {
             if let Some(first) = seen.get(entry.key.as_str()) {
                 let message = format!("`{}` stands twice in {what}", shown(&entry.key));
@@ -214,14 +218,14 @@ impl<'a> Cx<'a> {
     }
 
     /// Reports that `what` is not `wanted`.
-    pub(crate) fn wrong_type(&mut self, node: &Node, what: &str, wanted: &str) {
+    pub(crate) fn wrong_type(&mut self, node: &YamlNode, what: &str, wanted: &str) {
         let found = match &node.value {
-            Value::Null => "empty",
-            Value::Bool(_) => "true or false",
-            Value::Number(_) => "a number",
-            Value::Text(_) => "a text",
-            Value::List(_) => "a list",
-            Value::Map(_) => "a map",
+            YamlValue::Null => "empty",
+            YamlValue::Bool(_) => "true or false",
+            YamlValue::Number(_) => "a number",
+            YamlValue::Text(_) => "a text",
+            YamlValue::List(_) => "a list",
+            YamlValue::Map(_) => "a map",
         };
         self.error(Code::WrongType, &node.span, format!("{what} is {wanted}, but this is {found}"));
     }
