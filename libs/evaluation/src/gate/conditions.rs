@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::evaluate::Question;
+use super::comparability::join;
+use super::evaluate::ConditionSpec;
 use super::input::{Against, GateInput, Side};
-use super::join::join;
 use super::record::{ConditionKind, ConditionRecord};
-use super::sample::Slice;
+use super::sample::SliceFilter;
 use super::spec::{CheckSpec, IfNone};
 use super::verdict::Verdict;
 use crate::results::{Results, Table};
@@ -42,12 +42,12 @@ fn question<'a>(
     check: &'a CheckSpec,
     kind: ConditionKind,
     bound: f64,
-) -> Question<'a> {
+) -> ConditionSpec<'a> {
     let alpha = check.alpha.unwrap_or(input.spec.alpha);
-    Question { check, kind, bound, alpha, seed: input.seed, resamples: input.spec.resamples }
+    ConditionSpec { check, kind, bound, alpha, seed: input.seed, resamples: input.spec.resamples }
 }
 
-fn absolute(question: &Question<'_>, candidate: &Side) -> Vec<ConditionRecord> {
+fn absolute(question: &ConditionSpec<'_>, candidate: &Side) -> Vec<ConditionRecord> {
     match &candidate.results {
         Ok(Results::Flat(flat)) => vec![question.of_number(flat)],
         Ok(Results::Rows(table)) => by_slice(question, table, None),
@@ -59,7 +59,7 @@ fn absolute(question: &Question<'_>, candidate: &Side) -> Vec<ConditionRecord> {
 
 fn relative(
     input: &GateInput<'_>,
-    question: &Question<'_>,
+    question: &ConditionSpec<'_>,
     against: &Against,
     what: &str,
 ) -> Vec<ConditionRecord> {
@@ -86,7 +86,11 @@ fn relative(
     }
 }
 
-fn by_slice(question: &Question<'_>, table: &Table, other: Option<&Table>) -> Vec<ConditionRecord> {
+fn by_slice(
+    question: &ConditionSpec<'_>,
+    table: &Table,
+    other: Option<&Table>,
+) -> Vec<ConditionRecord> {
     let Some(name) = &question.check.by else {
         return vec![question.of_rows(table, other, None)];
     };
@@ -103,7 +107,7 @@ fn by_slice(question: &Question<'_>, table: &Table, other: Option<&Table>) -> Ve
         return vec![question.cannot(None, reason)];
     }
     let of = |value| {
-        let slice: Slice<'_> = Some((column, value));
+        let slice: SliceFilter<'_> = Some((column, value));
         question.of_rows(table, other, slice)
     };
     values.into_iter().map(of).collect()

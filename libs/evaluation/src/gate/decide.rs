@@ -2,9 +2,9 @@
 
 use runyard_types::Digest;
 
+use super::comparability::join;
 use super::conditions::judge;
 use super::input::{Against, GateInput, Side};
-use super::join::join;
 use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SideRecord};
 use super::spec::{CheckSpec, Correction, OnFail, SpecError};
 use super::verdict::Verdict;

@@ -1,6 +1,6 @@
 //! Which method judges which data.
 
-use super::sample::Sample;
+use super::sample::ConditionSample;
 use super::spec::{CheckSpec, MethodName, Stat};
 use crate::stats::{
     Bootstrap, ClusteredMean, Interval, MeanSummary, PairedCounts, RatioOfSums, Resamples,
@@ -25,7 +25,7 @@ impl Estimator {
     /// Chooses by the data, or takes the method that the check names if it fits them.
     pub(crate) fn choose(
         check: &CheckSpec,
-        sample: &Sample,
+        sample: &ConditionSample,
         resamples: Resamples<'_>,
     ) -> Result<Self, String> {
         let method = match check.method {
@@ -166,7 +166,7 @@ impl Estimator {
     }
 }
 
-fn automatic(check: &CheckSpec, sample: &Sample) -> MethodName {
+fn automatic(check: &CheckSpec, sample: &ConditionSample) -> MethodName {
     let paired = sample.other.is_some();
     match check.stat {
         Stat::Quantile(_) if paired => MethodName::Percentile,
@@ -179,7 +179,7 @@ fn automatic(check: &CheckSpec, sample: &Sample) -> MethodName {
     }
 }
 
-fn fits(method: MethodName, check: &CheckSpec, sample: &Sample) -> Result<(), String> {
+fn fits(method: MethodName, check: &CheckSpec, sample: &ConditionSample) -> Result<(), String> {
     use MethodName::{
         AgrestiMin, Bca, ClopperPearson, Clustered, Newcombe, OrderStatistics, Percentile, T,
         Wilson,
@@ -218,7 +218,7 @@ fn misfit(method: MethodName, check: &CheckSpec, what: &str) -> String {
 
 fn bootstrap(
     check: &CheckSpec,
-    sample: &Sample,
+    sample: &ConditionSample,
     judged: Vec<f64>,
     resamples: Resamples<'_>,
 ) -> Result<Bootstrap, String> {

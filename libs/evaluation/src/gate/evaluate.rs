@@ -3,7 +3,7 @@
 use super::estimator::Estimator;
 use super::format;
 use super::record::{ConditionKind, ConditionRecord, TestRecord};
-use super::sample::{Sample, Slice};
+use super::sample::{ConditionSample, SliceFilter};
 use super::seed::child;
 use super::spec::{CheckSpec, Goal, Stat};
 use super::verdict::Verdict;
@@ -21,7 +21,7 @@ const T_SKEWNESS_MAX: f64 = 1.0;
 
 /// A bound, and what is needed to judge it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Question<'a> {
+pub(crate) struct ConditionSpec<'a> {
     pub(crate) check: &'a CheckSpec,
     pub(crate) kind: ConditionKind,
     pub(crate) bound: f64,
@@ -30,7 +30,7 @@ pub(crate) struct Question<'a> {
     pub(crate) resamples: u32,
 }
 
-impl Question<'_> {
+impl ConditionSpec<'_> {
     /// The answer when there is none.
     pub(crate) fn cannot(&self, slice: Option<&str>, reason: String) -> ConditionRecord {
         ConditionRecord {
@@ -101,10 +101,10 @@ impl Question<'_> {
         &self,
         table: &Table,
         other: Option<&Table>,
-        slice: Slice<'_>,
+        slice: SliceFilter<'_>,
     ) -> ConditionRecord {
         let value = slice.map(|(_, value)| value);
-        let answer = Sample::of(self.check, table, other, slice).and_then(|sample| {
+        let answer = ConditionSample::of(self.check, table, other, slice).and_then(|sample| {
             let seed = self.stream(value);
             let resamples = Resamples::Seeded { seed, count: self.resamples };
             let estimator = Estimator::choose(self.check, &sample, resamples)?;
@@ -128,7 +128,7 @@ impl Question<'_> {
 
     fn record(
         &self,
-        sample: &Sample,
+        sample: &ConditionSample,
         estimator: &Estimator,
         slice: Option<&str>,
     ) -> ConditionRecord {
@@ -223,7 +223,7 @@ impl Question<'_> {
     }
 
     /// Student's interval beside a bootstrap of a plain mean.
-    fn t_interval(&self, sample: &Sample, estimator: &Estimator) -> Option<[f64; 2]> {
+    fn t_interval(&self, sample: &ConditionSample, estimator: &Estimator) -> Option<[f64; 2]> {
         let is_bootstrap = matches!(estimator, Estimator::Bca(_) | Estimator::Percentile(_));
         let plain = sample.weights.is_none() && sample.clusters.is_none();
         if !(is_bootstrap && plain && self.check.stat == Stat::Mean) {
@@ -234,7 +234,7 @@ impl Question<'_> {
     }
 
     /// The test of no difference that goes with the data.
-    fn test(&self, sample: &Sample, slice: Option<&str>) -> Option<TestRecord> {
+    fn test(&self, sample: &ConditionSample, slice: Option<&str>) -> Option<TestRecord> {
         let record = |name: &str, p: f64| Some(TestRecord { name: name.to_owned(), p });
         if sample.other.is_none() || self.check.stat != Stat::Mean || sample.weights.is_some() {
             return None;
@@ -254,7 +254,7 @@ impl Question<'_> {
         record("paired-t/1", summary.t_test(0.0)?.p)
     }
 
-    fn detectable(&self, sample: &Sample, estimator: &Estimator) -> Option<f64> {
+    fn detectable(&self, sample: &ConditionSample, estimator: &Estimator) -> Option<f64> {
         if matches!(estimator, Estimator::OrderStatistics { .. }) {
             return None;
         }

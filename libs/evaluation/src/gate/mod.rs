@@ -1,13 +1,13 @@
 //! Gates: is a candidate good enough, and no worse than the champion?
 
 mod amount;
+mod comparability;
 mod conditions;
 mod decide;
 mod estimator;
 mod evaluate;
 mod format;
 mod input;
-mod join;
 mod markdown;
 mod record;
 mod sample;

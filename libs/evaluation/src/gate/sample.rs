@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::join::five;
+use super::comparability::five;
 use super::spec::{CheckSpec, Goal};
 use crate::results::{ErrorRows, Metric, Missing, Origin, Table};
 use crate::stats::PairedCounts;
 
 /// The examples of one question, in the order of their ids.
 #[derive(Debug, Clone)]
-pub(crate) struct Sample {
+pub(crate) struct ConditionSample {
     pub(crate) candidate: Vec<f64>,
     pub(crate) other: Option<Vec<f64>>,
     /// A group number per example and the number of groups, where any group has two examples.
@@ -20,15 +20,15 @@ pub(crate) struct Sample {
 }
 
 /// A slice of the examples: a text column and its value.
-pub(crate) type Slice<'a> = Option<(&'a [String], &'a str)>;
+pub(crate) type SliceFilter<'a> = Option<(&'a [String], &'a str)>;
 
-impl Sample {
+impl ConditionSample {
     /// Takes the examples of `slice` that can be judged, or says why none can.
     pub(crate) fn of(
         check: &CheckSpec,
         candidate: &Table,
         other: Option<&Table>,
-        slice: Slice<'_>,
+        slice: SliceFilter<'_>,
     ) -> Result<Self, String> {
         let ours = metric(candidate, &check.metric, "the candidate's")?;
         let theirs =

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cell::{Cell, Kind};
-use super::columns::{Roles, id_column};
+use super::cell::{Cell, CellKind};
+use super::columns::{ColumnRoles, id_column};
 use super::derive::derive;
 use super::error::{ResultsError, first_five, shorten};
 use super::options::{ErrorRows, ResultsOptions};
@@ -18,27 +18,27 @@ const SLICE_BYTES_MAX: usize = 256;
 /// Derived metrics of which less is better: 0 for a row without an answer would praise it.
 const LOSSES: [&str; 4] = ["absolute_error", "squared_error", "brier", "log_loss"];
 
-struct Rows {
+struct MergedRows {
     ids: Vec<String>,
     id_column: String,
     columns: BTreeMap<String, Vec<Cell>>,
 }
 
-impl Rows {
+impl MergedRows {
     fn column<'a>(&'a self, name: &'a Option<String>) -> Option<(&'a str, &'a [Cell])> {
         name.as_ref().map(|name| (name.as_str(), self.columns[name].as_slice()))
     }
 }
 
 /// The rows of each example.
-type Groups<'a> = BTreeMap<&'a str, Vec<usize>>;
+type RowsByExample<'a> = BTreeMap<&'a str, Vec<usize>>;
 
 pub(crate) fn aggregate(
     tables: Vec<RawTable>,
     options: &ResultsOptions,
 ) -> Result<Table, ResultsError> {
     let rows = concatenate(tables, options)?;
-    let roles = Roles::of(&rows.id_column, &rows.columns);
+    let roles = ColumnRoles::of(&rows.id_column, &rows.columns);
     let groups = group(&rows, &roles)?;
     let is_error: Vec<bool> = match rows.column(&roles.error) {
         None => vec![false; rows.ids.len()],
@@ -76,7 +76,7 @@ pub(crate) fn aggregate(
             .unwrap_or_default(),
         ignored: roles.ignored.clone(),
     };
-    let mean = Mean { groups: &groups, is_error: &is_error, policy: options.error_rows };
+    let mean = MeanAggregator { groups: &groups, is_error: &is_error, policy: options.error_rows };
     let mut metrics = BTreeMap::new();
     for (name, values) in derive(&roles, &rows.columns) {
         let loss = LOSSES.contains(&name);
@@ -115,8 +115,12 @@ pub(crate) fn aggregate(
 }
 
 /// Puts the files below each other; each may name its id column in its own way, and have columns that others lack.
-fn concatenate(tables: Vec<RawTable>, options: &ResultsOptions) -> Result<Rows, ResultsError> {
-    let mut all = Rows { ids: Vec::new(), id_column: String::new(), columns: BTreeMap::new() };
+fn concatenate(
+    tables: Vec<RawTable>,
+    options: &ResultsOptions,
+) -> Result<MergedRows, ResultsError> {
+    let mut all =
+        MergedRows { ids: Vec::new(), id_column: String::new(), columns: BTreeMap::new() };
     for mut raw in tables {
         let id = id_column(&raw, options)?;
         let before = all.ids.len();
@@ -151,11 +155,11 @@ fn concatenate(tables: Vec<RawTable>, options: &ResultsOptions) -> Result<Rows, 
     Ok(all)
 }
 
-fn group<'a>(rows: &'a Rows, roles: &Roles) -> Result<Groups<'a>, ResultsError> {
+fn group<'a>(rows: &'a MergedRows, roles: &ColumnRoles) -> Result<RowsByExample<'a>, ResultsError> {
     let part = |name: &Option<String>, row: usize| {
         name.as_ref().map_or("", |name| rows.columns[name][row].text.trim())
     };
-    let mut groups: Groups<'_> = BTreeMap::new();
+    let mut groups: RowsByExample<'_> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     let mut twice = BTreeSet::new();
     for (row, id) in rows.ids.iter().enumerate() {
@@ -170,16 +174,16 @@ fn group<'a>(rows: &'a Rows, roles: &Roles) -> Result<Groups<'a>, ResultsError> 
     Err(ResultsError::Duplicates { count: twice.len(), ids: first_five(twice) })
 }
 
-struct Mean<'a> {
-    groups: &'a Groups<'a>,
+struct MeanAggregator<'a> {
+    groups: &'a RowsByExample<'a>,
     is_error: &'a [bool],
     policy: ErrorRows,
 }
 
-impl Mean<'_> {
+impl MeanAggregator<'_> {
     /// `cells` are those that the values come from, and tell where there is none to be had.
     fn metric(&self, values: &[f64], cells: &[Cell], origin: Origin, loss: bool) -> Metric {
-        let is_unasked = |row: &usize| cells.get(*row).is_some_and(|c| c.kind == Kind::Unasked);
+        let is_unasked = |row: &usize| cells.get(*row).is_some_and(|c| c.kind == CellKind::Unasked);
         let value = |row: usize| match (self.is_error[row], self.policy) {
             (false, _) => Some(values[row]),
             (true, ErrorRows::Drop) => None,
@@ -208,7 +212,7 @@ impl Mean<'_> {
 
 /// A column that must be the same in all rows of an example.
 fn constant(
-    groups: &Groups<'_>,
+    groups: &RowsByExample<'_>,
     name: &str,
     cells: &[Cell],
     text: impl Fn(&Cell) -> String,
@@ -234,7 +238,7 @@ fn constant(
 
 /// None when all weigh the same.
 fn weights(
-    groups: &Groups<'_>,
+    groups: &RowsByExample<'_>,
     name: &str,
     cells: &[Cell],
 ) -> Result<Option<Vec<f64>>, ResultsError> {
@@ -252,8 +256,8 @@ fn weights(
 }
 
 fn slices(
-    groups: &Groups<'_>,
-    roles: &Roles,
+    groups: &RowsByExample<'_>,
+    roles: &ColumnRoles,
     columns: &BTreeMap<String, Vec<Cell>>,
     notes: &mut TableNotes,
 ) -> BTreeMap<String, Vec<String>> {

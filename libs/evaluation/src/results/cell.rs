@@ -2,7 +2,7 @@
 
 /// How a cell was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum CellKind {
     /// Left out of its row, or null.
     Null,
     /// The whole file has no such column.
@@ -22,26 +22,26 @@ pub(crate) enum Kind {
 /// A value and how it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cell {
-    pub(crate) kind: Kind,
+    pub(crate) kind: CellKind,
     pub(crate) text: Box<str>,
 }
 
 impl Cell {
-    pub(crate) fn new(kind: Kind, text: &str) -> Self {
+    pub(crate) fn new(kind: CellKind, text: &str) -> Self {
         Self { kind, text: text.into() }
     }
 
     pub(crate) fn null() -> Self {
-        Self::new(Kind::Null, "")
+        Self::new(CellKind::Null, "")
     }
 
     pub(crate) fn unasked() -> Self {
-        Self::new(Kind::Unasked, "")
+        Self::new(CellKind::Unasked, "")
     }
 
     /// Whether there is nothing in it.
     pub(crate) fn is_blank(&self) -> bool {
-        matches!(self.kind, Kind::Null | Kind::Unasked) || self.text.trim().is_empty()
+        matches!(self.kind, CellKind::Null | CellKind::Unasked) || self.text.trim().is_empty()
     }
 
     /// The value as a number: NaN for a missing one, 0 and 1 for booleans, infinite beyond the
@@ -49,14 +49,14 @@ impl Cell {
     pub(crate) fn number(&self) -> Option<f64> {
         let text = self.text.trim();
         match self.kind {
-            Kind::Null | Kind::Unasked => Some(f64::NAN),
-            Kind::Bool => Some(f64::from(u8::from(text == "true"))),
-            Kind::Number => text.parse().ok(),
-            Kind::Nested => None,
+            CellKind::Null | CellKind::Unasked => Some(f64::NAN),
+            CellKind::Bool => Some(f64::from(u8::from(text == "true"))),
+            CellKind::Number => text.parse().ok(),
+            CellKind::Nested => None,
             // JSON has no NaN, so Python's writers put it in as a word.
-            Kind::Text => not_finite(text),
-            Kind::Untyped if text.is_empty() => Some(f64::NAN),
-            Kind::Untyped => match text {
+            CellKind::Text => not_finite(text),
+            CellKind::Untyped if text.is_empty() => Some(f64::NAN),
+            CellKind::Untyped => match text {
                 "True" | "true" | "TRUE" => Some(1.0),
                 "False" | "false" | "FALSE" => Some(0.0),
                 "NA" | "N/A" | "<NA>" | "null" | "NULL" | "None" => Some(f64::NAN),
@@ -110,27 +110,27 @@ mod tests {
     #[test]
     fn one_class_however_it_is_written() {
         let labels = [
-            Cell::new(Kind::Number, "7"),
-            Cell::new(Kind::Number, "7.0"),
-            Cell::new(Kind::Text, "7"),
-            Cell::new(Kind::Untyped, " 7.0 "),
+            Cell::new(CellKind::Number, "7"),
+            Cell::new(CellKind::Number, "7.0"),
+            Cell::new(CellKind::Text, "7"),
+            Cell::new(CellKind::Untyped, " 7.0 "),
         ]
         .map(|cell| cell.label());
         assert!(labels.iter().all(|label| label.as_deref() == Some("7")), "{labels:?}");
-        assert_eq!(Cell::new(Kind::Untyped, "nan").label(), None);
-        assert_eq!(Cell::new(Kind::Text, "cat").label().as_deref(), Some("cat"));
+        assert_eq!(Cell::new(CellKind::Untyped, "nan").label(), None);
+        assert_eq!(Cell::new(CellKind::Text, "cat").label().as_deref(), Some("cat"));
     }
 
     #[test]
     fn a7_numbers_beyond_range_are_infinite_not_wrong() {
-        assert_eq!(Cell::new(Kind::Number, "1e309").number(), Some(f64::INFINITY));
-        assert_eq!(Cell::new(Kind::Untyped, "-1e309").number(), Some(f64::NEG_INFINITY));
-        assert!(Cell::new(Kind::Untyped, "NaN").number().is_some_and(f64::is_nan));
+        assert_eq!(Cell::new(CellKind::Number, "1e309").number(), Some(f64::INFINITY));
+        assert_eq!(Cell::new(CellKind::Untyped, "-1e309").number(), Some(f64::NEG_INFINITY));
+        assert!(Cell::new(CellKind::Untyped, "NaN").number().is_some_and(f64::is_nan));
     }
 
     #[test]
     fn error_columns_as_people_fill_them() {
-        let marks = |text| Cell::new(Kind::Untyped, text).marks_error();
+        let marks = |text| Cell::new(CellKind::Untyped, text).marks_error();
         assert!(marks("timeout") && marks("True") && marks("1"));
         assert!(!marks("") && !marks("False") && !marks("nan") && !marks("None") && !marks("0"));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::cell::{Cell, Kind};
+use super::cell::{Cell, CellKind};
 use super::error::ResultsError;
 use super::options::ResultsOptions;
 use super::raw::RawTable;
@@ -14,7 +14,7 @@ const CLASS_PREFIX: &str = "proba_";
 
 /// The columns of a table by what they mean.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Roles {
+pub(crate) struct ColumnRoles {
     pub(crate) id: String,
     pub(crate) truth: Option<String>,
     pub(crate) prediction: Option<String>,
@@ -51,7 +51,7 @@ pub(crate) fn id_column(raw: &RawTable, options: &ResultsOptions) -> Result<Stri
         .ok_or_else(|| ResultsError::NoId { file: raw.file.clone(), columns: raw.column_names() })
 }
 
-impl Roles {
+impl ColumnRoles {
     pub(crate) fn of(id: &str, columns: &BTreeMap<String, Vec<Cell>>) -> Self {
         let first = |names: &[&str]| {
             names.iter().find(|name| columns.contains_key(**name)).map(|name| (*name).to_owned())
@@ -94,7 +94,7 @@ impl Roles {
 
     fn place(&mut self, name: &str, cells: &[Cell]) {
         let numeric = cells.iter().all(|cell| cell.number().is_some());
-        if cells.iter().any(|cell| cell.kind == Kind::Nested) {
+        if cells.iter().any(|cell| cell.kind == CellKind::Nested) {
             self.ignored.insert(name.to_owned(), "holds lists or objects".to_owned());
         } else if let Some(class) = name.strip_prefix(CLASS_PREFIX).filter(|_| numeric) {
             self.probabilities.push((class.to_owned(), name.to_owned()));

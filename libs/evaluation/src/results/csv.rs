@@ -1,6 +1,6 @@
 //! Comma-separated files with a header.
 
-use super::cell::{Cell, Kind};
+use super::cell::{Cell, CellKind};
 use super::error::ResultsError;
 use super::raw::{RawTable, check_name};
 
@@ -29,7 +29,7 @@ pub(crate) fn read(file: &str, bytes: &[u8]) -> Result<RawTable, ResultsError> {
         let record = record.map_err(|error| explain(file, &error))?;
         for (name, text) in names.iter().zip(&record) {
             if let Some(column) = table.columns.get_mut(*name) {
-                column.push(Cell::new(Kind::Untyped, text));
+                column.push(Cell::new(CellKind::Untyped, text));
             }
         }
         table.rows += 1;

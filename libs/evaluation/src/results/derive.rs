@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::cell::{Cell, Kind};
-use super::columns::Roles;
+use super::cell::{Cell, CellKind};
+use super::columns::ColumnRoles;
 
 /// The least probability that a log loss takes, as scikit-learn clips it: one double's precision.
 const PROBABILITY_MIN: f64 = f64::EPSILON;
 
 /// Values per row by metric.
 pub(crate) fn derive(
-    roles: &Roles,
+    roles: &ColumnRoles,
     columns: &BTreeMap<String, Vec<Cell>>,
 ) -> BTreeMap<&'static str, Vec<f64>> {
     let mut derived = BTreeMap::new();
@@ -28,7 +28,8 @@ pub(crate) fn derive(
             .probabilities
             .iter()
             .map(|(class, name)| {
-                let class = Cell::new(Kind::Text, class).label().unwrap_or_else(|| class.clone());
+                let class =
+                    Cell::new(CellKind::Text, class).label().unwrap_or_else(|| class.clone());
                 (class, &columns[name])
             })
             .collect();

@@ -28,8 +28,8 @@ pub fn parse(files: &[(&str, &[u8])], options: &ResultsOptions) -> Result<Result
     let (mut tables, mut samples, mut flats) = (Vec::new(), Vec::new(), Vec::new());
     for (name, bytes) in files {
         match read(name, bytes)? {
-            Read::Flat(flat) => flats.push(flat),
-            Read::Rows(raw) => match lm_eval::task(name).filter(|_| options.id.is_none()) {
+            ParsedFile::Flat(flat) => flats.push(flat),
+            ParsedFile::Rows(raw) => match lm_eval::task(name).filter(|_| options.id.is_none()) {
                 Some(task) => samples.push((task.to_owned(), raw)),
                 None => tables.push(raw),
             },
@@ -50,17 +50,17 @@ pub fn parse(files: &[(&str, &[u8])], options: &ResultsOptions) -> Result<Result
     Ok(Results::Flat(all))
 }
 
-enum Read {
+enum ParsedFile {
     Rows(RawTable),
     Flat(FlatMetrics),
 }
 
-fn read(name: &str, bytes: &[u8]) -> Result<Read, ResultsError> {
+fn read(name: &str, bytes: &[u8]) -> Result<ParsedFile, ResultsError> {
     let kind = |hint| ResultsError::Kind { file: name.to_owned(), hint };
     let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
     match extension.to_ascii_lowercase().as_str() {
-        "csv" => csv::read(name, bytes).map(Read::Rows),
-        "jsonl" | "ndjson" => json::read_lines(name, bytes).map(Read::Rows),
+        "csv" => csv::read(name, bytes).map(ParsedFile::Rows),
+        "jsonl" | "ndjson" => json::read_lines(name, bytes).map(ParsedFile::Rows),
         "json" => read_json(name, bytes),
         "parquet" => {
             Err(kind("; parquet is not built yet: write it with to_csv or to_json(lines=True)"))
@@ -70,7 +70,7 @@ fn read(name: &str, bytes: &[u8]) -> Result<Read, ResultsError> {
     }
 }
 
-fn read_json(name: &str, bytes: &[u8]) -> Result<Read, ResultsError> {
+fn read_json(name: &str, bytes: &[u8]) -> Result<ParsedFile, ResultsError> {
     let syntax = |line, problem| ResultsError::Syntax { file: name.to_owned(), line, problem };
     let text = std::str::from_utf8(bytes).map_err(|_| syntax(1, "not UTF-8".to_owned()))?;
     let value = json::parse_value(text.trim_start_matches('\u{feff}'))
@@ -82,9 +82,9 @@ fn read_json(name: &str, bytes: &[u8]) -> Result<Read, ResultsError> {
         ));
     };
     if let Some(table) = json::read_split(name, &object) {
-        return table.map(Read::Rows);
+        return table.map(ParsedFile::Rows);
     }
-    FlatMetrics::of(&object).map(Read::Flat).ok_or_else(|| {
+    FlatMetrics::of(&object).map(ParsedFile::Flat).ok_or_else(|| {
         syntax(1, "neither metrics (numbers by name) nor a table (`columns` and `data`)".into())
     })
 }

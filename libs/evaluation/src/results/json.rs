@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::cell::{Cell, Kind};
+use super::cell::{Cell, CellKind};
 use super::error::ResultsError;
 use super::raw::RawTable;
 
@@ -60,10 +60,10 @@ fn cells(object: Map<String, Value>) -> impl Iterator<Item = (String, Cell)> {
 pub(crate) fn cell(value: &Value) -> Cell {
     match value {
         Value::Null => Cell::null(),
-        Value::Bool(value) => Cell::new(Kind::Bool, if *value { "true" } else { "false" }),
-        Value::Number(number) => Cell::new(Kind::Number, &number.to_string()),
-        Value::String(text) => Cell::new(Kind::Text, text),
-        Value::Array(_) | Value::Object(_) => Cell::new(Kind::Nested, "…"),
+        Value::Bool(value) => Cell::new(CellKind::Bool, if *value { "true" } else { "false" }),
+        Value::Number(number) => Cell::new(CellKind::Number, &number.to_string()),
+        Value::String(text) => Cell::new(CellKind::Text, text),
+        Value::Array(_) | Value::Object(_) => Cell::new(CellKind::Nested, "…"),
     }
 }
 
@@ -131,8 +131,8 @@ mod tests {
     fn columns_may_come_and_go() {
         let text = "{\"id\":1}\n\n{\"id\":2,\"x\":3}\r\n{\"id\":3}";
         let table = read_lines("r.jsonl", text.as_bytes()).expect("jsonl");
-        let kinds: Vec<Kind> = table.columns["x"].iter().map(|cell| cell.kind).collect();
-        assert_eq!(kinds, [Kind::Null, Kind::Number, Kind::Null]);
+        let kinds: Vec<CellKind> = table.columns["x"].iter().map(|cell| cell.kind).collect();
+        assert_eq!(kinds, [CellKind::Null, CellKind::Number, CellKind::Null]);
     }
 
     #[test]

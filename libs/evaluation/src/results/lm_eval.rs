@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::cell::{Cell, Kind};
+use super::cell::{Cell, CellKind};
 use super::error::ResultsError;
 use super::raw::RawTable;
 
@@ -49,8 +49,8 @@ fn task_rows(task: &str, raw: &RawTable) -> Result<Vec<BTreeMap<String, Cell>>, 
     for (index, id) in ids.iter().enumerate() {
         let at = *first_of.entry(&id.text).or_insert(index);
         let row = rows.entry(at).or_default();
-        row.insert(ID.to_owned(), Cell::new(Kind::Text, &format!("{task}/{}", id.text.trim())));
-        row.insert("task".to_owned(), Cell::new(Kind::Text, task));
+        row.insert(ID.to_owned(), Cell::new(CellKind::Text, &format!("{task}/{}", id.text.trim())));
+        row.insert("task".to_owned(), Cell::new(CellKind::Text, task));
         let filter = raw.columns.get("filter").map(|cells| &cells[index]);
         for (name, cells) in &raw.columns {
             let cell = &cells[index];
@@ -62,7 +62,7 @@ fn task_rows(task: &str, raw: &RawTable) -> Result<Vec<BTreeMap<String, Cell>>, 
                 }
                 _ => name.clone(),
             };
-            if cell.kind == Kind::Null {
+            if cell.kind == CellKind::Null {
                 continue;
             }
             if name.contains(',') && row.contains_key(&name) {
@@ -80,8 +80,8 @@ fn task_rows(task: &str, raw: &RawTable) -> Result<Vec<BTreeMap<String, Cell>>, 
 }
 
 fn is_metric(cell: &Cell) -> bool {
-    matches!(cell.kind, Kind::Number | Kind::Bool)
-        || (cell.kind == Kind::Text && cell.number().is_some())
+    matches!(cell.kind, CellKind::Number | CellKind::Bool)
+        || (cell.kind == CellKind::Text && cell.number().is_some())
 }
 
 #[cfg(test)]

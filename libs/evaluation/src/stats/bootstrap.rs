@@ -203,7 +203,7 @@ fn replicate(
         Resamples::Given(rows) => rows.iter().map(|rows| statistic(rows)).collect(),
         Resamples::Seeded { seed, count } => {
             let mut random = stream(seed);
-            let mut draws = Draws::new(units);
+            let mut draws = ResampleBuffers::new(units);
             (0..count).map(|_| statistic(draws.next(&mut random))).collect()
         }
     }
@@ -226,12 +226,12 @@ fn sum_at(values: &[f64], rows: &[u32]) -> f64 {
 }
 
 /// The buffers of one resample.
-struct Draws {
+struct ResampleBuffers {
     bytes: Vec<u8>,
     rows: Vec<u32>,
 }
 
-impl Draws {
+impl ResampleBuffers {
     fn new(units: usize) -> Self {
         Self { bytes: vec![0; 4 * units], rows: vec![0; units] }
     }
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn draws_are_uniform() {
-        let (mut random, mut draws, mut seen) = (stream(3), Draws::new(7), [0_u32; 7]);
+        let (mut random, mut draws, mut seen) = (stream(3), ResampleBuffers::new(7), [0_u32; 7]);
         for _ in 0..10_000 {
             for row in draws.next(&mut random) {
                 seen[*row as usize] += 1;
