@@ -3,14 +3,14 @@
 //! Names, types and units are those of its `etc/default-counters.csv`. What only DCGM itself can measure is missing, and so is
 //! `DCGM_FI_DEV_NVLINK_BANDWIDTH_TOTAL`, of which nobody can say whether it is a count or a rate.
 
-use crate::{Exposition, Gpu};
+use crate::{GpuMetrics, PrometheusEncoder};
 
 /// A name, whether it is a counter, what it means, and its value if the driver tells it.
-type Field = (&'static str, bool, &'static str, fn(&Gpu) -> Option<f64>);
+type DcgmField = (&'static str, bool, &'static str, fn(&GpuMetrics) -> Option<f64>);
 
 const MIB: f64 = (1 << 20) as f64;
 
-const FIELDS: [Field; 21] = [
+const FIELDS: [DcgmField; 21] = [
     ("DCGM_FI_DEV_SM_CLOCK", false, "Clock of the processors, in MHz.", |gpu| {
         gpu.sample.sm_clock_mhz.map(f64::from)
     }),
@@ -115,7 +115,7 @@ const FIELDS: [Field; 21] = [
 ];
 
 /// Writes the families of whole devices; instances of divided ones have other labels there.
-pub fn dcgm(seen: &[Gpu], all: &mut Exposition) {
+pub fn dcgm(seen: &[GpuMetrics], all: &mut PrometheusEncoder) {
     for (name, is_counter, help, read) in FIELDS {
         let mut family = if is_counter { all.counter(name, help) } else { all.gauge(name, help) };
         for gpu in seen.iter().filter(|gpu| gpu.device.slice_of.is_empty()) {
@@ -159,9 +159,9 @@ mod tests {
             ..Device::default()
         };
         let slice = Device { slice_of: "GPU-0".into(), ..device.clone() };
-        let seen: Vec<Gpu> =
-            [device, slice].into_iter().filter_map(|one| Gpu::new("box", one)).collect();
-        let mut all = Exposition::default();
+        let seen: Vec<GpuMetrics> =
+            [device, slice].into_iter().filter_map(|one| GpuMetrics::new("box", one)).collect();
+        let mut all = PrometheusEncoder::default();
         dcgm(&seen, &mut all);
         let text = all.into_text();
         let samples: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
@@ -180,8 +180,8 @@ mod tests {
     fn memory_that_the_driver_does_not_tell_is_no_zero() {
         let sample = DeviceSample { memory_used_bytes: Some(3 << 20), ..DeviceSample::default() };
         let device = Device { last: Some(sample), ..Device::default() };
-        let seen: Vec<Gpu> = Gpu::new("box", device).into_iter().collect();
-        let mut all = Exposition::default();
+        let seen: Vec<GpuMetrics> = GpuMetrics::new("box", device).into_iter().collect();
+        let mut all = PrometheusEncoder::default();
         crate::gpus(&seen, &mut all);
         dcgm(&seen, &mut all);
         let text = all.into_text();

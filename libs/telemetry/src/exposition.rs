@@ -9,31 +9,31 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Writes families one after the other.
 #[derive(Debug, Default)]
-pub struct Exposition {
+pub struct PrometheusEncoder {
     text: String,
 }
 
-impl Exposition {
+impl PrometheusEncoder {
     /// Begins a family of values that go up and down; its samples follow at once.
-    pub fn gauge<'a>(&'a mut self, name: &'a str, help: &str) -> Family<'a> {
+    pub fn gauge<'a>(&'a mut self, name: &'a str, help: &str) -> MetricFamily<'a> {
         self.family(name, help, "gauge")
     }
 
     /// Begins a family of values that only go up, until they begin anew; its name ends in `_total`.
-    pub fn counter<'a>(&'a mut self, name: &'a str, help: &str) -> Family<'a> {
+    pub fn counter<'a>(&'a mut self, name: &'a str, help: &str) -> MetricFamily<'a> {
         self.family(name, help, "counter")
     }
 
     /// Begins a family of durations; its name ends in `_seconds`.
-    pub fn histogram<'a>(&'a mut self, name: &'a str, help: &str) -> Family<'a> {
+    pub fn histogram<'a>(&'a mut self, name: &'a str, help: &str) -> MetricFamily<'a> {
         self.family(name, help, "histogram")
     }
 
-    fn family<'a>(&'a mut self, name: &'a str, help: &str, kind: &str) -> Family<'a> {
+    fn family<'a>(&'a mut self, name: &'a str, help: &str, kind: &str) -> MetricFamily<'a> {
         let help = help.replace('\\', r"\\").replace('\n', r"\n");
         // Writing to a string does not fail.
         let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-        Family { text: &mut self.text, name }
+        MetricFamily { text: &mut self.text, name }
     }
 
     /// All that was written.
@@ -44,12 +44,12 @@ impl Exposition {
 
 /// The samples of one name.
 #[derive(Debug)]
-pub struct Family<'a> {
+pub struct MetricFamily<'a> {
     text: &'a mut String,
     name: &'a str,
 }
 
-impl Family<'_> {
+impl MetricFamily<'_> {
     /// Adds a sample; its labels differ from those of the others.
     pub fn sample(&mut self, labels: &[(&str, &str)], value: f64) -> &mut Self {
         self.line("", labels, value)
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn the_text_is_prometheus() {
-        let mut all = Exposition::default();
+        let mut all = PrometheusEncoder::default();
         all.gauge("a", "Back\\slash\nand line.").sample(&[], 3.0);
         let mut family = all.gauge("b", "B.");
         family
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_bucket_has_all_that_was_no_longer() {
-        let (mut took, mut all) = (Histogram::default(), Exposition::default());
+        let (mut took, mut all) = (Histogram::default(), PrometheusEncoder::default());
         [0.01, 0.5, 61.0, 1e9].into_iter().for_each(|seconds| took.add(seconds));
         let mut again = Histogram::short();
         again.add(0.002);

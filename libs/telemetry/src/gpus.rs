@@ -2,18 +2,18 @@
 
 use runyard_proto::v1::{Device, DeviceSample};
 
-use crate::Exposition;
+use crate::PrometheusEncoder;
 
 /// A device that was heard of lately.
 #[derive(Debug)]
-pub struct Gpu {
+pub struct GpuMetrics {
     pub(crate) node: String,
     pub(crate) index: String,
     pub(crate) device: Device,
     pub(crate) sample: DeviceSample,
 }
 
-impl Gpu {
+impl GpuMetrics {
     /// A node's device; `None` if it has not been read.
     pub fn new(node: &str, mut device: Device) -> Option<Self> {
         let sample = device.last.take()?;
@@ -34,12 +34,12 @@ impl Gpu {
 }
 
 /// A value of a device, if its driver tells it.
-type Read = fn(&Gpu) -> Option<f64>;
+type GpuValueFn = fn(&GpuMetrics) -> Option<f64>;
 /// The same under labels that say what of it.
-type Value = (&'static [(&'static str, &'static str)], Read);
+type LabelledGpuValue = (&'static [(&'static str, &'static str)], GpuValueFn);
 
 /// What a driver tells, or a check.
-const FAMILIES: [(&str, &str, &[Value]); 14] = [
+const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     (
         "runyard_gpu_utilization_ratio",
         "The part of the time in which a kernel ran, from 0 to 1.",
@@ -140,7 +140,7 @@ fn count(value: Option<u64>) -> Option<f64> {
 }
 
 /// Writes the families of devices, with those that were `seen`.
-pub fn gpus(seen: &[Gpu], all: &mut Exposition) {
+pub fn gpus(seen: &[GpuMetrics], all: &mut PrometheusEncoder) {
     let word = |is_so: bool| if is_so { "true" } else { "false" };
     let mut info = all.gauge("runyard_gpu_info", "What a device is.");
     for own in seen {

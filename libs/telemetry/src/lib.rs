@@ -8,6 +8,6 @@ mod gpus;
 mod histogram;
 
 pub use dcgm::dcgm;
-pub use exposition::{CONTENT_TYPE, Exposition, Family};
-pub use gpus::{Gpu, gpus};
+pub use exposition::{CONTENT_TYPE, MetricFamily, PrometheusEncoder};
+pub use gpus::{GpuMetrics, gpus};
 pub use histogram::Histogram;

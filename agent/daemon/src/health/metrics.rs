@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use runyard_devices::Devices;
 use runyard_proto::agent::Phase;
-use runyard_telemetry::{Exposition, Gpu};
+use runyard_telemetry::{GpuMetrics, PrometheusEncoder};
 use runyard_types::NodeName;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
@@ -92,7 +92,7 @@ async fn metrics(
     State(ctx): State<Arc<MetricsContext>>,
     Query(wanted): Query<BTreeMap<String, String>>,
 ) -> Response {
-    let mut all = Exposition::default();
+    let mut all = PrometheusEncoder::default();
     all.gauge("runyard_build_info", "The version of this agent.")
         .sample(&[("version", env!("CARGO_PKG_VERSION"))], 1.0);
     all.gauge("runyard_agent_connected", "Whether a coordinator hears this agent.")
@@ -110,7 +110,8 @@ async fn metrics(
     }
     let node = ctx.node.as_str();
     let devices = gpus::inventory(&ctx.devices);
-    let seen: Vec<Gpu> = devices.into_iter().filter_map(|one| Gpu::new(node, one)).collect();
+    let seen: Vec<GpuMetrics> =
+        devices.into_iter().filter_map(|one| GpuMetrics::new(node, one)).collect();
     runyard_telemetry::gpus(&seen, &mut all);
     if wanted.get("names").is_some_and(|names| names == "dcgm") {
         runyard_telemetry::dcgm(&seen, &mut all);

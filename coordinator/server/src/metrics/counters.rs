@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use runyard_replication::Truth;
 use runyard_state::{EventKind, EventNumber, State};
-use runyard_telemetry::{Exposition, Histogram};
+use runyard_telemetry::{Histogram, PrometheusEncoder};
 use runyard_types::{AttemptKey, Cause, Outcome, Parent, TaskKey, TimestampMs};
 use tokio_util::sync::CancellationToken;
 
@@ -94,14 +94,15 @@ impl Tally {
     }
 
     /// Writes the families.
-    pub(crate) fn families(&self, all: &mut Exposition) {
+    pub(crate) fn families(&self, all: &mut PrometheusEncoder) {
         let counts = self.counts();
-        let by =
-            |family: &mut runyard_telemetry::Family<'_>, label, counts: &BTreeMap<String, u64>| {
-                for (word, count) in counts {
-                    family.sample(&[(label, word)], *count as f64);
-                }
-            };
+        let by = |family: &mut runyard_telemetry::MetricFamily<'_>,
+                  label,
+                  counts: &BTreeMap<String, u64>| {
+            for (word, count) in counts {
+                family.sample(&[(label, word)], *count as f64);
+            }
+        };
         let help = "Runs that came to their end since this coordinator began, by how.";
         by(&mut all.counter("runyard_runs_finished_total", help), "state", &counts.runs);
         let help = "Attempts that ended since this coordinator began, by how: `failure` is the stage's own, `error` is the machine's or ours, `given_back` left its place for others or a drain.";

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use runyard_blobs::Traffic;
-use runyard_telemetry::{Exposition, Histogram};
+use runyard_telemetry::{Histogram, PrometheusEncoder};
 use tonic::Code;
 
 /// From its start on.
@@ -75,7 +75,7 @@ impl Timings {
     }
 
     /// Writes the families.
-    pub(crate) fn families(&self, all: &mut Exposition) {
+    pub(crate) fn families(&self, all: &mut PrometheusEncoder) {
         // The log does not wait for this text.
         let inner = self.inner().clone();
         let help = "How long the log's disk took to write entries and make them durable.";
@@ -115,7 +115,7 @@ mod tests {
         let timings = Timings::default();
         timings.sealed(100, 0);
         timings.sealed(50, 30);
-        let mut all = Exposition::default();
+        let mut all = PrometheusEncoder::default();
         timings.families(&mut all);
         let text = all.into_text();
         for line in ["runyard_log_bytes_total 120\n", "runyard_log_dropped_total 30\n"] {

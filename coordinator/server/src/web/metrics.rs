@@ -12,7 +12,7 @@ use runyard_consensus::Role;
 use runyard_state::State as Truth;
 use runyard_state::entity::{Liveness, Node, NodeDevice, RunState};
 use runyard_support::wall_ms;
-use runyard_telemetry::{Exposition, Gpu};
+use runyard_telemetry::{GpuMetrics, PrometheusEncoder};
 use runyard_types::{TimestampMs, WorkerKey};
 
 use crate::build_info::COMMIT;
@@ -42,7 +42,7 @@ pub(super) async fn metrics(State(ctx): State<Core>, Query(wanted): Query<Wanted
 pub(super) fn text(ctx: &Core, wanted: &Wanted) -> String {
     let view = ctx.replicated.local_view();
     let state = &view.state;
-    let mut all = Exposition::default();
+    let mut all = PrometheusEncoder::default();
     let commit = COMMIT;
     all.gauge("runyard_build_info", "The version of this coordinator.")
         .sample(&[("version", env!("CARGO_PKG_VERSION")), ("commit", commit)], 1.0);
@@ -58,7 +58,7 @@ pub(super) fn text(ctx: &Core, wanted: &Wanted) -> String {
     all.into_text()
 }
 
-fn cluster(ctx: &Core, state: &Truth, wanted: &Wanted, all: &mut Exposition) {
+fn cluster(ctx: &Core, state: &Truth, wanted: &Wanted, all: &mut PrometheusEncoder) {
     halted(state, all);
     backups(state, all);
     runs(state, all);
@@ -74,7 +74,7 @@ fn cluster(ctx: &Core, state: &Truth, wanted: &Wanted, all: &mut Exposition) {
     allocations(state, all);
 }
 
-fn raft(ctx: &Core, all: &mut Exposition) {
+fn raft(ctx: &Core, all: &mut PrometheusEncoder) {
     let status = ctx.replicated.status();
     let leads = f64::from(u8::from(status.role == Role::Leader));
     for (name, help, value) in [
@@ -97,7 +97,7 @@ fn raft(ctx: &Core, all: &mut Exposition) {
     all.histogram("runyard_raft_apply_seconds", help).durations(&[], &ctx.replicated.took());
 }
 
-fn disks(ctx: &Core, all: &mut Exposition) {
+fn disks(ctx: &Core, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_disk_free_bytes",
         "What the disks have left that this coordinator needs: of its log, and of the blobs.",
@@ -111,7 +111,7 @@ fn disks(ctx: &Core, all: &mut Exposition) {
     }
 }
 
-fn read_model(ctx: &Core, all: &mut Exposition) {
+fn read_model(ctx: &Core, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_read_model_rebuilt_timestamp_seconds",
         "When this coordinator last found the files of its lists and searches broken, and built them anew. If that comes again, look at its disk.",
@@ -122,7 +122,7 @@ fn read_model(ctx: &Core, all: &mut Exposition) {
     }
 }
 
-fn clocks(ctx: &Core, all: &mut Exposition) {
+fn clocks(ctx: &Core, all: &mut PrometheusEncoder) {
     let clocks = ctx.replicated.clocks();
     let mut family = all.gauge(
         "runyard_clock_offset_seconds",
@@ -133,7 +133,7 @@ fn clocks(ctx: &Core, all: &mut Exposition) {
     }
 }
 
-fn halted(state: &Truth, all: &mut Exposition) {
+fn halted(state: &Truth, all: &mut PrometheusEncoder) {
     let halted = state.peers.values().filter(|peer| peer.halted_at > 0).count();
     all.gauge(
         "runyard_peers_halted",
@@ -142,7 +142,7 @@ fn halted(state: &Truth, all: &mut Exposition) {
     .sample(&[], halted as f64);
 }
 
-fn certificates(ctx: &Core, all: &mut Exposition) {
+fn certificates(ctx: &Core, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_certificate_expiry_timestamp_seconds",
         "When certificates end: the authority's, this coordinator's own, and, from the leader, those of nodes. All but the authority's are renewed with a third of their time left.",
@@ -152,7 +152,7 @@ fn certificates(ctx: &Core, all: &mut Exposition) {
     }
 }
 
-fn backups(state: &Truth, all: &mut Exposition) {
+fn backups(state: &Truth, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_backup_age_seconds",
         "The age of the newest backup by schedule. One that grows over twice the time between them can't be made.",
@@ -168,7 +168,7 @@ fn backups(state: &Truth, all: &mut Exposition) {
     .sample(&[], f64::from(u8::from(state.backups.trouble.is_some())));
 }
 
-fn runs(state: &Truth, all: &mut Exposition) {
+fn runs(state: &Truth, all: &mut PrometheusEncoder) {
     let known = [
         RunState::Queued,
         RunState::Running,
@@ -184,7 +184,7 @@ fn runs(state: &Truth, all: &mut Exposition) {
     }
 }
 
-fn stages(state: &Truth, all: &mut Exposition) {
+fn stages(state: &Truth, all: &mut PrometheusEncoder) {
     let mut stages: BTreeMap<_, u64> = BTreeMap::new();
     for run in state.runs.values() {
         for (name, progress) in &run.stages {
@@ -201,7 +201,7 @@ fn stages(state: &Truth, all: &mut Exposition) {
     }
 }
 
-fn queue(ctx: &Core, state: &Truth, all: &mut Exposition) {
+fn queue(ctx: &Core, state: &Truth, all: &mut PrometheusEncoder) {
     let now = ctx.replicated.elapsed(state);
     // The project that everybody has is shown even when nothing waits, so that an alert can tell 0 from absent.
     let default = runyard_types::ProjectName::default_project();
@@ -230,7 +230,7 @@ fn queue(ctx: &Core, state: &Truth, all: &mut Exposition) {
     }
 }
 
-fn fleet(state: &Truth, all: &mut Exposition) {
+fn fleet(state: &Truth, all: &mut PrometheusEncoder) {
     let now_ms = wall_ms();
     let mut nodes: BTreeMap<_, u64> = BTreeMap::new();
     let mut devices: BTreeMap<_, u64> = BTreeMap::new();
@@ -262,7 +262,7 @@ fn fleet(state: &Truth, all: &mut Exposition) {
 }
 
 /// How nodes reach each other, as gangs need it.
-fn links(ctx: &Core, state: &Truth, all: &mut Exposition) {
+fn links(ctx: &Core, state: &Truth, all: &mut PrometheusEncoder) {
     let apart = state.nodes.values().filter(|node| !node.apart.is_empty()).count();
     all.gauge(
         "runyard_nodes_apart",
@@ -290,7 +290,7 @@ fn liveness(node: &Node, now_ms: u64) -> &'static str {
 }
 
 /// Devices that were heard of lately.
-fn gpus(ctx: &Core, state: &Truth) -> Vec<Gpu> {
+fn gpus(ctx: &Core, state: &Truth) -> Vec<GpuMetrics> {
     let is_heard = |node: &&std::sync::Arc<Node>| {
         let silence = ctx.live.silence(&node.name);
         silence.is_some_and(|heard| heard.silent_ms <= SAMPLE_AGE_MS_MAX)
@@ -299,7 +299,7 @@ fn gpus(ctx: &Core, state: &Truth) -> Vec<Gpu> {
         let devices = ctx.live.devices(&node.name);
         devices
             .into_iter()
-            .filter_map(|device| Gpu::new(node.name.as_str(), device))
+            .filter_map(|device| GpuMetrics::new(node.name.as_str(), device))
             .collect::<Vec<_>>()
     };
     state.nodes.values().filter(is_heard).flat_map(of).collect()
@@ -322,7 +322,7 @@ fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
 }
 
 /// One series that joins devices to work, instead of a run's labels on every series.
-fn allocations(state: &Truth, all: &mut Exposition) {
+fn allocations(state: &Truth, all: &mut PrometheusEncoder) {
     let mut family = all.gauge("runyard_gpu_allocation_info", "Which run holds a device.");
     for node in state.nodes.values() {
         for device in &node.devices {
