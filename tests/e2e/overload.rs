@@ -20,9 +20,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use runyard_harness::{COORDINATOR, Cluster, exclusive_host, patient, wait_for, write_files};
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::{ListNodesRequest, SetQuotaRequest, StatusRequest};
-use runyard_transport::retry::{RETRY_AFTER_MS, Verdict, classify};
+use runyard_transport::retry::{RETRY_AFTER_MS, RetryDecision, classify};
 use runyard_transport::token::UserToken;
-use runyard_transport::{AuthInterceptor, Target, Trust, certificate_from_pem, task};
+use runyard_transport::{AuthInterceptor, ClusterTarget, TrustAnchor, certificate_from_pem, task};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 use tonic::service::interceptor::InterceptedService;
@@ -66,7 +66,7 @@ type Fleet = FleetClient<InterceptedService<Channel, AuthInterceptor>>;
 
 /// An admin of the cluster who connects by himself.
 struct Admin {
-    target: Target,
+    target: ClusterTarget,
     token: UserToken,
 }
 
@@ -75,7 +75,8 @@ impl Admin {
         let dir = cluster.coordinator_dir();
         let read = |path: PathBuf| fs_err::read_to_string(path).expect("it is there");
         let ca = certificate_from_pem(&read(dir.with_file_name("ca.pem"))).expect("a CA");
-        let target = Target::user(&[cluster.address()], Trust::Ca(ca)).expect("a target");
+        let target =
+            ClusterTarget::user(&[cluster.address()], TrustAnchor::Ca(ca)).expect("a target");
         Self { target, token: read(dir.join("admin.token")).trim().parse().expect("a token") }
     }
 
@@ -121,7 +122,7 @@ fn check_undisturbed(cluster: &Cluster, run: &str, nodes: u32) {
 #[track_caller]
 fn sent_away(status: &Status) {
     assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
-    assert!(matches!(classify(status), Verdict::Retry { after: Some(_) }), "{status:?}");
+    assert!(matches!(classify(status), RetryDecision::Retry { after: Some(_) }), "{status:?}");
     assert!(status.metadata().contains_key(RETRY_AFTER_MS), "{status:?}");
 }
 
@@ -285,7 +286,7 @@ async fn storm(mut fleet: Fleet, until: Instant, ends: Arc<Ends>) {
         let quota = SetQuotaRequest { name: "some".into(), runs: Some(7), ..Default::default() };
         let end = match fleet.set_quota(quota).await {
             Ok(_) => &ends.served,
-            Err(status) if matches!(classify(&status), Verdict::Retry { after: Some(_) }) => {
+            Err(status) if matches!(classify(&status), RetryDecision::Retry { after: Some(_) }) => {
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 &ends.sent_away
             }

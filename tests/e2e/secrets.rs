@@ -9,7 +9,7 @@ use nix::pty::{OpenptyResult, openpty};
 use runyard_harness::{Cluster, exclusive_host, judged, judged_rows, wait_for, write_files};
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{SecretsRequest, SecretsResponse};
-use runyard_transport::{AgentIdentity, Target};
+use runyard_transport::{AgentIdentity, ClusterTarget};
 use serde_json::Value;
 use tonic::{Code, Status};
 
@@ -113,7 +113,7 @@ fn ask(cluster: &Cluster, node: &str, worker: &str) -> Result<SecretsResponse, S
     let request = SecretsRequest { project: "default".into(), worker: worker.into() };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        let target = Target::agent(&[cluster.address()], &identity).expect("a target");
+        let target = ClusterTarget::agent(&[cluster.address()], &identity).expect("a target");
         let answer = AgentClient::new(target.lazy()).secrets(request).await;
         answer.map(tonic::Response::into_inner)
     })

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use runyard_errors::{Context as _, Error, Kind, Result};
 use runyard_transport::token::UserToken;
-use runyard_transport::{Contexts, CredentialsFile, authorities_from_pem};
+use runyard_transport::{ContextStore, CredentialsFile, authorities_from_pem};
 use runyard_types::Name;
 use rustls::pki_types::CertificateDer;
 
@@ -159,7 +159,7 @@ fn no_cluster(paths: &Paths) -> Error {
     let mut help =
         "start one with `runyard dev`, or log in with `runyard login HOST:PORT --pin SHA256`"
             .to_owned();
-    let known = Contexts::at(&paths.config).list().unwrap_or_default();
+    let known = ContextStore::at(&paths.config).list().unwrap_or_default();
     let known: Vec<String> = known.iter().map(ToString::to_string).collect();
     if let Some(first) = known.first() {
         help.push_str(&format!(
@@ -177,7 +177,7 @@ fn stored(
     paths: &Paths,
     var: &impl Fn(&str) -> Option<String>,
 ) -> Result<Option<Stored>> {
-    let contexts = Contexts::at(&paths.config);
+    let contexts = ContextStore::at(&paths.config);
     let named = global.context.clone().or_else(|| var("RUNYARD_CONTEXT"));
     let name = match (named, &config.credentials) {
         (Some(name), _) => name,

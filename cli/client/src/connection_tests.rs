@@ -23,7 +23,7 @@ fn setup() -> Setup {
         cache: dir.path().join("cache"),
         local: Some(dir.path().join("local")),
     };
-    let contexts = Contexts::at(&paths.config);
+    let contexts = ContextStore::at(&paths.config);
     let context = |name: &str| contexts.path(&Name::new(name).expect("a name"));
     let tokens: Vec<UserToken> = (0..4).map(|_| UserToken::generate()).collect();
     for (file, address, token) in [
@@ -72,7 +72,7 @@ fn flag_environment_folder_user() {
     let flag = Global { context: Some("lab".into()), ..Global::default() };
     assert_eq!(token(s.resolve(flag, dev, &[("RUNYARD_CONTEXT", "prod")])), expected(LAB));
 
-    let contexts = Contexts::at(&s.paths.config);
+    let contexts = ContextStore::at(&s.paths.config);
     contexts.set_current(&Name::new("lab").expect("a name")).expect("sets");
     assert_eq!(token(s.resolve(Global::default(), Config::default(), &[])), expected(LAB));
     assert_eq!(token(s.resolve(Global::default(), context("prod"), &[])), expected(PROD));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use runyard_proto::v1;
-use runyard_transport::{Contexts, Pin, task};
+use runyard_transport::{CaPin, ContextStore, task};
 use runyard_types::Name;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::oneshot;
@@ -35,7 +35,7 @@ impl Learning {
         &self,
         client: &Client,
         mut ca: Vec<CertificateDer<'static>>,
-        context: Option<(Contexts, Name)>,
+        context: Option<(ContextStore, Name)>,
     ) {
         let (asked, first) = oneshot::channel();
         if context.is_some() {
@@ -68,7 +68,7 @@ impl Learning {
 async fn refresh(
     client: &Client,
     ca: &mut Vec<CertificateDer<'static>>,
-    context: Option<&(Contexts, Name)>,
+    context: Option<&(ContextStore, Name)>,
 ) -> bool {
     let Ok(status) = once(client.fleet().status(v1::StatusRequest {})).await else { return false };
     let named = coordinators(&client.addresses(), &status.peers);
@@ -97,7 +97,7 @@ pub fn authorities(
     let reported: Vec<CertificateDer<'static>> =
         reported.iter().map(|one| one.to_vec().into()).collect();
     let pins = |all: &[CertificateDer<'_>]| {
-        all.iter().map(Pin::of).collect::<Result<Vec<_>, _>>().unwrap_or_default()
+        all.iter().map(CaPin::of).collect::<Result<Vec<_>, _>>().unwrap_or_default()
     };
     let of_known = pins(known);
     match pins(&reported).iter().any(|pin| of_known.contains(pin)) {

@@ -4,7 +4,7 @@
 use runyard_errors::{Error, Kind, Result};
 use runyard_output::{Format, Printer};
 use runyard_proto::v1;
-use runyard_transport::Contexts;
+use runyard_transport::ContextStore;
 
 use crate::config::Config;
 use crate::connection::Connection;
@@ -122,7 +122,7 @@ impl Env {
     pub async fn client(&self) -> Result<Client> {
         let connection = self.connection()?;
         let client = Client::connect_with_retry(&connection, &self.project, &self.printer).await?;
-        let context = connection.context.map(|name| (Contexts::at(&self.paths.config), name));
+        let context = connection.context.map(|name| (ContextStore::at(&self.paths.config), name));
         self.discovery.begin(&client, connection.ca, context);
         if self.stale != StaleChoice::Now {
             return Ok(client);

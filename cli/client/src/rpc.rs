@@ -40,7 +40,7 @@ pub type Authorised = InterceptedService<Channel, AuthInterceptor>;
 pub struct Client {
     channel: Channel,
     /// Whom it dials when the connection is lost; `None` over a channel that was there already.
-    target: Option<runyard_transport::Target>,
+    target: Option<runyard_transport::ClusterTarget>,
     auth: AuthInterceptor,
     /// For commands that only read.
     stale_reads: Option<stale_reads::Old>,
@@ -80,7 +80,7 @@ impl Client {
 
     /// Where it looks for the group.
     pub fn addresses(&self) -> Vec<String> {
-        self.target.as_ref().map(runyard_transport::Target::addresses).unwrap_or_default()
+        self.target.as_ref().map(runyard_transport::ClusterTarget::addresses).unwrap_or_default()
     }
 
     /// Looks there as well from now on, when it has lost its connection, and believes these authorities.

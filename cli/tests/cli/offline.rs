@@ -172,9 +172,9 @@ fn doctor_looks_at_the_host_where_an_agent_has_been_at_work() {
 
 /// A CA and a context that points where nobody listens.
 fn login(home: &Home) -> std::path::PathBuf {
-    use runyard_transport::{Contexts, CredentialsFile, ca::Ca, token::UserToken};
+    use runyard_transport::{ContextStore, CredentialsFile, ca::Ca, token::UserToken};
     let ca = Ca::create("test", std::time::SystemTime::now()).expect("a CA");
-    let contexts = Contexts::at(home.path().join(".config/runyard"));
+    let contexts = ContextStore::at(home.path().join(".config/runyard"));
     let name = runyard_types::Name::new("lab").expect("a name");
     let credentials = CredentialsFile {
         addresses: vec!["127.0.0.1:1".into()],

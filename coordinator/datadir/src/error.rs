@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use runyard_consensus::StartError;
 use runyard_transport::SecretFileError;
-use runyard_transport::ca::{CaError, GivenError};
+use runyard_transport::ca::{CaError, ExternalCaError};
 
 /// Why a directory was not made, or not read.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +21,7 @@ pub enum InitError {
     Authority {
         path: PathBuf,
         #[source]
-        source: Box<GivenError>,
+        source: Box<ExternalCaError>,
     },
     #[error("cannot use the secret in {}", path.display())]
     Secret {

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use runyard_transport::retry::{Verdict, classify};
+use runyard_transport::retry::{RetryDecision, classify};
 use serde_json::json;
 use tonic::{Code, Status};
 
@@ -28,7 +28,7 @@ impl IntoResponse for Refused {
         if code == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if let Verdict::Retry { after: Some(after) } = classify(&self.0) {
+        if let RetryDecision::Retry { after: Some(after) } = classify(&self.0) {
             let seconds = after.as_millis().div_ceil(1_000) as u64;
             response.headers_mut().insert(RETRY_AFTER, seconds.into());
         }

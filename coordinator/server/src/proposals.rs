@@ -2,7 +2,7 @@
 
 use runyard_replication::Truth;
 use runyard_state::{Command, Once, Reply};
-use runyard_transport::CallKey;
+use runyard_transport::RequestKey;
 use tonic::Status;
 
 use crate::grpc_status::{refused, status};
@@ -11,7 +11,7 @@ use crate::grpc_status::{refused, status};
 /// again gets the first answer.
 pub(crate) async fn propose_idempotent(
     replicated: &Truth,
-    key: Option<CallKey>,
+    key: Option<RequestKey>,
     command: Command,
 ) -> Result<Reply, Status> {
     replicated.propose(with_key(replicated, key, command)?).await.map_err(status)
@@ -20,7 +20,7 @@ pub(crate) async fn propose_idempotent(
 /// The same as what is proposed for it. What an older program could not read is refused while one has to follow.
 pub(crate) fn with_key(
     replicated: &Truth,
-    key: Option<CallKey>,
+    key: Option<RequestKey>,
     command: Command,
 ) -> Result<Command, Status> {
     let view = replicated.local_view();
@@ -34,7 +34,7 @@ pub(crate) fn with_key(
 /// Whether the change was made when the call came before: what it names may be gone since.
 pub(crate) async fn already_applied(
     replicated: &Truth,
-    key: Option<CallKey>,
+    key: Option<RequestKey>,
 ) -> Result<bool, Status> {
     let Some(key) = key else { return Ok(false) };
     let view = replicated.linearizable_view().await.map_err(status)?;

@@ -13,7 +13,7 @@ use std::time::{Instant, SystemTime};
 use runyard_blobs::{BlobService, Cache, Downloader, LocalStore, RelPath, Remote, Uploader};
 use runyard_proto::v1::blobs_server::BlobsServer;
 use runyard_transport::ca::Ca;
-use runyard_transport::{Audience, Trust, connect_user, limits, listen};
+use runyard_transport::{Audience, TrustAnchor, connect_user, limits, listen};
 use runyard_types::ProjectName;
 
 type Failure = Box<dyn std::error::Error>;
@@ -257,7 +257,7 @@ async fn serve(store: Arc<LocalStore>) -> Result<Remote, Failure> {
         let server = limits::server().add_service(service).serve_with_incoming(listener);
         server.await.expect("the server runs until the end");
     });
-    let trust = Trust::Ca(ca.certificate().clone());
+    let trust = TrustAnchor::Ca(ca.certificate().clone());
     let channel = connect_user(&[address], trust).await?;
     Ok(Remote::new(channel, ProjectName::default_project()))
 }

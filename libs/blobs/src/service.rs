@@ -16,7 +16,7 @@ use runyard_proto::v1::{
     ReadChunksResponse, UploadPackRequest, UploadPackResponse,
 };
 use runyard_transport::retry::busy;
-use runyard_transport::{Crowd, Ticket};
+use runyard_transport::{FairLimiter, FairPermit};
 use runyard_types::{Digest, ProjectName};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -66,7 +66,7 @@ pub struct BlobService {
     store: Arc<LocalStore>,
     authorise: Authorise,
     traffic: Arc<Traffic>,
-    streams: Arc<Crowd<ProjectName>>,
+    streams: Arc<FairLimiter<ProjectName>>,
     silence: Duration,
 }
 
@@ -85,7 +85,7 @@ enum Arrival {
 impl BlobService {
     /// Serves `store` to those whom `authorise` lets in.
     pub fn new(store: Arc<LocalStore>, authorise: Authorise) -> Self {
-        let streams = Crowd::new(STREAMS_OF_ONE_MAX, STREAMS_MAX);
+        let streams = FairLimiter::new(STREAMS_OF_ONE_MAX, STREAMS_MAX);
         Self { store, authorise, traffic: Arc::default(), streams, silence: SILENCE }
     }
 
@@ -116,7 +116,7 @@ impl BlobService {
         Ok(project)
     }
 
-    fn stream(&self, project: &ProjectName) -> Result<Ticket<ProjectName>, Status> {
+    fn stream(&self, project: &ProjectName) -> Result<FairPermit<ProjectName>, Status> {
         self.streams.enter_as(project.clone()).ok_or_else(|| {
             busy(format!(
                 "project {project} has its share of the blob transfers that are served at once; try again in a moment"

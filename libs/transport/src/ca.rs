@@ -1,6 +1,6 @@
 //! The CA of a group: what it signs, for whom, for how long.
 
-mod given;
+mod external;
 
 use std::fmt;
 use std::net::IpAddr;
@@ -19,9 +19,9 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
 use crate::client::PEER_SERVER_NAME;
-use crate::{PemError, Pin, PinError, Role, TlsIdentity, Validity, pem};
+use crate::{CaPin, CertRole, CertValidity, PemError, PinError, TlsIdentity, pem};
 
-pub use given::GivenError;
+pub use external::ExternalCaError;
 
 /// How long an agent's certificate holds; it is renewed at two thirds.
 pub const AGENT_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
@@ -87,7 +87,7 @@ pub struct Ca {
     certificate: CertificateDer<'static>,
     /// Of those who signed it, one after the other.
     above: Vec<CertificateDer<'static>>,
-    pin: Pin,
+    pin: CaPin,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -129,7 +129,7 @@ impl Ca {
     }
 
     fn assemble(certificate: CertificateDer<'static>, key: KeyPair) -> Result<Self, CaError> {
-        let pin = Pin::of(&certificate)?;
+        let pin = CaPin::of(&certificate)?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&certificate)
             .map_err(|_| CaError::Unusable(rcgen::Error::CouldNotParseCertificate))?;
         if parsed.public_key().subject_public_key.as_ref() != key.public_key_raw() {
@@ -145,14 +145,14 @@ impl Ca {
     }
     /// As its certificate names it.
     pub fn name(&self) -> String {
-        given::subject(&self.certificate)
+        external::subject(&self.certificate)
     }
     /// Of its certificate and those of the ones above, the one that ends first: its name, and its last instant in
     /// milliseconds since 1970 UTC.
     pub fn first_end(&self) -> Option<(String, u64)> {
         let ends = self.chain().filter_map(|certificate| {
             let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-            Some((parsed.subject().to_string(), Validity::of(certificate).ok()?.not_after_ms))
+            Some((parsed.subject().to_string(), CertValidity::of(certificate).ok()?.not_after_ms))
         });
         ends.min_by_key(|(_, end_ms)| *end_ms)
     }
@@ -161,7 +161,7 @@ impl Ca {
         self.issuer.key().serialized_der()
     }
     /// The SHA-256 of the CA's public key, which join tokens carry.
-    pub fn pin(&self) -> Pin {
+    pub fn pin(&self) -> CaPin {
         self.pin
     }
 
@@ -181,11 +181,11 @@ impl Ca {
     /// Whether clients would take a server's certificate with this host in it: name constraints may forbid it, and then
     /// nothing that the certificate says is believed.
     pub fn permits(&self, host: &str, now: SystemTime) -> bool {
-        if !self.chain().any(given::is_constrained) {
+        if !self.chain().any(external::is_constrained) {
             return true;
         }
         let trial = self.issue_server(&[host.to_owned()], now);
-        trial.is_ok_and(|trial| given::trusts(self, &trial, now).is_ok())
+        trial.is_ok_and(|trial| external::trusts(self, &trial, now).is_ok())
     }
 
     /// Its certificate, and behind it those of the ones above.
@@ -197,7 +197,7 @@ impl Ca {
     pub fn issue_peer(&self, id: u64, now: SystemTime) -> Result<TlsIdentity, CaError> {
         let subject = format!("Runyard peer {id}");
         let mut params = params(&subject, now, SERVER_LIFETIME);
-        params.subject_alt_names = vec![dns(PEER_SERVER_NAME)?, uri(&Role::Peer(id))?];
+        params.subject_alt_names = vec![dns(PEER_SERVER_NAME)?, uri(&CertRole::Peer(id))?];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(&subject, params)
@@ -225,7 +225,7 @@ impl Ca {
         let key = requested_key(request)?;
         let subject = format!("Runyard agent {node}");
         let mut params = params(&subject, now, lifetime);
-        params.subject_alt_names = vec![uri(&Role::Agent(node.clone()))?];
+        params.subject_alt_names = vec![uri(&CertRole::Agent(node.clone()))?];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let signed = params
             .signed_by(&key, &self.issuer)
@@ -243,7 +243,7 @@ impl Ca {
             // The CA is sent along, for those who know only its pin; not the topmost, which whoever trusts it has.
             chain: [leaf.into(), self.certificate.clone()]
                 .into_iter()
-                .chain(self.above.iter().filter(|above| !given::is_root(above)).cloned())
+                .chain(self.above.iter().filter(|above| !external::is_root(above)).cloned())
                 .collect(),
             key: PrivatePkcs8KeyDer::from(key).into(),
             client_roots: vec![self.certificate.clone()],
@@ -301,7 +301,7 @@ fn dns(name: &str) -> Result<SanType, CaError> {
     Ia5String::try_from(name).map(SanType::DnsName).map_err(|_| CaError::Name(name.into()))
 }
 
-fn uri(role: &Role) -> Result<SanType, CaError> {
+fn uri(role: &CertRole) -> Result<SanType, CaError> {
     let text = role.to_string();
     Ia5String::try_from(text.as_str()).map(SanType::URI).map_err(|_| CaError::Name(text))
 }
@@ -343,12 +343,12 @@ mod tests {
         greedy.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         greedy.distinguished_name.push(DnType::CommonName, "root");
         greedy.subject_alt_names =
-            vec![uri(&Role::Peer(1)).expect("a URI"), dns(USER_SERVER_NAME).expect("a name")];
+            vec![uri(&CertRole::Peer(1)).expect("a URI"), dns(USER_SERVER_NAME).expect("a name")];
         greedy.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let request = greedy.serialize_request(&key).expect("a request");
         let issued = ca.sign_agent(request.der(), &node(), now()).expect("signed");
 
-        assert_eq!(Role::of(&issued.certificate), Ok(Role::Agent(node())));
+        assert_eq!(CertRole::of(&issued.certificate), Ok(CertRole::Agent(node())));
         let (_, parsed) =
             x509_parser::parse_x509_certificate(&issued.certificate).expect("a certificate");
         assert!(!parsed.is_ca());

@@ -72,7 +72,7 @@ impl fmt::Debug for CredentialsFile {
 /// The file's form.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Stored {
+struct CredentialsToml {
     addresses: Vec<String>,
     ca: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,11 +83,12 @@ impl CredentialsFile {
     /// Reads a context's file, unless others can read it, too.
     pub fn load(path: &Path) -> Result<Self, ContextError> {
         let shown = || path.display().to_string();
-        let stored: Stored = toml::from_str(&read_secret(path)?).map_err(|mut source| {
-            // The message would quote the line at fault, which may be the token's.
-            source.set_input(None);
-            ContextError::Malformed { path: shown(), source }
-        })?;
+        let stored: CredentialsToml =
+            toml::from_str(&read_secret(path)?).map_err(|mut source| {
+                // The message would quote the line at fault, which may be the token's.
+                source.set_input(None);
+                ContextError::Malformed { path: shown(), source }
+            })?;
         let ca = authorities_from_pem(&stored.ca)
             .map_err(|source| ContextError::Ca { path: shown(), source })?;
         let token = stored
@@ -100,7 +101,7 @@ impl CredentialsFile {
 
     /// Writes it with mode 0600.
     pub fn save(&self, path: &Path) -> Result<(), ContextError> {
-        let stored = Stored {
+        let stored = CredentialsToml {
             addresses: self.addresses.clone(),
             ca: self.ca.iter().map(crate::certificate_to_pem).collect(),
             token: self.token.as_ref().map(UserToken::expose),
@@ -112,11 +113,11 @@ impl CredentialsFile {
 
 /// The folder of contexts: `contexts/NAME.toml`, and `current`, which holds a name.
 #[derive(Debug, Clone)]
-pub struct Contexts {
+pub struct ContextStore {
     folder: PathBuf,
 }
 
-impl Contexts {
+impl ContextStore {
     /// Contexts under `folder`.
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self { folder: folder.into() }
@@ -254,7 +255,7 @@ mod tests {
     #[test]
     fn contexts_are_kept_listed_and_chosen() {
         let folder = tempfile::tempdir().expect("a folder");
-        let contexts = Contexts::at(folder.path().join("runyard"));
+        let contexts = ContextStore::at(folder.path().join("runyard"));
         assert_eq!(contexts.current().expect("readable"), None);
         assert!(contexts.list().expect("readable").is_empty());
         let saved = credentials();
@@ -279,7 +280,7 @@ mod tests {
     #[test]
     fn two_who_change_a_context_at_once_both_do() {
         let folder = tempfile::tempdir().expect("a folder");
-        let contexts = Contexts::at(folder.path());
+        let contexts = ContextStore::at(folder.path());
         contexts.save(&name("lab"), &credentials()).expect("saved");
         std::thread::scope(|scope| {
             for thread in 0..4 {
@@ -308,7 +309,7 @@ mod tests {
     fn a41_an_open_context_is_refused() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().expect("a folder");
-        let contexts = Contexts::at(folder.path());
+        let contexts = ContextStore::at(folder.path());
         contexts.save(&name("lab"), &credentials()).expect("saved");
         let path = contexts.path(&name("lab"));
         fs_err::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).expect("changed");
@@ -345,7 +346,7 @@ mod tests {
     #[test]
     fn the_folder_follows_the_environment() {
         let at = |xdg: Option<&str>, home: Option<&str>| {
-            Contexts::from_environment(xdg.map(Into::into), home.map(Into::into))
+            ContextStore::from_environment(xdg.map(Into::into), home.map(Into::into))
                 .map(|contexts| contexts.folder)
         };
         assert_eq!(at(Some("/c"), Some("/h")).expect("found"), Path::new("/c/runyard"));

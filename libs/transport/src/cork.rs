@@ -43,9 +43,9 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Woken(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Woken {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn only_a_short_write_right_behind_another_waits_and_only_once() {
-        let woken = Arc::new(Woken::default());
+        let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let (mut cork, mut now) = (Cork::default(), Instant::now());
         let mut waits = |after, bytes| {
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_connection_whose_reader_takes_nothing_is_not_woken_again_and_again() {
-        let woken = Arc::new(Woken::default());
+        let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let (mut cork, now) = (Cork::default(), Instant::now());
         let _ = cork.note(Poll::Ready(()), now);

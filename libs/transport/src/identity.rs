@@ -8,7 +8,10 @@ use runyard_types::NodeName;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::pem::{self, PemError};
-use crate::{Pin, PinError, Role, RoleError, SecretFileError, Validity, read_secret, write_secret};
+use crate::{
+    CaPin, CertRole, CertRoleError, CertValidity, PinError, SecretFileError, read_secret,
+    write_secret,
+};
 
 /// What an agent's or peer's identity was refused for.
 #[derive(Debug, thiserror::Error)]
@@ -25,10 +28,10 @@ pub enum IdentityError {
     },
     /// The certificate is not an agent's.
     #[error("the certificate is not an agent's")]
-    Role(#[from] RoleError),
+    Role(#[from] CertRoleError),
     /// The certificate is a peer's, not an agent's.
     #[error("the certificate is for `{0}`, not for an agent")]
-    NotAnAgent(Role),
+    NotAnAgent(CertRole),
     /// The certificate was made for another key.
     #[error("the certificate does not fit the key that it was asked for with")]
     OtherKey,
@@ -129,7 +132,7 @@ fn request_of(key: &KeyPair) -> Result<Vec<u8>, IdentityError> {
 
 fn check_key(certificate: &CertificateDer<'_>, key: &KeyPair) -> Result<(), IdentityError> {
     let (_, parsed) =
-        x509_parser::parse_x509_certificate(certificate).map_err(|_| RoleError::Unreadable)?;
+        x509_parser::parse_x509_certificate(certificate).map_err(|_| CertRoleError::Unreadable)?;
     if parsed.public_key().subject_public_key.as_ref() == key.public_key_raw() {
         Ok(())
     } else {
@@ -169,9 +172,9 @@ impl AgentIdentity {
         certificate: CertificateDer<'static>,
         authorities: Vec<CertificateDer<'static>>,
     ) -> Result<Self, IdentityError> {
-        match Role::of(&certificate)? {
-            Role::Agent(node) => Ok(Self { node, key, certificate, authorities }),
-            role @ Role::Peer(_) => Err(IdentityError::NotAnAgent(role)),
+        match CertRole::of(&certificate)? {
+            CertRole::Agent(node) => Ok(Self { node, key, certificate, authorities }),
+            role @ CertRole::Peer(_) => Err(IdentityError::NotAnAgent(role)),
         }
     }
 
@@ -184,8 +187,8 @@ impl AgentIdentity {
         &self.authorities
     }
     /// Their fingerprints.
-    pub fn pins(&self) -> Vec<Pin> {
-        self.authorities.iter().filter_map(|authority| Pin::of(authority).ok()).collect()
+    pub fn pins(&self) -> Vec<CaPin> {
+        self.authorities.iter().filter_map(|authority| CaPin::of(authority).ok()).collect()
     }
     /// The agent's certificate.
     pub fn certificate(&self) -> &CertificateDer<'static> {
@@ -199,8 +202,8 @@ impl AgentIdentity {
     }
 
     /// When the certificate holds.
-    pub fn validity(&self) -> Result<Validity, IdentityError> {
-        Ok(Validity::of(&self.certificate)?)
+    pub fn validity(&self) -> Result<CertValidity, IdentityError> {
+        Ok(CertValidity::of(&self.certificate)?)
     }
 
     /// The instant from which the certificate should be renewed, in milliseconds since 1970 UTC: two
@@ -240,7 +243,7 @@ impl AgentIdentity {
         self,
         authorities: Vec<CertificateDer<'static>>,
     ) -> Result<Self, IdentityError> {
-        authorities.iter().try_for_each(|authority| Pin::of(authority).map(drop))?;
+        authorities.iter().try_for_each(|authority| CaPin::of(authority).map(drop))?;
         match authorities.is_empty() {
             true => Ok(self),
             false => Ok(Self { authorities, ..self }),

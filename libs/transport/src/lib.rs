@@ -9,7 +9,7 @@
 pub mod ca;
 pub mod client;
 pub mod contexts;
-pub mod flow;
+pub mod flow_control;
 pub mod identity;
 pub mod limits;
 pub mod retry;
@@ -17,34 +17,34 @@ pub mod server_tls;
 pub mod task;
 pub mod token;
 
-mod call_key;
 mod cork;
 mod descriptors;
 mod ownership;
 mod pem;
 mod pin;
+mod request_key;
 mod role;
 mod secret_file;
 mod socket;
 mod validity;
 
-pub use call_key::CallKey;
 pub use client::{
-    AuthInterceptor, DialError, Target, Trust, connect_agent, connect_user, fetch_ca,
+    AuthInterceptor, ClusterTarget, DialError, TrustAnchor, connect_agent, connect_user, fetch_ca,
 };
-pub use contexts::{Contexts, CredentialsFile};
+pub use contexts::{ContextStore, CredentialsFile};
 pub use descriptors::{descriptor_limit, raise_descriptor_limit};
 pub use identity::{AgentIdentity, AgentKey, TlsIdentity};
 pub use ownership::explain_denied;
 pub use pem::{PemError, authorities_from_pem, certificate_from_pem, certificate_to_pem};
-pub use pin::{Pin, PinError};
-pub use role::{Role, RoleError};
+pub use pin::{CaPin, PinError};
+pub use request_key::RequestKey;
+pub use role::{CertRole, CertRoleError};
 pub use secret_file::{SecretFileError, read_secret, write_secret};
 pub use server_tls::{
-    Audience, ConnectInfo, Crowd, Identity, ListenError, Listener, Reloader, Ticket, TlsConn,
-    listen, listen_within, network_of,
+    Audience, ClientIdentity, ConnectInfo, FairLimiter, FairPermit, ListenError, ListenerControl,
+    TlsConn, TlsListener, listen, listen_with_limits, network_of,
 };
-pub use validity::Validity;
+pub use validity::CertValidity;
 
 use std::sync::{Arc, OnceLock};
 

@@ -14,9 +14,9 @@ pub const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 /// Bytes that all streams of a connection may have under way.
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The same where bytes may take their time, and where pings must come through however slow the link is.
-pub const PATIENT_WINDOW_BYTES: u32 = 128 << 10;
+pub const SLOW_LINK_WINDOW_BYTES: u32 = 128 << 10;
 /// The largest frame there.
-pub const PATIENT_FRAME_BYTES_MAX: u32 = 16 << 10;
+pub const SLOW_LINK_FRAME_BYTES_MAX: u32 = 16 << 10;
 /// How long a ping may take behind long messages to a slow host. One that takes nothing at all has [`TCP_TIMEOUT`].
 pub const LONG_MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest HTTP/2 frame taken, in bytes. A ping waits until the frame before it is sent: over a link of 1 Mbit/s this one
@@ -55,17 +55,17 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Within this an honest client is done, also where hundreds come at once.
-pub const HONEST_HANDSHAKE: Duration = Duration::from_secs(1);
-/// Unfinished handshakes of an address (IPv6: of a /64) that may say nothing for longer than [`HONEST_HANDSHAKE`].
+pub const EXPECTED_HANDSHAKE_TIME: Duration = Duration::from_secs(1);
+/// Unfinished handshakes of an address (IPv6: of a /64) that may say nothing for longer than [`EXPECTED_HANDSHAKE_TIME`].
 pub const HALF_OPEN_PER_IP_MAX: usize = 64;
 /// Unfinished handshakes kept in all; a further one costs another one its place.
 pub const HALF_OPEN_MAX: usize = 1_024;
 
-/// What a caller must have said within [`FIRST_BYTES_WITHIN`]: HTTP/2's preface has as many bytes, and
+/// What a caller must have said within [`FIRST_BYTES_TIMEOUT`]: HTTP/2's preface has as many bytes, and
 /// a request of HTTP/1 hardly fewer. Pings begin only after that.
 pub const FIRST_BYTES: usize = 24;
 /// From the end of the TLS handshake. Without it one byte would hold a connection for ever.
-pub const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(5);
+pub const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connections without a certificate kept per address (IPv6: per /64); a further one is closed.
 pub const ANONYMOUS_PER_IP_MAX: usize = 1_024;
 /// Connections without a certificate kept in all; a further one is closed.
@@ -77,14 +77,14 @@ const CONNECTION_BYTES: u64 = 128 << 10;
 /// How many connections a listener keeps, fitted to the process's descriptors and memory: what strangers may hold
 /// never takes what logs, blobs and agents need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct ListenerLimits {
     pub half_open_per_ip: usize,
     pub half_open: usize,
     pub anonymous_per_ip: usize,
     pub anonymous: usize,
 }
 
-impl Room {
+impl ListenerLimits {
     /// The room in a process that may open `descriptors`.
     pub fn of(descriptors: u64) -> Self {
         let share = |part: u64, max: usize| {
@@ -115,7 +115,7 @@ impl Room {
 }
 
 /// A tonic server with the limits of this module, for `serve_with_incoming` on a
-/// [`Listener`](crate::Listener). HTTP/1 is accepted, for browsers and for plain `curl`.
+/// [`Listener`](crate::TlsListener). HTTP/1 is accepted, for browsers and for plain `curl`.
 ///
 /// The size of messages is a setting of each service: give every one
 /// `.max_decoding_message_size(MESSAGE_BYTES_MAX)`.
@@ -139,13 +139,13 @@ mod tests {
     #[test]
     fn a38_strangers_never_get_most_of_the_descriptors() {
         for descriptors in [256, 1_024, 4_096, 20_000, 1 << 20] {
-            let room = Room::of(descriptors);
+            let room = ListenerLimits::of(descriptors);
             let strangers = (room.half_open + room.anonymous) as u64;
             assert!(strangers * 2 <= descriptors, "{descriptors}: {room:?}");
             assert!(room.anonymous_per_ip * 2 <= room.anonymous, "{room:?}");
             assert!(room.half_open_per_ip <= room.half_open, "{room:?}");
         }
-        let plenty = Room::of(1 << 20);
+        let plenty = ListenerLimits::of(1 << 20);
         assert_eq!((plenty.half_open, plenty.anonymous), (HALF_OPEN_MAX, ANONYMOUS_MAX));
         assert_eq!(plenty.anonymous_per_ip, ANONYMOUS_PER_IP_MAX);
         assert_eq!(plenty.within(64 << 30), plenty);

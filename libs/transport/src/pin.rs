@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 /// The SHA-256 of a certificate's SubjectPublicKeyInfo (as in RFC 7469).
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Pin([u8; 32]);
+pub struct CaPin([u8; 32]);
 
 /// Why there is no pin.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -22,7 +22,7 @@ pub enum PinError {
     Certificate(#[source] rustls::Error),
 }
 
-impl Pin {
+impl CaPin {
     /// The pin of `certificate`'s key.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, PinError> {
         let parsed = ParsedCertificate::try_from(certificate).map_err(PinError::Certificate)?;
@@ -38,7 +38,7 @@ impl Pin {
     }
 }
 
-impl FromStr for Pin {
+impl FromStr for CaPin {
     type Err = PinError;
     fn from_str(text: &str) -> Result<Self, PinError> {
         let mut bytes = [0; 32];
@@ -48,13 +48,13 @@ impl FromStr for Pin {
     }
 }
 
-impl fmt::Display for Pin {
+impl fmt::Display for CaPin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
     }
 }
 
-impl fmt::Debug for Pin {
+impl fmt::Debug for CaPin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Pin({})", hex::encode(&self.0[..6]))
     }

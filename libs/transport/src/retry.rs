@@ -13,29 +13,31 @@ use crate::DialError;
 pub const RETRY_AFTER_MS: &str = "retry-after-ms";
 
 /// How long a client of a server that sheds load is asked to stay away.
-const BUSY_FOR: Duration = Duration::from_secs(1);
+const BUSY_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What a server says that has too much to do at the moment: `what` is said to people, and clients come back later.
 pub fn busy(what: impl Into<String>) -> Status {
     let mut status = Status::resource_exhausted(what);
-    status.metadata_mut().insert(RETRY_AFTER_MS, (BUSY_FOR.as_millis() as u64).into());
+    status.metadata_mut().insert(RETRY_AFTER_MS, (BUSY_RETRY_AFTER.as_millis() as u64).into());
     status
 }
 
 /// The metadata key of a refusal that came before anything was done for the call.
-const UNDONE: &str = "runyard-undone";
+const NOT_EXECUTED_KEY: &str = "runyard-undone";
 
 /// What a server says that can do nothing for a call at the moment, and has done nothing.
-pub fn undone(why: impl Into<String>) -> Status {
+pub fn not_executed(why: impl Into<String>) -> Status {
     let mut status = Status::unavailable(why);
-    status.metadata_mut().insert(UNDONE, tonic::metadata::MetadataValue::from_static("1"));
+    status
+        .metadata_mut()
+        .insert(NOT_EXECUTED_KEY, tonic::metadata::MetadataValue::from_static("1"));
     status
 }
 
 /// Whether nothing was done for a call that failed so: it was refused before, or never sent. Then also one may be repeated
 /// that must not be carried out twice.
-pub fn is_undone(status: &Status) -> bool {
-    status.metadata().contains_key(UNDONE) || is_unconnected(status)
+pub fn is_not_executed(status: &Status) -> bool {
+    status.metadata().contains_key(NOT_EXECUTED_KEY) || is_unconnected(status)
 }
 
 /// How a call is repeated: exponential delays, each drawn from its upper half, so that clients that
@@ -79,7 +81,7 @@ impl Backoff {
 
 /// What a failed call's status says about trying again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum RetryDecision {
     /// It may work later; the server may have said when.
     Retry { after: Option<Duration> },
     /// It will fail again.
@@ -88,7 +90,7 @@ pub enum Verdict {
 
 /// Classifies a status. A connection that broke during a call is `Retry`, though the call may have
 /// been carried out: repeat only calls that carry an idempotency key or change nothing.
-pub fn classify(status: &Status) -> Verdict {
+pub fn classify(status: &Status) -> RetryDecision {
     let after = status
         .metadata()
         .get(RETRY_AFTER_MS)
@@ -96,14 +98,14 @@ pub fn classify(status: &Status) -> Verdict {
         // More than a day is no time to wait for, and might not fit a clock.
         .map(|ms: u64| Duration::from_millis(ms.min(86_400_000)));
     match status.code() {
-        Code::Unavailable => Verdict::Retry { after },
+        Code::Unavailable => RetryDecision::Retry { after },
         // Without a time it is a limit that stays, e.g. a message that is too large.
-        Code::ResourceExhausted if after.is_some() => Verdict::Retry { after },
+        Code::ResourceExhausted if after.is_some() => RetryDecision::Retry { after },
         // tonic gives these codes to a broken connection; sent by a server they have no source.
         Code::Unknown | Code::Internal | Code::Cancelled if is_transport(status) => {
-            Verdict::Retry { after: None }
+            RetryDecision::Retry { after: None }
         }
-        _ => Verdict::Final,
+        _ => RetryDecision::Final,
     }
 }
 
@@ -126,7 +128,7 @@ pub fn is_unconnected(status: &Status) -> bool {
 
 /// Whether there is no connection because a certificate is good at another time, by the clock of either end: between
 /// coordinators both show one.
-pub fn is_untimely(status: &Status) -> bool {
+pub fn is_cert_time_error(status: &Status) -> bool {
     // The other end's word on ours is an alert, of which h2 keeps the text only.
     let alert = rustls::Error::AlertReceived(AlertDescription::CertificateExpired).to_string();
     causes(status).any(|error| {
@@ -155,7 +157,7 @@ where
             Ok(value) => return Ok(value),
             Err(status) => status,
         };
-        let Verdict::Retry { after } = classify(&status) else {
+        let RetryDecision::Retry { after } = classify(&status) else {
             return Err(status);
         };
         let delay = backoff.draw(attempt, after);
@@ -216,7 +218,7 @@ mod tests {
 
     #[test]
     fn only_what_may_pass_later_is_retried() {
-        let retry = Verdict::Retry { after: None };
+        let retry = RetryDecision::Retry { after: None };
         assert_eq!(classify(&Status::unavailable("no leader")), retry);
         for code in [
             Code::InvalidArgument,
@@ -235,11 +237,18 @@ mod tests {
             Code::DeadlineExceeded,
             Code::ResourceExhausted,
         ] {
-            assert_eq!(classify(&Status::new(code, "said the server")), Verdict::Final, "{code:?}");
+            assert_eq!(
+                classify(&Status::new(code, "said the server")),
+                RetryDecision::Final,
+                "{code:?}"
+            );
         }
         let mut shed = Status::resource_exhausted("too many calls");
         shed.metadata_mut().insert(RETRY_AFTER_MS, "250".parse().expect("digits"));
-        assert_eq!(classify(&shed), Verdict::Retry { after: Some(Duration::from_millis(250)) });
+        assert_eq!(
+            classify(&shed),
+            RetryDecision::Retry { after: Some(Duration::from_millis(250)) }
+        );
     }
 
     #[test]
@@ -248,14 +257,14 @@ mod tests {
         let never_sent = Status::from_error(Box::new(tonic::ConnectError(Box::new(refused))));
         let reset = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
         for (status, wanted) in [
-            (undone("nobody leads"), true),
+            (not_executed("nobody leads"), true),
             (never_sent, true),
             (Status::unavailable("another leads now"), false),
             (Status::from_error(Box::new(reset)), false),
         ] {
-            assert_eq!(is_undone(&status), wanted, "{status:?}");
+            assert_eq!(is_not_executed(&status), wanted, "{status:?}");
         }
-        assert_eq!(classify(&undone("nobody leads")), Verdict::Retry { after: None });
+        assert_eq!(classify(&not_executed("nobody leads")), RetryDecision::Retry { after: None });
     }
 
     #[tokio::test]
@@ -311,11 +320,15 @@ mod tests {
     #[test]
     fn f23_those_who_were_sent_away_together_come_back_one_by_one() {
         let shed = busy("too many calls");
-        let Verdict::Retry { after } = classify(&shed) else { panic!("it may be tried again") };
+        let RetryDecision::Retry { after } = classify(&shed) else {
+            panic!("it may be tried again")
+        };
         let pauses: Vec<Duration> = (0..64).map(|_| quick(LONG).draw(0, after)).collect();
-        assert!(pauses.iter().all(|pause| (BUSY_FOR..BUSY_FOR * 3 / 2).contains(pause)));
+        assert!(
+            pauses.iter().all(|pause| (BUSY_RETRY_AFTER..BUSY_RETRY_AFTER * 3 / 2).contains(pause))
+        );
         let (first, last) = (pauses.iter().min(), pauses.iter().max());
-        assert!(*last.expect("some") - *first.expect("some") > BUSY_FOR / 10, "{pauses:?}");
+        assert!(*last.expect("some") - *first.expect("some") > BUSY_RETRY_AFTER / 10, "{pauses:?}");
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use x509_parser::extensions::GeneralName;
 
 /// Whom a client certificate stands for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Role {
+pub enum CertRole {
     /// The agent of a node: `runyard://agent/NODE`.
     Agent(NodeName),
     /// A coordinator of the group: `runyard://peer/ID`.
@@ -17,7 +17,7 @@ pub enum Role {
 
 /// Why a certificate has no role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RoleError {
+pub enum CertRoleError {
     /// The bytes are no certificate.
     #[error("the certificate cannot be read")]
     Unreadable,
@@ -29,7 +29,7 @@ pub enum RoleError {
     Unknown(String),
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for CertRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Agent(node) => write!(f, "runyard://agent/{node}"),
@@ -38,12 +38,12 @@ impl fmt::Display for Role {
     }
 }
 
-impl Role {
+impl CertRole {
     /// The role that `certificate` names. Whether it may be believed is for the verifier to say.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, RoleError> {
-        let (_, parsed) =
-            x509_parser::parse_x509_certificate(certificate).map_err(|_| RoleError::Unreadable)?;
-        let names = parsed.subject_alternative_name().map_err(|_| RoleError::Unreadable)?;
+    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, CertRoleError> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
+            .map_err(|_| CertRoleError::Unreadable)?;
+        let names = parsed.subject_alternative_name().map_err(|_| CertRoleError::Unreadable)?;
         let uris: Vec<&str> = names
             .iter()
             .flat_map(|names| &names.value.general_names)
@@ -54,13 +54,14 @@ impl Role {
             .collect();
         match uris.as_slice() {
             [uri] => Self::parse(uri),
-            _ => Err(RoleError::Count(uris.len())),
+            _ => Err(CertRoleError::Count(uris.len())),
         }
     }
 
-    fn parse(uri: &str) -> Result<Self, RoleError> {
-        let unknown =
-            || RoleError::Unknown(uri.chars().take(120).flat_map(char::escape_default).collect());
+    fn parse(uri: &str) -> Result<Self, CertRoleError> {
+        let unknown = || {
+            CertRoleError::Unknown(uri.chars().take(120).flat_map(char::escape_default).collect())
+        };
         match uri.strip_prefix("runyard://").and_then(|rest| rest.split_once('/')) {
             Some(("agent", node)) => NodeName::new(node).map(Self::Agent).map_err(|_| unknown()),
             Some(("peer", id)) => id.parse().map(Self::Peer).map_err(|_| unknown()),
@@ -75,8 +76,10 @@ mod tests {
 
     #[test]
     fn roles_are_read_as_they_are_written() {
-        for role in [Role::Agent(NodeName::new("gpu-7").expect("a name")), Role::Peer(u64::MAX)] {
-            assert_eq!(Role::parse(&role.to_string()), Ok(role));
+        for role in
+            [CertRole::Agent(NodeName::new("gpu-7").expect("a name")), CertRole::Peer(u64::MAX)]
+        {
+            assert_eq!(CertRole::parse(&role.to_string()), Ok(role));
         }
     }
 
@@ -92,7 +95,7 @@ mod tests {
             "https://agent/gpu",
             "runyard:agent/gpu",
         ] {
-            assert!(matches!(Role::parse(bad), Err(RoleError::Unknown(_))), "{bad}");
+            assert!(matches!(CertRole::parse(bad), Err(CertRoleError::Unknown(_))), "{bad}");
         }
     }
 }

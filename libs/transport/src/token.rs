@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use runyard_types::Digest;
 
-use crate::{CallKey, Pin};
+use crate::{CaPin, RequestKey};
 
 const ID_BYTES: usize = 8;
 const SECRET_BYTES: usize = 20;
@@ -75,7 +75,7 @@ impl TokenSecret {
 
 /// What a token is for; it enters the hash, so that no token serves as one of the other kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum TokenPurpose {
     /// A join token.
     Join,
     /// A user token.
@@ -84,20 +84,20 @@ pub enum Kind {
 
 /// The hash under which a token is stored: BLAKE3 keyed by a context per kind, over id and secret.
 /// The secret has 160 random bits, so a slow hash would add nothing.
-pub fn hash(kind: Kind, id: &TokenId, secret: &TokenSecret) -> Digest {
+pub fn hash(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret) -> Digest {
     Digest::from_bytes(*hash_of(kind, id, secret).as_bytes())
 }
 
 /// Whether `secret` is the one that was stored as `stored`; takes the same time whatever differs.
-pub fn verify(kind: Kind, id: &TokenId, secret: &TokenSecret, stored: &Digest) -> bool {
+pub fn verify(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret, stored: &Digest) -> bool {
     // blake3::Hash compares in constant time.
     hash_of(kind, id, secret) == blake3::Hash::from_bytes(*stored.as_bytes())
 }
 
-fn hash_of(kind: Kind, id: &TokenId, secret: &TokenSecret) -> blake3::Hash {
+fn hash_of(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret) -> blake3::Hash {
     let context = match kind {
-        Kind::Join => "runyard v1 join token",
-        Kind::User => "runyard v1 user token",
+        TokenPurpose::Join => "runyard v1 join token",
+        TokenPurpose::User => "runyard v1 user token",
     };
     blake3::Hasher::new_derive_key(context)
         .update(id.0.as_bytes())
@@ -109,18 +109,18 @@ fn hash_of(kind: Kind, id: &TokenId, secret: &TokenSecret) -> blake3::Hash {
 /// A token with which an agent or peer joins the group whose CA has the pin.
 #[derive(Debug, Clone)]
 pub struct JoinToken {
-    pub pin: Pin,
+    pub pin: CaPin,
     pub id: TokenId,
     pub secret: TokenSecret,
 }
 
 impl JoinToken {
     /// A fresh token for the group of `pin`.
-    pub fn generate(pin: Pin) -> Self {
-        Self::of(&CallKey::generate(), pin)
+    pub fn generate(pin: CaPin) -> Self {
+        Self::of(&RequestKey::generate(), pin)
     }
     /// The token that a call is answered with: the same each time that it is repeated.
-    pub fn of(call: &CallKey, pin: Pin) -> Self {
+    pub fn of(call: &RequestKey, pin: CaPin) -> Self {
         let (id, secret) = drawn(call);
         Self { pin, id, secret }
     }
@@ -130,7 +130,7 @@ impl JoinToken {
     }
     /// The hash under which the token is stored.
     pub fn hash(&self) -> Digest {
-        hash(Kind::Join, &self.id, &self.secret)
+        hash(TokenPurpose::Join, &self.id, &self.secret)
     }
 }
 
@@ -159,10 +159,10 @@ pub struct UserToken {
 impl UserToken {
     /// A fresh token.
     pub fn generate() -> Self {
-        Self::of(&CallKey::generate())
+        Self::of(&RequestKey::generate())
     }
     /// The token that a call is answered with: the same each time that it is repeated.
-    pub fn of(call: &CallKey) -> Self {
+    pub fn of(call: &RequestKey) -> Self {
         let (id, secret) = drawn(call);
         Self { id, secret }
     }
@@ -172,7 +172,7 @@ impl UserToken {
     }
     /// The hash under which the token is stored.
     pub fn hash(&self) -> Digest {
-        hash(Kind::User, &self.id, &self.secret)
+        hash(TokenPurpose::User, &self.id, &self.secret)
     }
     /// Reads the value of an `authorization` header. `None` for another scheme or a malformed token.
     pub fn from_authorization(value: &str) -> Option<Self> {
@@ -193,7 +193,7 @@ impl FromStr for UserToken {
     }
 }
 
-fn drawn(call: &CallKey) -> (TokenId, TokenSecret) {
+fn drawn(call: &RequestKey) -> (TokenId, TokenSecret) {
     let bytes: [u8; ID_BYTES + SECRET_BYTES] = call.draw();
     let (id, secret) = bytes.split_at(ID_BYTES);
     (TokenId(hex::encode(id)), TokenSecret(hex::encode(secret)))
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
     use crate::ca::Ca;
 
-    fn pin() -> Pin {
+    fn pin() -> CaPin {
         Ca::create("test", SystemTime::now()).expect("a CA").pin()
     }
 
@@ -251,12 +251,12 @@ mod tests {
     #[test]
     fn a18_only_the_hash_is_kept_and_it_binds_kind_id_and_secret() {
         let (one, two) = (UserToken::generate(), UserToken::generate());
-        assert!(verify(Kind::User, &one.id, &one.secret, &one.hash()));
-        assert!(!verify(Kind::Join, &one.id, &one.secret, &one.hash()));
-        assert!(!verify(Kind::User, &two.id, &one.secret, &one.hash()));
-        assert!(!verify(Kind::User, &one.id, &two.secret, &one.hash()));
+        assert!(verify(TokenPurpose::User, &one.id, &one.secret, &one.hash()));
+        assert!(!verify(TokenPurpose::Join, &one.id, &one.secret, &one.hash()));
+        assert!(!verify(TokenPurpose::User, &two.id, &one.secret, &one.hash()));
+        assert!(!verify(TokenPurpose::User, &one.id, &two.secret, &one.hash()));
         assert_ne!(one.secret.expose(), two.secret.expose());
-        let call = CallKey::generate();
+        let call = RequestKey::generate();
         assert_eq!(UserToken::of(&call).hash(), UserToken::of(&call).hash());
         let shown = format!("{one:?}");
         assert!(!shown.contains(one.secret.expose()), "{shown}");
@@ -265,6 +265,6 @@ mod tests {
         let secret = TokenSecret::parse(&"5a".repeat(20)).expect("a secret");
         let mut hasher = blake3::Hasher::new_derive_key("runyard v1 user token");
         hasher.update(format!("0123456789abcdef.{}", "5a".repeat(20)).as_bytes());
-        assert_eq!(hash(Kind::User, &id, &secret).as_bytes(), hasher.finalize().as_bytes());
+        assert_eq!(hash(TokenPurpose::User, &id, &secret).as_bytes(), hasher.finalize().as_bytes());
     }
 }

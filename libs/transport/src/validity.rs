@@ -2,21 +2,21 @@
 
 use rustls::pki_types::CertificateDer;
 
-use crate::RoleError;
+use crate::CertRoleError;
 
 /// From when to when a certificate holds, in milliseconds since 1970 UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Validity {
+pub struct CertValidity {
     pub not_before_ms: u64,
     /// Its last instant.
     pub not_after_ms: u64,
 }
 
-impl Validity {
+impl CertValidity {
     /// The dates in `certificate`.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, RoleError> {
-        let (_, parsed) =
-            x509_parser::parse_x509_certificate(certificate).map_err(|_| RoleError::Unreadable)?;
+    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, CertRoleError> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
+            .map_err(|_| CertRoleError::Unreadable)?;
         let validity = parsed.validity();
         // Dates before 1970 are long over.
         let ms = |at_s: i64| u64::try_from(at_s).unwrap_or(0).saturating_mul(1_000);
@@ -48,11 +48,11 @@ mod tests {
 
     #[test]
     fn a_third_of_its_life_is_left_for_the_renewal() {
-        let life = Validity { not_before_ms: 1_000, not_after_ms: 10_000 };
+        let life = CertValidity { not_before_ms: 1_000, not_after_ms: 10_000 };
         assert_eq!((life.lifetime_ms(), life.renew_at_ms()), (9_000, 7_000));
         assert!(!life.is_over(10_000) && life.is_over(10_001));
-        let odd = Validity { not_before_ms: 5, not_after_ms: 1 };
+        let odd = CertValidity { not_before_ms: 5, not_after_ms: 1 };
         assert_eq!((odd.lifetime_ms(), odd.renew_at_ms()), (0, 5), "due at once, no underflow");
-        assert!(Validity::of(&CertificateDer::from(vec![1, 2, 3])).is_err());
+        assert!(CertValidity::of(&CertificateDer::from(vec![1, 2, 3])).is_err());
     }
 }

@@ -7,7 +7,7 @@ use runyard_proto::v1::blobs_client::BlobsClient;
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::runs_client::RunsClient;
 use runyard_transport::token::UserToken;
-use runyard_transport::{AuthInterceptor, Trust};
+use runyard_transport::{AuthInterceptor, TrustAnchor};
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor as _;
 use tonic::service::interceptor::InterceptedService;
@@ -34,7 +34,7 @@ impl Client {
     /// Connects to the first of these coordinators that answers, and to another one when that is lost.
     pub(crate) async fn connect(
         addresses: &[String],
-        trust: Trust,
+        trust: TrustAnchor,
         token: &UserToken,
     ) -> Result<Self, Failure> {
         let channel = runyard_transport::connect_user(addresses, trust).await?;

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use runyard_transport::token::UserToken;
-use runyard_transport::{Trust, certificate_from_pem};
+use runyard_transport::{TrustAnchor, certificate_from_pem};
 use serde_json::Value;
 
 use crate::Failure;
@@ -71,7 +71,7 @@ impl Cluster {
         let ca = certificate_from_pem(&std::fs::read_to_string(self.root.join("ca.pem"))?)?;
         let token: UserToken =
             self.token.parse().map_err(|_| "the admin's token cannot be read")?;
-        Client::connect(std::slice::from_ref(&self.address), Trust::Ca(ca), &token).await
+        Client::connect(std::slice::from_ref(&self.address), TrustAnchor::Ca(ca), &token).await
     }
 
     /// The folder of an agent.

@@ -2,7 +2,7 @@
 
 use runyard_harness::Group;
 use runyard_transport::token::UserToken;
-use runyard_transport::{Trust, certificate_from_pem};
+use runyard_transport::{TrustAnchor, certificate_from_pem};
 
 use crate::Failure;
 use crate::client::Client;
@@ -13,7 +13,7 @@ use crate::processes;
 pub(crate) struct Access {
     /// Of all coordinators.
     pub(crate) addresses: Vec<String>,
-    pub(crate) trust: Trust,
+    pub(crate) trust: TrustAnchor,
     pub(crate) token: UserToken,
 }
 
@@ -23,7 +23,7 @@ impl Access {
         let token = read("home/c1/admin.token")?.trim().parse();
         Ok(Self {
             addresses: group.addresses().split(',').map(str::to_owned).collect(),
-            trust: Trust::Ca(certificate_from_pem(&read("ca.pem")?)?),
+            trust: TrustAnchor::Ca(certificate_from_pem(&read("ca.pem")?)?),
             token: token.map_err(|_| "the admin's token cannot be read")?,
         })
     }

@@ -7,7 +7,7 @@ use runyard_harness::{Group, wait_for, write_files};
 use runyard_proto::peer::CertificatesRequest;
 use runyard_proto::peer::peer_client::PeerClient;
 use runyard_transport::ca::Ca;
-use runyard_transport::{Target, TlsIdentity, authorities_from_pem};
+use runyard_transport::{ClusterTarget, TlsIdentity, authorities_from_pem};
 use serde_json::Value;
 
 use super::{BINARY, OVER};
@@ -48,7 +48,7 @@ fn fooled(group: &Group, ca: &Ca) -> usize {
     let answers = |peer: &Value| {
         let address = peer["name"].as_str().expect("an address").to_owned();
         runtime.block_on(async {
-            let channel = Target::peer(&[address], &identity).expect("a target").lazy();
+            let channel = ClusterTarget::peer(&[address], &identity).expect("a target").lazy();
             PeerClient::new(channel).certificates(CertificatesRequest {}).await.is_ok()
         })
     };

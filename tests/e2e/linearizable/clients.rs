@@ -14,7 +14,9 @@ use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::models_client::ModelsClient;
 use runyard_proto::v1::runs_client::RunsClient;
 use runyard_transport::retry::is_unconnected;
-use runyard_transport::{AuthInterceptor, CallKey, Target, Trust, certificate_from_pem};
+use runyard_transport::{
+    AuthInterceptor, ClusterTarget, RequestKey, TrustAnchor, certificate_from_pem,
+};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::service::interceptor::InterceptedService;
@@ -107,8 +109,8 @@ impl Clients {
         let ca = certificate_from_pem(&read("ca.pem")).expect("a certificate");
         let _inside = self.runtime.enter();
         let connect = |address: &str| {
-            let trust = Trust::Ca(ca.clone());
-            let target = Target::user(&[address.to_owned()], trust).expect("an address");
+            let trust = TrustAnchor::Ca(ca.clone());
+            let target = ClusterTarget::user(&[address.to_owned()], trust).expect("an address");
             InterceptedService::new(target.lazy(), AuthInterceptor::new(&token))
         };
         let mut peers = locked(&self.peers);
@@ -163,7 +165,7 @@ impl Clients {
             let mut next = Instant::now() + pause;
             let call = again.take().unwrap_or_else(|| self.choose(&mut dice));
             let pending = self.recorder.begin(number, &call);
-            let key = CallKey::generate();
+            let key = RequestKey::generate();
             let mut told = self.try_at(place, (&call, key), &mut dice).await;
             for _ in 1..TRIES {
                 if is_faithful || !has_key(&call) || !matches!(told, Told::Unknown(_)) {
@@ -256,7 +258,7 @@ impl Clients {
         }
     }
 
-    async fn try_at(&self, place: u64, (call, key): (&Call, CallKey), dice: &mut Dice) -> Told {
+    async fn try_at(&self, place: u64, (call, key): (&Call, RequestKey), dice: &mut Dice) -> Told {
         match timeout(PATIENCE, self.ask(self.peer(place), (call, key), dice)).await {
             Ok(Ok(answer)) => Told::Answer(answer),
             Ok(Err(status)) => understood(call, &status),
@@ -267,7 +269,7 @@ impl Clients {
     async fn ask(
         &self,
         peer: Peer,
-        (call, key): (&Call, CallKey),
+        (call, key): (&Call, RequestKey),
         dice: &mut Dice,
     ) -> Result<Answer, Status> {
         let (mut runs, mut models) = (RunsClient::new(peer.clone()), ModelsClient::new(peer));
@@ -328,12 +330,12 @@ impl Clients {
     }
 }
 
-/// Whether it is a change that a [`CallKey`] makes once. A submission has a key of its own.
+/// Whether it is a change that a [`RequestKey`] makes once. A submission has a key of its own.
 fn has_key(call: &Call) -> bool {
     matches!(call, Call::SetAlias { .. } | Call::CompareAndSet { .. } | Call::Cancel { .. })
 }
 
-fn keyed<T>(message: T, key: CallKey) -> tonic::Request<T> {
+fn keyed<T>(message: T, key: RequestKey) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     key.write(request.metadata_mut());
     request

@@ -18,7 +18,9 @@ use runyard_proto::v1::{CreateTokenRequest, Device, DeviceSample};
 use runyard_proto::{SESSION_PROTOCOL, v1};
 use runyard_transport::retry::{self, Backoff};
 use runyard_transport::token::{JoinToken, UserToken};
-use runyard_transport::{AgentKey, AuthInterceptor, Target, Trust, certificate_from_pem, task};
+use runyard_transport::{
+    AgentKey, AuthInterceptor, ClusterTarget, TrustAnchor, certificate_from_pem, task,
+};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -93,7 +95,7 @@ impl Fleet {
             let enrol = |name: String| enrol(way, channel.clone(), name);
             futures::stream::iter(names).map(enrol).buffer_unordered(JOINING).try_collect().await
         });
-        let joined: Vec<(String, Target)> = joined.expect("none is refused");
+        let joined: Vec<(String, ClusterTarget)> = joined.expect("none is refused");
         for (name, target) in joined {
             let is_mute = Arc::<AtomicBool>::default();
             let agent = Life { name: name.clone(), target, is_mute: is_mute.clone() };
@@ -160,14 +162,18 @@ impl Drop for Fleet {
 }
 
 impl Way {
-    fn user(&self) -> Target {
-        let trust = Trust::Ca(self.ca.clone().into());
-        Target::user(&self.addresses, trust).expect("addresses")
+    fn user(&self) -> ClusterTarget {
+        let trust = TrustAnchor::Ca(self.ca.clone().into());
+        ClusterTarget::user(&self.addresses, trust).expect("addresses")
     }
 }
 
 /// Lets an agent in, as an admin and the agent do it together.
-async fn enrol(way: &Way, channel: Channel, name: String) -> Result<(String, Target), Status> {
+async fn enrol(
+    way: &Way,
+    channel: Channel,
+    name: String,
+) -> Result<(String, ClusterTarget), Status> {
     let mut fleet =
         FleetClient::with_interceptor(channel.clone(), AuthInterceptor::new(&way.token));
     let request = CreateTokenRequest {
@@ -190,13 +196,13 @@ async fn enrol(way: &Way, channel: Channel, name: String) -> Result<(String, Tar
     let identity = key
         .with_certificate(answer.certificate_der.to_vec().into(), way.ca.clone().into())
         .expect("a certificate for this key");
-    Ok((name, Target::agent(&way.addresses, &identity).expect("an agent's")))
+    Ok((name, ClusterTarget::agent(&way.addresses, &identity).expect("an agent's")))
 }
 
 /// What an agent is about.
 struct Life {
     name: String,
-    target: Target,
+    target: ClusterTarget,
     is_mute: Arc<AtomicBool>,
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use runyard_transport::Target;
+use runyard_transport::ClusterTarget;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::transport::Channel;
@@ -27,7 +27,7 @@ struct Open {
 }
 
 impl Open {
-    fn new(target: &Target) -> Self {
+    fn new(target: &ClusterTarget) -> Self {
         let (unary, bulk) = (target.lazy(), target.lazy_for_long_messages());
         Self { unary, bulk, exec: target.lazy(), tails: target.lazy() }
     }
@@ -35,7 +35,7 @@ impl Open {
 
 impl Channels {
     /// Channels that connect at their first call, served by the runtime of the caller.
-    pub(crate) fn new(target: &Target) -> Self {
+    pub(crate) fn new(target: &ClusterTarget) -> Self {
         let (open, renewed) = (Mutex::new(Open::new(target)), watch::Sender::new(0));
         Self { open, renewed, runtime: Handle::current() }
     }
@@ -61,13 +61,13 @@ impl Channels {
     }
 
     /// Has the next calls connect anew, with what `target` shows now and to whoever has answered it last.
-    pub(crate) fn reopen(&self, target: &Target) {
+    pub(crate) fn reopen(&self, target: &ClusterTarget) {
         let _runtime = self.runtime.enter();
         *self.lock() = Open::new(target);
     }
 
     /// The same for a renewed certificate, of which whoever has a connection of its own is told.
-    pub(crate) fn renew(&self, target: &Target) {
+    pub(crate) fn renew(&self, target: &ClusterTarget) {
         self.reopen(target);
         self.renewed.send_modify(|count| *count += 1);
     }

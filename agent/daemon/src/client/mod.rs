@@ -4,7 +4,7 @@ mod channels;
 mod transfers;
 
 use runyard_blobs::Remote;
-use runyard_transport::Target;
+use runyard_transport::ClusterTarget;
 use runyard_types::ProjectName;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ pub(crate) struct CoordinatorClient {
 
 impl CoordinatorClient {
     /// Creates a client that connects on first use and is served by the caller's runtime.
-    pub(crate) fn new(target: &Target) -> Self {
+    pub(crate) fn new(target: &ClusterTarget) -> Self {
         Self {
             channels: Channels::new(target),
             transfers: Transfers::new(Handle::current()),

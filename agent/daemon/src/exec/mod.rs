@@ -17,7 +17,7 @@ use runyard_proto::agent::{EnterOutput, EnterRequest};
 use runyard_proto::v1::{self, WorkerInput, WorkerOutput, errand, worker_input, worker_output};
 use runyard_runtime::container::{Published, published};
 use runyard_runtime::{Isolate, State};
-use runyard_transport::flow::{self, WINDOW_BYTES, Window};
+use runyard_transport::flow_control::{self, FlowWindow, WINDOW_BYTES};
 use runyard_types::{NodeName, ProjectName, WorkerKey};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::net::TcpStream;
@@ -168,20 +168,26 @@ impl Inside {
     async fn serve(self, mut heard: Streaming<WorkerInput>, send: mpsc::Sender<EnterOutput>) {
         let Self { input, outputs, mut process } = self;
         let control = process.as_ref().map(Process::control);
-        let (window, over) = (Window::default(), CancellationToken::new());
+        let (window, over) = (FlowWindow::default(), CancellationToken::new());
         let (arriving, arrived) = duplex(WINDOW_BYTES);
         let taken = |bytes| say(worker_output::Part::Taken(bytes));
         let fed = async {
             tokio::select! {
                 // A command may close its input, and go on.
-                _ = flow::write(arrived, input, &send, taken) => {}
+                _ = flow_control::write(arrived, input, &send, taken) => {}
                 () = over.cancelled() => {}
             }
         };
         let is_port = process.is_none();
         let told = async {
             let moves = outputs.into_iter().map(|(part, from)| {
-                flow::send(from, &window, &send, move |bytes| say(part(bytes)), over.cancelled())
+                flow_control::send(
+                    from,
+                    &window,
+                    &send,
+                    move |bytes| say(part(bytes)),
+                    over.cancelled(),
+                )
             });
             join_all(moves).await;
             if is_port {
@@ -211,7 +217,7 @@ impl Inside {
 async fn listen(
     heard: &mut Streaming<WorkerInput>,
     arriving: DuplexStream,
-    window: &Window,
+    window: &FlowWindow,
     control: Option<&Control>,
     over: &CancellationToken,
 ) {

@@ -7,7 +7,7 @@ use runyard_blobs::client::TransferError;
 use runyard_blobs::segment::{Record, SegmentError, SegmentWriter};
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{Channel, SealRequest};
-use runyard_transport::retry::{self, Backoff, Verdict, classify};
+use runyard_transport::retry::{self, Backoff, RetryDecision, classify};
 use runyard_types::WorkerKey;
 use tonic::{Code, Status};
 
@@ -169,7 +169,7 @@ async fn seal(ctx: &LogContext, key: &WorkerKey, request: SealRequest) -> Result
 /// A log is never given up for an error: whatever is wrong may be put right.
 async fn pause(key: &WorkerKey, failed: &mut u32, status: &Status) {
     let delay = RETRY_BACKOFF.delay(*failed, rand::random());
-    if matches!(classify(status), Verdict::Final) || *failed > 5 {
+    if matches!(classify(status), RetryDecision::Final) || *failed > 5 {
         tracing::warn!(worker = %key, %status, "its log cannot be sealed yet");
     }
     *failed += 1;

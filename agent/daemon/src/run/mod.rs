@@ -11,7 +11,7 @@ use runyard_agent_core::{Core, Found, Input};
 use runyard_devices::{Devices, FIRST_LOOK_WITHIN};
 use runyard_gateway::{Gateway, Options};
 use runyard_runtime::container::Visitors;
-use runyard_transport::Target;
+use runyard_transport::ClusterTarget;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -68,7 +68,7 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> Result<(), Agen
     if config.address.is_none() {
         config.address = Some(session::own_address(&addresses));
     }
-    let target = Target::agent(&addresses, &identity)?;
+    let target = ClusterTarget::agent(&addresses, &identity)?;
     let host = blocking({
         let (config, paths) = (config.clone(), paths.clone());
         move || Host::open(&config, &paths)
@@ -188,7 +188,7 @@ fn start_session(
     agent: &Components,
     upgrades: Arc<UpgradeContext>,
     heartbeat_now: Arc<Notify>,
-    target: Target,
+    target: ClusterTarget,
     memory: Memory,
     inventory: Inventory,
 ) -> Result<(), AgentError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use runyard_proto::agent::JoinRequest;
 use runyard_proto::agent::enrol_client::EnrolClient;
 use runyard_transport::retry::{self, Backoff};
-use runyard_transport::{AgentIdentity, AgentKey, Target, Trust, fetch_ca};
+use runyard_transport::{AgentIdentity, AgentKey, ClusterTarget, TrustAnchor, fetch_ca};
 use runyard_types::NodeName;
 use tonic::{Code, Status};
 
@@ -91,7 +91,8 @@ async fn join(
     let token = config.join.as_ref().ok_or(AgentError::NotJoined)?;
     // The pin is checked in this handshake, and the CA in the next: the token goes to no other.
     let ca = fetch_ca(&config.addresses, token.pin).await?;
-    let channel = Target::user(&config.addresses, Trust::Ca(ca.clone()))?.connect().await?;
+    let channel =
+        ClusterTarget::user(&config.addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
     // Kept, so that the token serves again if the answer is lost, and this agent with it.
     let key = AgentKey::kept(&paths.joining())?;
     let request = JoinRequest {

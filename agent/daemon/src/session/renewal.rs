@@ -8,7 +8,7 @@ use runyard_proto::agent::agent_client::AgentClient;
 use runyard_runtime::clock;
 use runyard_transport::identity::IdentityError;
 use runyard_transport::retry::{self, Backoff};
-use runyard_transport::{AgentIdentity, Target, Validity};
+use runyard_transport::{AgentIdentity, CertValidity, ClusterTarget};
 use tonic::{Code, Status};
 
 use crate::client::CoordinatorClient;
@@ -68,7 +68,7 @@ pub(crate) struct RenewalContext {
 /// Renews the certificate in time until the agent stops.
 pub(crate) async fn renew_periodically(
     ctx: Arc<RenewalContext>,
-    target: Target,
+    target: ClusterTarget,
     mut identity: AgentIdentity,
 ) {
     let (mut failed, mut last_error) = (0, Said::default());
@@ -124,7 +124,7 @@ pub(crate) async fn renew_periodically(
 }
 
 /// Renews it at once, because the group asks for that. Who renews it in time finds it where it is kept.
-pub(super) fn renew_now(ctx: &Arc<RenewalContext>, tasks: &TaskSpawner, target: &Target) {
+pub(super) fn renew_now(ctx: &Arc<RenewalContext>, tasks: &TaskSpawner, target: &ClusterTarget) {
     let (agent, target) = (ctx.clone(), target.clone());
     tasks.spawn("renewal-now", async move {
         for _ in 0..ON_DEMAND_ATTEMPTS {
@@ -151,7 +151,7 @@ async fn load_identity(ctx: &RenewalContext) -> Option<AgentIdentity> {
 /// Asks for a certificate, keeps it, and only then shows it.
 async fn renew_once(
     ctx: &Arc<RenewalContext>,
-    target: &Target,
+    target: &ClusterTarget,
     identity: &AgentIdentity,
 ) -> Result<AgentIdentity, Failed> {
     let unusable = |error: IdentityError| Failed::Refused(chain(&error));
@@ -197,23 +197,23 @@ fn classified(status: Status) -> Failed {
 }
 
 /// When to renew; `jitter` is anything from 0 to the largest number.
-fn due_ms(validity: Validity, jitter: u32) -> u64 {
+fn due_ms(validity: CertValidity, jitter: u32) -> u64 {
     let spread = u128::from(validity.lifetime_ms() / SPREAD);
     let late = (spread * u128::from(jitter)) >> u32::BITS;
     validity.renew_at_ms().saturating_add(u64::try_from(late).unwrap_or(0))
 }
 
-fn hours_left(validity: Validity) -> u64 {
+fn hours_left(validity: CertValidity) -> u64 {
     validity.not_after_ms.saturating_sub(clock::utc_ms()) / 3_600_000
 }
 
 /// Whether a certificate is not good yet: a clock was wrong when it was made, or is now.
-fn is_early(validity: Validity) -> bool {
+fn is_early(validity: CertValidity) -> bool {
     clock::utc_ms() < validity.not_before_ms
 }
 
 /// Waits until a certificate is to be renewed: in its time, or because it is not good yet and opens no session.
-async fn wait_due(ctx: &RenewalContext, validity: Validity, jitter: u32) {
+async fn wait_due(ctx: &RenewalContext, validity: CertValidity, jitter: u32) {
     let at_ms = due_ms(validity, jitter);
     loop {
         let left = Duration::from_millis(at_ms.saturating_sub(clock::utc_ms()));
@@ -231,11 +231,11 @@ mod tests {
     #[test]
     fn f42_renewals_are_spread_and_leave_most_of_the_last_third() {
         let day = 86_400_000;
-        let month = Validity { not_before_ms: 5 * day, not_after_ms: 35 * day };
+        let month = CertValidity { not_before_ms: 5 * day, not_after_ms: 35 * day };
         assert_eq!(due_ms(month, 0), 25 * day);
         let latest = due_ms(month, u32::MAX);
         assert!(latest > 25 * day + day / 3 && latest <= 25 * day + day / 2, "{latest}");
-        let broken = Validity { not_before_ms: u64::MAX, not_after_ms: 0 };
+        let broken = CertValidity { not_before_ms: u64::MAX, not_after_ms: 0 };
         assert_eq!(due_ms(broken, u32::MAX), u64::MAX, "no overflow");
     }
 

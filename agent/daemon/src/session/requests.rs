@@ -6,7 +6,7 @@ use std::sync::Arc;
 use runyard_proto::agent::{
     CacheRequest, CheckRequest, EnterRequest, SurveyRequest, TailRequest, UpgradeOrder,
 };
-use runyard_transport::Target;
+use runyard_transport::ClusterTarget;
 
 use super::renewal::{self, RenewalContext};
 use crate::cache::{self, CacheContext};
@@ -92,7 +92,7 @@ impl RequestHandlers {
     }
 
     /// Renews the agent's certificate ahead of schedule.
-    pub(super) fn renew(&self, target: &Target) {
+    pub(super) fn renew(&self, target: &ClusterTarget) {
         renewal::renew_now(&self.renewal, &self.tasks, target);
     }
 }

@@ -11,7 +11,7 @@ use runyard_proto::agent::{FromAgent, Hello, ToAgent, from_agent, to_agent};
 use runyard_proto::{MESSAGE_BYTES_MAX, SESSION_PROTOCOL, v1};
 use runyard_runtime::clock;
 use runyard_transport::retry::Backoff;
-use runyard_transport::{Target, task};
+use runyard_transport::{ClusterTarget, task};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ pub(crate) struct Session {
     pub(crate) handlers: RequestHandlers,
     /// Notified by the heartbeat thread when the coordinator no longer knows the session.
     pub(crate) session_rejected: Arc<Notify>,
-    pub(crate) target: Target,
+    pub(crate) target: ClusterTarget,
     pub(crate) memory: Memory,
     pub(crate) inventory: Inventory,
     pub(crate) beats: watch::Sender<Option<Beat>>,

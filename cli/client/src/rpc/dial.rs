@@ -2,7 +2,7 @@
 
 use runyard_errors::{Error, Kind};
 use runyard_output::Printer;
-use runyard_transport::{DialError, Target, Trust};
+use runyard_transport::{ClusterTarget, DialError, TrustAnchor};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
@@ -10,7 +10,7 @@ use super::retry::{Backoff, RETRY_POLICY};
 use crate::connection::Connection;
 
 /// A connection, and whom to dial when it is lost.
-pub(super) type Dialled = (Channel, Target);
+pub(super) type Dialled = (Channel, ClusterTarget);
 
 /// Connects to the first of the addresses that answers.
 pub(super) async fn dial(connection: &Connection) -> Result<Dialled, Error> {
@@ -42,7 +42,8 @@ pub(super) async fn dial_with_retry(
 }
 
 async fn try_dial(connection: &Connection) -> Result<Dialled, DialError> {
-    let target = Target::user(&connection.addresses, Trust::Any(connection.ca.clone()))?;
+    let target =
+        ClusterTarget::user(&connection.addresses, TrustAnchor::Any(connection.ca.clone()))?;
     Ok((target.connect().await?, target))
 }
 

@@ -7,7 +7,7 @@ use runyard_errors::{Error, Kind, Result};
 use runyard_proto::v1::{
     Errand, OpenRequest, WorkerInput, WorkerOutput, errand::What, worker_input, worker_output,
 };
-use runyard_transport::flow::{self, WINDOW_BYTES, Window};
+use runyard_transport::flow_control::{self, FlowWindow, WINDOW_BYTES};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, duplex};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -88,7 +88,7 @@ impl Way {
         stderr: impl AsyncWrite + Unpin,
     ) -> Result<u32> {
         let Self { worker, requests, mut responses } = self;
-        let window = Window::default();
+        let window = FlowWindow::default();
         let (out, out_arrived) = duplex(WINDOW_BYTES);
         let (mut err, err_arrived) = duplex(WINDOW_BYTES);
         let taken = |bytes| input_request(worker_input::Part::Taken(bytes));
@@ -120,15 +120,19 @@ impl Way {
         };
         let feeding = async {
             let data = |bytes| input_request(worker_input::Part::Data(bytes));
-            flow::send(input, &window, &requests, data, pending()).await;
+            flow_control::send(input, &window, &requests, data, pending()).await;
             let _ = requests.send(input_request(worker_input::Part::End(true))).await;
             pending::<()>().await;
         };
         let writing = async {
             tokio::try_join!(
                 receiving,
-                async { flow::write(out_arrived, stdout, &requests, taken).await.map_err(closed) },
-                async { flow::write(err_arrived, stderr, &requests, taken).await.map_err(closed) },
+                async {
+                    flow_control::write(out_arrived, stdout, &requests, taken).await.map_err(closed)
+                },
+                async {
+                    flow_control::write(err_arrived, stderr, &requests, taken).await.map_err(closed)
+                },
             )
         };
         tokio::select! {

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use runyard_errors::Result;
-use runyard_transport::retry::{self, Verdict, classify, is_undone};
+use runyard_transport::retry::{self, RetryDecision, classify, is_not_executed};
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
@@ -47,7 +47,8 @@ where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    repeat(RETRY_POLICY.budget, |status| is_retryable(status) && is_undone(status), call).await
+    repeat(RETRY_POLICY.budget, |status| is_retryable(status) && is_not_executed(status), call)
+        .await
 }
 
 /// Makes a call once, with a deadline: one that looks how things are at this moment.
@@ -100,7 +101,8 @@ where
 
 /// Whether another try may find the group in a better state.
 pub fn is_retryable(status: &Status) -> bool {
-    status.code() == Code::DeadlineExceeded || matches!(classify(status), Verdict::Retry { .. })
+    status.code() == Code::DeadlineExceeded
+        || matches!(classify(status), RetryDecision::Retry { .. })
 }
 
 /// The delays of calls that are repeated. Whoever is sent away by a busy coordinator stays away for as long as that says.
@@ -113,8 +115,8 @@ impl Backoff {
     /// Waits before the next try, of what failed with `status` if there is one.
     pub(crate) async fn sleep(&mut self, status: Option<&Status>) {
         let asked = match status.map(classify) {
-            Some(Verdict::Retry { after }) => after,
-            Some(Verdict::Final) | None => None,
+            Some(RetryDecision::Retry { after }) => after,
+            Some(RetryDecision::Final) | None => None,
         };
         let delay = RETRY_POLICY.draw(self.attempt, asked);
         self.attempt = self.attempt.saturating_add(1);

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use runyard_errors::{Exit, Kind};
 use runyard_output::Choices;
-use runyard_transport::retry::undone;
+use runyard_transport::retry::not_executed;
 use runyard_transport::task;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Status};
@@ -51,7 +51,7 @@ async fn f17_all_tries_of_a_change_have_one_key() {
 
 #[tokio::test]
 async fn what_must_not_be_done_twice_is_repeated_only_where_nothing_was_done() {
-    let failures = [undone("nobody leads"), Status::unavailable("its leader was lost")];
+    let failures = [not_executed("nobody leads"), Status::unavailable("its leader was lost")];
     let fake = Fake::start(Script { submit_failures: failures.into(), ..Script::default() }).await;
     let failed =
         retry_if_not_executed(|| submit(fake.client.clone())).await.expect_err("it may be done");

@@ -3,7 +3,7 @@
 use runyard_client::Env;
 use runyard_errors::{Error, Exit, Result};
 use runyard_output::{Cell, Column, Look, Output, Table};
-use runyard_transport::Contexts;
+use runyard_transport::ContextStore;
 use runyard_types::Name;
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ enum Verb {
 
 /// Does what the verb says.
 pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let contexts = Contexts::at(&env.paths.config);
+    let contexts = ContextStore::at(&env.paths.config);
     match args.verb {
         Verb::Ls => {
             let current = contexts.current()?;

@@ -10,7 +10,7 @@ use runyard_errors::{Context as _, Error, Exit, Kind, Result};
 use runyard_output::plain;
 use runyard_proto::v1;
 use runyard_transport::token::UserToken;
-use runyard_transport::{Contexts, CredentialsFile, Pin};
+use runyard_transport::{CaPin, ContextStore, CredentialsFile};
 use runyard_types::Name;
 
 use crate::commands::stdin;
@@ -44,7 +44,8 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     let ca = match (&args.ca_file, &args.pin) {
         (Some(file), _) => read_ca(file)?,
         (None, Some(pin)) => {
-            let pin: Pin = pin.parse().context(Kind::Usage, || "--pin is no fingerprint".into())?;
+            let pin: CaPin =
+                pin.parse().context(Kind::Usage, || "--pin is no fingerprint".into())?;
             // The pin is checked in the handshake, before the token is read, let alone sent.
             vec![runyard_transport::fetch_ca(&addresses, pin).await?]
         }
@@ -66,7 +67,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         async move { fleet.status(v1::StatusRequest {}).await }
     })
     .await?;
-    let contexts = Contexts::at(&env.paths.config);
+    let contexts = ContextStore::at(&env.paths.config);
     let addresses = coordinators(&addresses, &status.peers);
     let ca = authorities(&ca, &status.authorities_der);
     contexts.save(&name, &CredentialsFile { addresses, ca, token: Some(token) })?;

@@ -2,7 +2,7 @@
 
 use runyard_client::Env;
 use runyard_errors::{Error, Exit, Result};
-use runyard_transport::Contexts;
+use runyard_transport::ContextStore;
 use runyard_types::Name;
 
 /// Flags of `logout`.
@@ -14,7 +14,7 @@ pub(crate) struct Args {
 
 /// Does what the verb says.
 pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let contexts = Contexts::at(&env.paths.config);
+    let contexts = ContextStore::at(&env.paths.config);
     let name = match args.name {
         Some(name) => Name::new(&name).map_err(|error| Error::usage(error.to_string()))?,
         None => contexts.current()?.ok_or_else(|| Error::not_found("you are not logged in"))?,

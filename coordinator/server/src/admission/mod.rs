@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use runyard_transport::retry::busy;
-use runyard_transport::{ConnectInfo, Crowd, Ticket};
+use runyard_transport::{ConnectInfo, FairLimiter, FairPermit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Extensions, Status};
@@ -48,10 +48,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The places of one coordinator.
 #[derive(Debug)]
 pub(crate) struct Load {
-    here: Arc<Crowd>,
+    here: Arc<FairLimiter>,
     working: Arc<Semaphore>,
     /// Open logs and events, by who reads them.
-    streams: Arc<Crowd<String>>,
+    streams: Arc<FairLimiter<String>>,
     /// What this process may have, in bytes.
     memory_max: u64,
     memory: Mutex<Memory>,
@@ -73,9 +73,9 @@ impl Load {
         let streams = (memory_max / STREAM_BYTES).clamp(STREAMS_MIN, STREAMS_MAX) as usize;
         Self {
             // One address alone must not fill it.
-            here: Crowd::new(here / 2, here),
+            here: FairLimiter::new(here / 2, here),
             working: Arc::new(Semaphore::new(working)),
-            streams: Crowd::new(streams / 2, streams),
+            streams: FairLimiter::new(streams / 2, streams),
             memory_max,
             memory: Mutex::new(Memory { looked: None, used: 0 }),
             shed: AtomicU64::new(0),
@@ -86,7 +86,7 @@ impl Load {
     ///
     /// # Errors
     /// `ResourceExhausted` with the time to come back.
-    pub(crate) fn enter(&self, ip: IpAddr) -> Result<Ticket, Status> {
+    pub(crate) fn enter(&self, ip: IpAddr) -> Result<FairPermit, Status> {
         self.here.enter(ip).ok_or_else(|| self.shed())
     }
 
@@ -109,7 +109,7 @@ impl Load {
     ///
     /// # Errors
     /// `ResourceExhausted` with the time to come back.
-    pub(crate) fn open_stream(&self, user: &str) -> Result<Ticket<String>, Status> {
+    pub(crate) fn open_stream(&self, user: &str) -> Result<FairPermit<String>, Status> {
         self.streams.enter_as(user.to_owned()).ok_or_else(|| {
             self.count("too many open logs and events");
             busy(format!(
@@ -160,7 +160,7 @@ impl Load {
 #[cfg(test)]
 mod tests {
     use futures::future::join_all;
-    use runyard_transport::retry::{Verdict, classify};
+    use runyard_transport::retry::{RetryDecision, classify};
 
     use super::*;
 
@@ -171,7 +171,7 @@ mod tests {
     fn sent_away<T: std::fmt::Debug>(answer: Result<T, Status>) {
         let status = answer.expect_err("there is no place");
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-        assert!(matches!(classify(&status), Verdict::Retry { after: Some(_) }), "{status:?}");
+        assert!(matches!(classify(&status), RetryDecision::Retry { after: Some(_) }), "{status:?}");
     }
 
     #[test]

@@ -23,7 +23,7 @@ use runyard_proto::v1::WorkerInput;
 use runyard_replication::Truth;
 use runyard_state::{Command, NodeHello};
 use runyard_support::wall_ms;
-use runyard_transport::{ConnectInfo, Identity, task};
+use runyard_transport::{ClientIdentity, ConnectInfo, task};
 use runyard_types::{NodeName, WorkerKey};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -72,7 +72,7 @@ impl AgentService {
         let node = self.known(request)?;
         let info = ConnectInfo::of(request);
         match info.filter(|info| !info.is_over(wall_ms())) {
-            Some(ConnectInfo { identity: Identity::Agent { .. }, .. }) => Ok(node),
+            Some(ConnectInfo { identity: ClientIdentity::Agent { .. }, .. }) => Ok(node),
             _ => Err(authentication::certificate_over(&node)),
         }
     }
@@ -82,7 +82,8 @@ impl AgentService {
     fn known<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
         let identity = ConnectInfo::of(request).map(|info| &info.identity);
         let Some(
-            Identity::Agent { node, fingerprint } | Identity::ExpiredAgent { node, fingerprint },
+            ClientIdentity::Agent { node, fingerprint }
+            | ClientIdentity::ExpiredAgent { node, fingerprint },
         ) = identity
         else {
             return Err(Status::unauthenticated(

@@ -10,7 +10,7 @@ use runyard_state::{
     BindToken, Command, CreateToken, IssueToken, RemoveUser, RevokeToken, SetUser,
 };
 use runyard_support::wall_ms;
-use runyard_transport::CallKey;
+use runyard_transport::RequestKey;
 use runyard_transport::token::{JoinToken, UserToken};
 use runyard_types::{DurationMs, Name, Price, ProjectName};
 use tonic::{Request, Status};
@@ -119,7 +119,7 @@ pub(super) async fn create_token(
         ));
     }
     // Asked for again, it is the same token: the one before was never seen, and would be good still.
-    let call = principal.key.unwrap_or_else(CallKey::generate);
+    let call = principal.key.unwrap_or_else(RequestKey::generate);
     let (id, token, ttl, command) = match request.kind.as_str() {
         "user" => {
             let token = UserToken::of(&call);

@@ -13,7 +13,7 @@ use runyard_proto::v1::errand::What;
 use runyard_proto::v1::workers_server::Workers;
 use runyard_proto::v1::{Errand, OpenRequest, WorkerOutput};
 use runyard_transport::retry::busy;
-use runyard_transport::{Crowd, task};
+use runyard_transport::{FairLimiter, task};
 use runyard_types::ProjectName;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -44,12 +44,12 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Debug, Clone)]
 pub(crate) struct WorkersService {
     ctx: Core,
-    open: Arc<Crowd<String>>,
+    open: Arc<FairLimiter<String>>,
 }
 
 impl WorkersService {
     pub(crate) fn new(ctx: Core) -> Self {
-        Self { ctx, open: Crowd::new(OPEN_OF_ONE_MAX, OPEN_MAX) }
+        Self { ctx, open: FairLimiter::new(OPEN_OF_ONE_MAX, OPEN_MAX) }
     }
 
     /// The worker that is meant; one that is about to run is waited for.

@@ -7,7 +7,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, HeaderValue, Request, StatusCode};
 use runyard_support::wall_ms;
 use runyard_transport::token::UserToken;
-use runyard_transport::{ConnectInfo, Identity};
+use runyard_transport::{ClientIdentity, ConnectInfo};
 use runyard_types::NodeName;
 use tonic::{Code, Status};
 
@@ -111,10 +111,10 @@ impl Note {
     pub(crate) fn of<B>(rule: &'static Rule, request: &Request<B>, audit: &Arc<Audit>) -> Self {
         let info = request.extensions().get::<ConnectInfo>();
         let node = info.and_then(|info| match &info.identity {
-            Identity::Agent { node, .. } | Identity::ExpiredAgent { node, .. } => {
+            ClientIdentity::Agent { node, .. } | ClientIdentity::ExpiredAgent { node, .. } => {
                 Some(node.clone())
             }
-            Identity::Anonymous | Identity::Peer { .. } => None,
+            ClientIdentity::Anonymous | ClientIdentity::Peer { .. } => None,
         });
         Self {
             rule,

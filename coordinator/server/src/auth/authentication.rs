@@ -3,8 +3,8 @@
 use runyard_replication::Truth;
 use runyard_state::State;
 use runyard_state::entity::{Grants, Token, TokenKind};
-use runyard_transport::CallKey;
-use runyard_transport::token::{Kind, UserToken, verify};
+use runyard_transport::RequestKey;
+use runyard_transport::token::{TokenPurpose, UserToken, verify};
 use runyard_types::NodeName;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
@@ -25,7 +25,7 @@ pub(crate) struct Principal {
     /// Where a service tells the audit what only it knows.
     pub(crate) told: Told,
     /// That of the call, if it has one.
-    pub(crate) key: Option<CallKey>,
+    pub(crate) key: Option<RequestKey>,
 }
 
 /// What a token opens at this moment, by its id: for answers that go on while that may change.
@@ -37,7 +37,7 @@ pub(crate) fn grants_now(state: &State, token: &str) -> Grants {
 pub(crate) fn user<T>(replicated: &Truth, request: &Request<T>) -> Result<Principal, Status> {
     let told = request.extensions().get::<Told>().cloned().unwrap_or_default();
     let principal = user_of(&replicated.local_view().state, request.metadata())?;
-    let key = CallKey::of(request.metadata(), &principal.token)?;
+    let key = RequestKey::of(request.metadata(), &principal.token)?;
     Ok(Principal { told, key, ..principal })
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn user_by_header(state: &State, value: &str) -> Result<Principal, St
 /// The user's token that has this id and secret, be it good or over.
 fn verify_token<'a>(state: &'a State, token: &UserToken) -> Option<&'a Token> {
     let known = state.tokens.get(token.id.as_str())?;
-    let is_right = verify(Kind::User, &token.id, &token.secret, &known.hash);
+    let is_right = verify(TokenPurpose::User, &token.id, &token.secret, &known.hash);
     (known.kind == TokenKind::User && is_right).then_some(known)
 }
 

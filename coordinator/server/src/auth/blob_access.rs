@@ -6,7 +6,7 @@ use runyard_leader::upgrade::fetches_program;
 use runyard_proto::PROGRAMS_PROJECT;
 use runyard_replication::Truth;
 use runyard_support::wall_ms;
-use runyard_transport::{ConnectInfo, Identity};
+use runyard_transport::{ClientIdentity, ConnectInfo};
 use runyard_types::ProjectName;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
@@ -26,7 +26,9 @@ pub(crate) fn blobs(
 ) -> Result<(), Status> {
     let view = replicated.local_view();
     let info = extensions.get::<ConnectInfo>();
-    if let Some(info @ ConnectInfo { identity: Identity::Agent { node, fingerprint }, .. }) = info {
+    if let Some(info @ ConnectInfo { identity: ClientIdentity::Agent { node, fingerprint }, .. }) =
+        info
+    {
         if info.is_over(wall_ms()) {
             return Err(certificate_over(node));
         }

@@ -11,7 +11,7 @@ use runyard_replication::Truth;
 use runyard_state::entity::{Newcomer, Token, TokenKind};
 use runyard_state::{Command, RaiseTokenAlarm};
 use runyard_support::wall_ms;
-use runyard_transport::token::{Kind, TokenId, TokenSecret, hash};
+use runyard_transport::token::{TokenId, TokenPurpose, TokenSecret, hash};
 use runyard_transport::{ConnectInfo, task};
 use runyard_types::{Digest, NodeName, TimestampMs};
 use tonic::{Request, Status};
@@ -40,7 +40,7 @@ impl Shown {
         let malformed = || Status::unauthenticated("the join token is malformed; copy it whole");
         let id = TokenId::parse(id).ok_or_else(malformed)?;
         let secret = TokenSecret::parse(secret).ok_or_else(malformed)?;
-        Ok(Self { hash: hash(Kind::Join, &id, &secret), id, from })
+        Ok(Self { hash: hash(TokenPurpose::Join, &id, &secret), id, from })
     }
 }
 

@@ -11,7 +11,7 @@ use axum::http::{Extensions, HeaderMap, Response, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodRouter, any};
 use runyard_support::wall_ms;
-use runyard_transport::{ConnectInfo, Identity, Ticket};
+use runyard_transport::{ClientIdentity, ConnectInfo, FairPermit};
 use runyard_types::ProjectName;
 use serde::Deserialize;
 use tokio::sync::OwnedSemaphorePermit;
@@ -154,7 +154,7 @@ fn logged_in(ctx: &AuthContext, headers: &HeaderMap) -> Option<Principal> {
 
 fn is_agent(extensions: &Extensions) -> bool {
     let info = extensions.get::<ConnectInfo>();
-    matches!(info.map(|info| &info.identity), Some(Identity::Agent { .. }))
+    matches!(info.map(|info| &info.identity), Some(ClientIdentity::Agent { .. }))
 }
 
 /// The place of a call of users or newcomers. Agents need none, and what everybody may have costs nothing.
@@ -162,7 +162,7 @@ fn enter(
     ctx: &AuthContext,
     rule: &Rule,
     extensions: &Extensions,
-) -> Result<Option<Ticket>, Status> {
+) -> Result<Option<FairPermit>, Status> {
     let is_counted = match rule.whom {
         Whom::Users(_) | Whom::Newcomers => true,
         Whom::UsersAndAgents(_) => !is_agent(extensions),

@@ -14,7 +14,7 @@ use axum::http::{Extensions, HeaderMap, Response};
 use hyper::body::{Body as _, Frame, SizeHint};
 use runyard_replication::Truth;
 use runyard_support::wall_ms;
-use runyard_transport::{ConnectInfo, Identity};
+use runyard_transport::{ClientIdentity, ConnectInfo};
 use runyard_types::{Digest, NodeName};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
@@ -35,7 +35,7 @@ impl Caller {
     /// The agent whose connection it is.
     pub(crate) fn of_connection(extensions: &Extensions) -> Option<Self> {
         let info = extensions.get::<ConnectInfo>()?;
-        let Identity::Agent { node, fingerprint } = &info.identity else { return None };
+        let ClientIdentity::Agent { node, fingerprint } = &info.identity else { return None };
         let (node, fingerprint) = (node.clone(), *fingerprint);
         Some(Self::Agent { node, fingerprint, not_after_ms: info.not_after_ms })
     }
@@ -200,9 +200,9 @@ mod tests {
         let fingerprint = Digest::of(b"a key");
         let peer_addr = "10.0.0.1:9".parse().expect("an address");
         for (identity, known) in [
-            (Identity::Agent { node: node.clone(), fingerprint }, true),
-            (Identity::ExpiredAgent { node: node.clone(), fingerprint }, false),
-            (Identity::Anonymous, false),
+            (ClientIdentity::Agent { node: node.clone(), fingerprint }, true),
+            (ClientIdentity::ExpiredAgent { node: node.clone(), fingerprint }, false),
+            (ClientIdentity::Anonymous, false),
         ] {
             let mut extensions = Extensions::new();
             assert_eq!(Caller::of_connection(&extensions), None);

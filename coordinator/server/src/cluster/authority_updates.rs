@@ -76,7 +76,7 @@ mod tests {
     use runyard_pki::error::AuthorityError;
     use runyard_state::State;
     use runyard_state::entity::{self, Sealing};
-    use runyard_transport::Pin;
+    use runyard_transport::CaPin;
     use runyard_transport::ca::Ca;
 
     use crate::controllers::agent_certificates::{NEXT_AGENTS, pass};
@@ -121,7 +121,7 @@ mod tests {
         let (old, new) = (rotation.old.pin(), rotation.new.pin());
         let (folder, key) = (tempfile::tempdir().expect("a folder"), &rotation.key);
         let kept = || Authorities::kept(folder.path(), made(), "group", key).expect("read");
-        let steps: [(Pin, Pin, usize); 3] = [(old, new, 2), (new, new, 2), (new, new, 1)];
+        let steps: [(CaPin, CaPin, usize); 3] = [(old, new, 2), (new, new, 2), (new, new, 1)];
         for (revision, (shown, signs, trusted)) in (1..).zip(steps) {
             let state = rotation.state(revision);
             let newer = kept().newer(&state, folder.path(), "group", key).expect("it opens");

@@ -8,7 +8,9 @@ use runyard_pki::identity::Group;
 use runyard_pki::own_certificates::{Held, PEERS, USERS};
 use runyard_transport::ca::CaError;
 use runyard_transport::server_tls::TlsConfigError;
-use runyard_transport::{Pin, PinError, Reloader, RoleError, TlsIdentity, Validity};
+use runyard_transport::{
+    CaPin, CertRoleError, CertValidity, ListenerControl, PinError, TlsIdentity,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::raft_transport::Links;
@@ -24,7 +26,7 @@ pub enum RenewError {
     #[error("cannot make the server's certificate")]
     Make(#[from] CaError),
     #[error("the server's own certificate cannot be read")]
-    Read(#[from] RoleError),
+    Read(#[from] CertRoleError),
     #[error("the server's own certificate cannot be read")]
     Key(#[from] PinError),
     #[error("the listener does not take the server's new certificate")]
@@ -44,8 +46,8 @@ pub(crate) enum Holder {
 #[derive(Debug)]
 pub(crate) struct Certificate {
     holder: Holder,
-    reloader: Reloader,
-    validity: Validity,
+    reloader: ListenerControl,
+    validity: CertValidity,
     /// What is told of it.
     held: Held,
 }
@@ -54,7 +56,7 @@ impl Certificate {
     /// The one that the listener has now: `identity`, made for `holder`.
     pub(crate) fn new(
         holder: Holder,
-        reloader: Reloader,
+        reloader: ListenerControl,
         identity: &TlsIdentity,
     ) -> Result<Self, RenewError> {
         Ok(Self { holder, reloader, validity: validity(identity)?, held: held(identity)? })
@@ -111,18 +113,18 @@ impl Certificate {
     }
 }
 
-fn validity(identity: &TlsIdentity) -> Result<Validity, RoleError> {
-    Validity::of(identity.chain.first().ok_or(RoleError::Unreadable)?)
+fn validity(identity: &TlsIdentity) -> Result<CertValidity, CertRoleError> {
+    CertValidity::of(identity.chain.first().ok_or(CertRoleError::Unreadable)?)
 }
 
 fn held(identity: &TlsIdentity) -> Result<Held, RenewError> {
-    let pin = |certificate| Pin::of(certificate).map(|pin| pin.to_string());
+    let pin = |certificate| CaPin::of(certificate).map(|pin| pin.to_string());
     // Its authority comes behind it.
     let [own, authority, ..] = identity.chain.as_slice() else {
-        return Err(RoleError::Unreadable.into());
+        return Err(CertRoleError::Unreadable.into());
     };
     Ok(Held {
-        until_ms: Validity::of(own)?.not_after_ms,
+        until_ms: CertValidity::of(own)?.not_after_ms,
         fingerprint: pin(own)?,
         authority: pin(authority)?,
         trusted: identity.client_roots.iter().map(pin).collect::<Result<_, _>>()?,
@@ -173,7 +175,7 @@ pub(crate) async fn run(mut certificate: Certificate, group: Arc<Group>, stop: C
 mod tests {
     use futures::FutureExt as _;
     use runyard_transport::ca::{Ca, SERVER_LIFETIME};
-    use runyard_transport::{Audience, Target, Trust, listen, task};
+    use runyard_transport::{Audience, ClusterTarget, TrustAnchor, listen, task};
     use rustls::pki_types::CertificateDer;
     use tokio::io::AsyncReadExt as _;
 
@@ -183,7 +185,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
 
     /// The certificate that a new client is shown.
-    async fn shown(target: &Target) -> Vec<u8> {
+    async fn shown(target: &ClusterTarget) -> Vec<u8> {
         let stream = target.dial().await.expect("connected");
         let chain = stream.get_ref().1.peer_certificates().expect("a chain");
         chain[0].to_vec()
@@ -207,7 +209,7 @@ mod tests {
                 open.push(conn);
             }
         }));
-        let target = Target::user(&address, Trust::Pin(ca.pin())).expect("a target");
+        let target = ClusterTarget::user(&address, TrustAnchor::Pin(ca.pin())).expect("a target");
         let mut certificate =
             Certificate::new(Holder::Server(hosts), reloader, &old).expect("readable");
         let ca = Authorities::alone(ca);
@@ -215,7 +217,7 @@ mod tests {
         assert_eq!(shown(&target).await, old.chain[0].to_vec());
         assert!(certificate.tend(&ca, now).expect("tended"), "less than a third is left");
         let new = CertificateDer::from(shown(&target).await);
-        let (was, is) = (validity(&old).expect("dates"), Validity::of(&new).expect("dates"));
+        let (was, is) = (validity(&old).expect("dates"), CertValidity::of(&new).expect("dates"));
         assert!(is.not_after_ms >= was.not_after_ms + 2 * 130 * 86_400_000, "{was:?} {is:?}");
         assert!(!certificate.tend(&ca, now + DAY).expect("tended"), "it is new");
         assert!(certificate.tend(&ca, now + 4_000 * DAY).expect("tended"), "a clock that jumped");
@@ -249,7 +251,7 @@ mod tests {
         let shows = links.identity().chain[0].to_vec();
         assert_ne!(shows, old.chain[0].to_vec());
         let other = ca.issue_peer(4, now).expect("issued");
-        let target = Target::peer(&address, &other).expect("a target");
+        let target = ClusterTarget::peer(&address, &other).expect("a target");
         assert_eq!(shown(&target).await, shows, "a peer is believed by it, at both ends");
     }
 
@@ -268,7 +270,7 @@ mod tests {
         let links = Links::new(own, old.clone(), dir.path());
         let mut certificate =
             Certificate::new(Holder::Peer(links), reloader, &old).expect("readable");
-        let thief = Target::peer(&[address], &stolen).expect("a target");
+        let thief = ClusterTarget::peer(&[address], &stolen).expect("a target");
         let _open = thief.dial().await.expect("connected");
         let mut served = listener.accept().await.expect("a connection");
 

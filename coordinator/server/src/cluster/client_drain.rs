@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use runyard_transport::Reloader;
+use runyard_transport::ListenerControl;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Serves them while there is a leader who answers, until this peer has `left` the group. One whose clock is years off hears
 /// the leader by connections of before, and can make none: each certificate is over for it, or not good yet.
 pub(crate) async fn run(
-    door: Reloader,
+    door: ListenerControl,
     leaders: watch::Receiver<Leader>,
     links: Links,
     stop: CancellationToken,

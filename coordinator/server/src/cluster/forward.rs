@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Body;
 use axum::http::{Request, Response};
-use runyard_transport::retry::is_undone;
-use runyard_transport::{ConnectInfo, Identity, TlsIdentity};
+use runyard_transport::retry::is_not_executed;
+use runyard_transport::{ClientIdentity, ConnectInfo, TlsIdentity};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -42,7 +42,8 @@ const UNREAD_MAX: u32 = 128;
 impl Lane {
     fn of<B>(request: &Request<B>) -> Self {
         let info = request.extensions().get::<ConnectInfo>();
-        let is_agents = matches!(info.map(|info| &info.identity), Some(Identity::Agent { .. }));
+        let is_agents =
+            matches!(info.map(|info| &info.identity), Some(ClientIdentity::Agent { .. }));
         let rule = rpc_policy::for_path(request.uri().path());
         match rule.map_or(TrafficClass::Default, |rule| rule.traffic) {
             TrafficClass::Default => Self::Rest,
@@ -143,7 +144,7 @@ impl Forwarder {
             Err(error) => {
                 tracing::info!(leader = format_args!("{leader:016x}"), %error, "the leader does not answer");
                 let why = "the leader does not answer; another will be elected; try again";
-                match is_undone(&Status::from_error(Box::new(error))) {
+                match is_not_executed(&Status::from_error(Box::new(error))) {
                     // Nobody took the connection.
                     true => unavailable_not_executed(is_grpc, why),
                     false => unavailable(is_grpc, why),
@@ -242,10 +243,10 @@ mod tests {
         }
 
         async fn call(&self, path: &str) -> Response<Body> {
-            self.call_as(Identity::Anonymous, path).await
+            self.call_as(ClientIdentity::Anonymous, path).await
         }
 
-        async fn call_as(&self, identity: Identity, path: &str) -> Response<Body> {
+        async fn call_as(&self, identity: ClientIdentity, path: &str) -> Response<Body> {
             let mut request = Request::post(path).body(Body::empty()).expect("a request");
             let peer_addr = "10.0.0.7:4711".parse().expect("an address");
             let info = ConnectInfo { peer_addr, identity, not_after_ms: None };
@@ -304,7 +305,7 @@ mod tests {
         let of_users = way.seen.connections.lock().expect("nobody panics").clone();
         assert!((1..=SLOW_LANES).contains(&of_users.len()), "{} connections", of_users.len());
         // What they leave unread holds up no agent.
-        let agent = Identity::Agent {
+        let agent = ClientIdentity::Agent {
             node: "gpu-7".parse().expect("a name"),
             fingerprint: Digest::of(b"a key"),
         };

@@ -5,7 +5,7 @@ use axum::http::uri::{Authority, Scheme};
 use axum::http::{HeaderName, HeaderValue, Request, Uri};
 use prost::Message as _;
 use runyard_proto::peer::Caller;
-use runyard_transport::{ConnectInfo, Identity};
+use runyard_transport::{ClientIdentity, ConnectInfo};
 use runyard_types::{Digest, NodeName};
 use tonic::Status;
 
@@ -23,13 +23,14 @@ pub(super) fn write<B>(request: &mut Request<B>) -> Result<(), Status> {
         ..Caller::default()
     };
     match &info.identity {
-        Identity::Anonymous => {}
-        Identity::Agent { node, fingerprint } | Identity::ExpiredAgent { node, fingerprint } => {
+        ClientIdentity::Anonymous => {}
+        ClientIdentity::Agent { node, fingerprint }
+        | ClientIdentity::ExpiredAgent { node, fingerprint } => {
             caller.node = node.to_string();
             caller.fingerprint = fingerprint.as_bytes().to_vec().into();
-            caller.expired = matches!(info.identity, Identity::ExpiredAgent { .. });
+            caller.expired = matches!(info.identity, ClientIdentity::ExpiredAgent { .. });
         }
-        Identity::Peer { .. } => {
+        ClientIdentity::Peer { .. } => {
             return Err(Status::permission_denied("peers call the leader themselves"));
         }
     }
@@ -54,14 +55,14 @@ pub(super) fn read<B>(request: &mut Request<B>) -> Result<(), Status> {
     let bytes = hex::decode(value.as_bytes()).map_err(|_| garbled())?;
     let caller = Caller::decode(bytes.as_slice()).map_err(|_| garbled())?;
     let identity = if caller.node.is_empty() {
-        Identity::Anonymous
+        ClientIdentity::Anonymous
     } else {
         let node = NodeName::new(&caller.node).map_err(|_| garbled())?;
         let bytes: [u8; 32] = caller.fingerprint.as_ref().try_into().map_err(|_| garbled())?;
         let fingerprint = Digest::from_bytes(bytes);
         match caller.expired {
-            true => Identity::ExpiredAgent { node, fingerprint },
-            false => Identity::Agent { node, fingerprint },
+            true => ClientIdentity::ExpiredAgent { node, fingerprint },
+            false => ClientIdentity::Agent { node, fingerprint },
         }
     };
     let info = ConnectInfo {
@@ -87,7 +88,7 @@ pub(super) fn clear<B>(request: &mut Request<B>) {
 mod tests {
     use super::*;
 
-    fn call(identity: Identity, not_after_ms: Option<u64>) -> (Request<()>, ConnectInfo) {
+    fn call(identity: ClientIdentity, not_after_ms: Option<u64>) -> (Request<()>, ConnectInfo) {
         let mut request = Request::get("/api/v1/runs?all=1").header(HOST, "gpu.example:7443");
         let peer_addr = "10.0.0.7:4711".parse().expect("an address");
         let info = ConnectInfo { peer_addr, identity, not_after_ms };
@@ -100,9 +101,9 @@ mod tests {
         let node: NodeName = "gpu-7".parse().expect("a name");
         let fingerprint = Digest::of(b"a key");
         for (identity, end) in [
-            (Identity::Anonymous, None),
-            (Identity::Agent { node: node.clone(), fingerprint }, Some(7)),
-            (Identity::ExpiredAgent { node, fingerprint }, Some(7)),
+            (ClientIdentity::Anonymous, None),
+            (ClientIdentity::Agent { node: node.clone(), fingerprint }, Some(7)),
+            (ClientIdentity::ExpiredAgent { node, fingerprint }, Some(7)),
         ] {
             let (mut request, info) = call(identity, end);
             write(&mut request).expect("written");
@@ -118,9 +119,9 @@ mod tests {
 
     #[test]
     fn a20_nobody_calls_in_the_name_of_a_peer_or_of_nobody() {
-        let peer = Identity::Peer { id: 3, fingerprint: Digest::of(b"a key") };
+        let peer = ClientIdentity::Peer { id: 3, fingerprint: Digest::of(b"a key") };
         assert!(write(&mut call(peer, None).0).is_err());
-        let (mut request, _) = call(Identity::Anonymous, None);
+        let (mut request, _) = call(ClientIdentity::Anonymous, None);
         assert!(read(&mut request).is_err(), "it has no caller");
         request.headers_mut().insert(HEADER, HeaderValue::from_static("00zz"));
         assert!(read(&mut request).is_err());

@@ -18,7 +18,9 @@ use runyard_state::{Command, EnterPeer, STATE_VERSION};
 use runyard_support::VERSION;
 use runyard_transport::retry::{self, Backoff};
 use runyard_transport::token::JoinToken;
-use runyard_transport::{CallKey, DialError, Target, Trust, certificate_to_pem, fetch_ca};
+use runyard_transport::{
+    ClusterTarget, DialError, RequestKey, TrustAnchor, certificate_to_pem, fetch_ca,
+};
 use runyard_types::{decode, encode};
 use rustls::pki_types::CertificateDer;
 use tonic::{Request, Response, Status};
@@ -69,11 +71,11 @@ pub async fn join(
     init::prepare(dir)?;
     clear_unfinished(dir)?;
     let ca = fetch_ca(addresses, token.pin).await?;
-    let channel = Target::user(addresses, Trust::Ca(ca.clone()))?.connect().await?;
+    let channel = ClusterTarget::user(addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
     // Kept until this coordinator is in, so that the token serves again if the answer is lost, and it alone.
     let path = dir.join(KEY);
-    let key =
-        CallKey::kept(&path).map_err(|source| InitError::Secret { path: path.clone(), source })?;
+    let key = RequestKey::kept(&path)
+        .map_err(|source| InitError::Secret { path: path.clone(), source })?;
     let request = EnterRequest {
         token_id: token.id.as_str().to_owned(),
         token_secret: token.secret.expose().to_owned(),
@@ -132,7 +134,7 @@ pub async fn join(
 }
 
 /// The id of a peer that enters with this key: the same each time that it asks.
-fn peer_of(key: &CallKey) -> u64 {
+fn peer_of(key: &RequestKey) -> u64 {
     let digest = key.digest();
     digest.as_bytes().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)).max(1)
 }
@@ -160,10 +162,10 @@ impl EnterService {
         &self,
         token: &Token,
         visitor: Visitor,
-        key: Option<CallKey>,
+        key: Option<RequestKey>,
     ) -> Result<Response<EnterResponse>, Status> {
         let view = self.ctx.replicated.local_view();
-        let came_in = |key: &CallKey| {
+        let came_in = |key: &RequestKey| {
             let peer = peer_of(key);
             // One that has told where it is has its answer.
             let waits =
@@ -214,7 +216,7 @@ impl Group for EnterService {
     ) -> Result<Response<EnterResponse>, Status> {
         let visitor = Visitor::of(&request, None);
         let from = admission::address(request.extensions());
-        let key = CallKey::of(request.metadata(), &request.get_ref().token_id)?;
+        let key = RequestKey::of(request.metadata(), &request.get_ref().token_id)?;
         let request = request.into_inner();
         let shown = Shown::read(&request.token_id, &request.token_secret, from)?;
         // Looked at before anything is proposed: this call is open to everybody.

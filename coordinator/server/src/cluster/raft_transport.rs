@@ -20,8 +20,8 @@ use runyard_proto::peer::peer_client::PeerClient;
 use runyard_proto::peer::{self, ReachRequest};
 use runyard_replication::{Clocks, Consensus, Truth};
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
-use runyard_transport::retry::{is_transport, is_unconnected, is_untimely};
-use runyard_transport::{Target, TlsIdentity, task};
+use runyard_transport::retry::{is_cert_time_error, is_transport, is_unconnected};
+use runyard_transport::{ClusterTarget, TlsIdentity, task};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -215,8 +215,8 @@ impl Links {
         self.0.book.address(peer).ok_or_else(|| Status::unavailable(unknown()))
     }
 
-    fn target(&self, address: &str) -> Result<Target, Status> {
-        Target::peer(&[address.to_owned()], &self.identity())
+    fn target(&self, address: &str) -> Result<ClusterTarget, Status> {
+        ClusterTarget::peer(&[address.to_owned()], &self.identity())
             .map(|target| target.connect_timeout(CONNECT_MAX))
             .map_err(|error| Status::unavailable(error.to_string()))
     }
@@ -443,7 +443,7 @@ impl Links {
                     }
                     // Of two lanes the one that is always tried.
                     let is_news = lane == Lane::Pulse
-                        && is_untimely(&status)
+                        && is_cert_time_error(&status)
                         && self.note_untimely(peer, true);
                     // Said once, and not for as long as it is away. A wrong clock shows only when a connection is made anew.
                     if !is_told || is_news {

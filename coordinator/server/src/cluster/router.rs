@@ -11,7 +11,7 @@ use axum::http::{Request, Response};
 use runyard_consensus::{CoreStatus, Role};
 use runyard_pki::identity::Group;
 use runyard_replication::Truth;
-use runyard_transport::{ConnectInfo, Identity};
+use runyard_transport::{ClientIdentity, ConnectInfo};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -128,10 +128,10 @@ impl Switch {
         let is_grpc = is_grpc(request.headers());
         let info = request.extensions().get::<ConnectInfo>();
         let by = match info.map(|info| &info.identity) {
-            Some(Identity::Peer { id, .. }) => Some(*id),
+            Some(ClientIdentity::Peer { id, .. }) => Some(*id),
             _ => None,
         };
-        let is_user = matches!(info.map(|info| &info.identity), Some(Identity::Anonymous));
+        let is_user = matches!(info.map(|info| &info.identity), Some(ClientIdentity::Anonymous));
         let is_handed_on = by.is_some();
         let read = match by {
             Some(id) if has_left(&self.replicated, id) => Err(removed_members::refusal(

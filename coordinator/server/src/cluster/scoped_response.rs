@@ -7,7 +7,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Response, StatusCode};
 use hyper::body::{Body as _, Frame, SizeHint};
-use runyard_transport::retry::undone;
+use runyard_transport::retry::not_executed;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
@@ -22,7 +22,7 @@ pub(super) fn unavailable(is_grpc: bool, why: &str) -> Response<Body> {
 
 /// The same where nothing was done for the call.
 pub(super) fn unavailable_not_executed(is_grpc: bool, why: &str) -> Response<Body> {
-    for_now(is_grpc, undone(why))
+    for_now(is_grpc, not_executed(why))
 }
 
 fn for_now(is_grpc: bool, status: Status) -> Response<Body> {

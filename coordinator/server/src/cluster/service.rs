@@ -14,7 +14,7 @@ use runyard_proto::v1::{AuditEntry, AuditRequest};
 use runyard_replication::{Truth, state_digest};
 use runyard_state::{Command, SetPeer};
 use runyard_support::VERSION;
-use runyard_transport::{ConnectInfo, Identity};
+use runyard_transport::{ClientIdentity, ConnectInfo};
 use tokio::time::{Instant, timeout};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -53,7 +53,7 @@ impl PeerService {
     /// The peer whose certificate was shown, unless it has left the group.
     fn caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let info = ConnectInfo::of(request);
-        let Some(ConnectInfo { identity: Identity::Peer { id, .. }, .. }) = info else {
+        let Some(ConnectInfo { identity: ClientIdentity::Peer { id, .. }, .. }) = info else {
             return Err(Status::permission_denied("only peers of the group are answered here"));
         };
         if has_left(&self.replicated, *id) {

@@ -29,9 +29,9 @@ use runyard_replication::{Consensus, Machine, Published, Truth, too_new};
 use runyard_state::entity::TokenKind;
 use runyard_state::{Command, CreateToken};
 use runyard_support::{error_chain, wall_ms};
-use runyard_transport::limits::{Room, server};
+use runyard_transport::limits::{ListenerLimits, server};
 use runyard_transport::server_tls::ListenError;
-use runyard_transport::{Audience, listen_within, raise_descriptor_limit, task};
+use runyard_transport::{Audience, listen_with_limits, raise_descriptor_limit, task};
 use runyard_types::Digest;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -263,7 +263,7 @@ async fn try_start(
     // Before the listener asks how many connections it may keep.
     let descriptors = raise_descriptor_limit();
     let memory_max = config.memory_bytes.unwrap_or_else(limit);
-    let room = Room::of(descriptors).within(memory_max);
+    let room = ListenerLimits::of(descriptors).within(memory_max);
     let (identity, ca) = directory::load(&config.dir)?;
     directory::check_writable(&config.dir)?;
     let sealing_key = directory::sealing_key(&config.dir, &ca)?;
@@ -349,7 +349,7 @@ async fn try_start(
     hosts.push(config.listen.ip().to_string());
     hosts.push("localhost".to_owned());
     let tls = authorities.issue_server(&hosts, SystemTime::now())?;
-    let listener = listen_within(config.listen, Audience::UsersAndAgents, &tls, room).await?;
+    let listener = listen_with_limits(config.listen, Audience::UsersAndAgents, &tls, room).await?;
     let certificate = Certificate::new(Holder::Server(hosts), listener.reloader(), &tls)?;
     let address = listener.local_addr();
     let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());

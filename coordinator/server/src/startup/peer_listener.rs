@@ -8,7 +8,7 @@ use runyard_datadir::directory::{self, Identity};
 use runyard_pki::authority::Authorities;
 use runyard_proto::peer::peer_server::PeerServer;
 use runyard_transport::limits::{MESSAGE_BYTES_MAX, server};
-use runyard_transport::{Audience, Listener, Reloader, listen, task};
+use runyard_transport::{Audience, ListenerControl, TlsListener, listen, task};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -30,7 +30,7 @@ const FORWARDED_MAX: u32 = 1 << 16;
 
 /// The port and the ways between peers.
 pub(super) struct Way {
-    pub(super) listener: Listener,
+    pub(super) listener: TlsListener,
     certificate: Certificate,
     pub(super) links: Links,
 }
@@ -77,7 +77,7 @@ impl Way {
         base: &Base,
         leaders: watch::Receiver<Leader>,
         tracker: &TaskTracker,
-        door: Reloader,
+        door: ListenerControl,
         stop: CancellationToken,
     ) -> Result<(axum::Router, CancellationToken), ServerError> {
         let Self { listener, certificate, links } = self;

@@ -11,7 +11,7 @@ use runyard_proto::v1::fleet_server::FleetServer;
 use runyard_proto::v1::models_server::ModelsServer;
 use runyard_proto::v1::runs_server::RunsServer;
 use runyard_proto::v1::workers_server::WorkersServer;
-use runyard_transport::flow;
+use runyard_transport::flow_control;
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
 
 use super::Base;
@@ -88,7 +88,7 @@ pub(crate) fn services(ctx: &Core) -> tonic::service::Routes {
         .add_service(
             WorkersServer::new(WorkersService::new(ctx.clone()))
                 // Some wait here for a worker that takes nothing.
-                .max_decoding_message_size(flow::MESSAGE_BYTES_MAX),
+                .max_decoding_message_size(flow_control::MESSAGE_BYTES_MAX),
         )
         .add_service(blobs(ctx))
         .add_service(

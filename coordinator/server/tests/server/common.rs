@@ -20,7 +20,7 @@ use runyard_server::{ServerConfig, Started, init, start};
 use runyard_transport::ca::Ca;
 use runyard_transport::token::{JoinToken, UserToken};
 use runyard_transport::{
-    AgentIdentity, AgentKey, AuthInterceptor, Target, Trust, certificate_from_pem,
+    AgentIdentity, AgentKey, AuthInterceptor, ClusterTarget, TrustAnchor, certificate_from_pem,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -96,9 +96,9 @@ impl Group {
     }
 
     /// As somebody without a certificate.
-    pub(crate) fn anybody(&self) -> Target {
-        let trust = Trust::Ca(self.ca.certificate().clone());
-        Target::user(&self.addresses(), trust).expect("a target")
+    pub(crate) fn anybody(&self) -> ClusterTarget {
+        let trust = TrustAnchor::Ca(self.ca.certificate().clone());
+        ClusterTarget::user(&self.addresses(), trust).expect("a target")
     }
 
     pub(crate) fn fleet(&self, token: &UserToken) -> FleetClient<Authed> {
@@ -162,7 +162,9 @@ impl Group {
     }
 
     pub(crate) fn agent(&self, identity: &AgentIdentity) -> AgentClient<Channel> {
-        AgentClient::new(Target::agent(&self.addresses(), identity).expect("a target").lazy())
+        AgentClient::new(
+            ClusterTarget::agent(&self.addresses(), identity).expect("a target").lazy(),
+        )
     }
 
     pub(crate) async fn node(&self, name: &str) -> Node {

@@ -18,7 +18,7 @@ use runyard_proto::v1::{
 use runyard_server::{ServerConfig, Started, init, start};
 use runyard_transport::identity::AgentKey;
 use runyard_transport::token::{JoinToken, UserToken};
-use runyard_transport::{AuthInterceptor, Trust, connect_agent, connect_user, fetch_ca};
+use runyard_transport::{AuthInterceptor, TrustAnchor, connect_agent, connect_user, fetch_ca};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -67,7 +67,9 @@ impl Coordinator {
 
     async fn channel(&self) -> Channel {
         let ca = runyard_transport::certificate_from_pem(&self.ca).expect("pem");
-        connect_user(std::slice::from_ref(&self.address), Trust::Ca(ca)).await.expect("connects")
+        connect_user(std::slice::from_ref(&self.address), TrustAnchor::Ca(ca))
+            .await
+            .expect("connects")
     }
 
     async fn runs(&self) -> RunsClient<Authed> {
@@ -112,7 +114,8 @@ impl Agent {
         let token: JoinToken = token.parse().expect("a join token");
         let addresses = [coordinator.address.clone()];
         let ca = fetch_ca(&addresses, token.pin).await.expect("the CA");
-        let channel = connect_user(&addresses, Trust::Ca(ca.clone())).await.expect("connects");
+        let channel =
+            connect_user(&addresses, TrustAnchor::Ca(ca.clone())).await.expect("connects");
         let key = AgentKey::generate().expect("a key");
         let request = JoinRequest {
             token_id: token.id.as_str().into(),

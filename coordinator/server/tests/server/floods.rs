@@ -129,7 +129,7 @@ async fn a38_ten_thousand_half_open_handshakes_keep_nobody_out() {
     let _alone = Alone::wait().await;
     let group = Arc::new(Group::start().await);
     let witness = Witness::watch(&group).await;
-    let room = limits::Room::of(descriptor_limit());
+    let room = limits::ListenerLimits::of(descriptor_limit());
     // The attacker's own descriptors are in this process, too.
     let held_max = (usize::try_from(descriptor_limit()).expect("fits") / 2).min(ATTACKS);
     let mut held = VecDeque::new();

@@ -9,7 +9,7 @@ use runyard_proto::v1::{
     AuditRequest, FindMissingRequest, LocateChunksRequest, LogsRequest, PackStatusRequest,
     PutChunksRequest, ReadChunksRequest, SetEligibilityRequest, SubmitRequest, UploadPackRequest,
 };
-use runyard_transport::{AgentIdentity, Target};
+use runyard_transport::{AgentIdentity, ClusterTarget};
 use runyard_types::{Digest, ProjectName};
 use tonic::{Code, Status};
 
@@ -37,7 +37,7 @@ fn of(project: &str, phase: Phase) -> WorkerReport {
 }
 
 fn channel(group: &Group, identity: &AgentIdentity) -> tonic::transport::Channel {
-    Target::agent(&group.addresses(), identity).expect("a target").lazy()
+    ClusterTarget::agent(&group.addresses(), identity).expect("a target").lazy()
 }
 
 fn segment() -> Vec<u8> {

@@ -4,12 +4,12 @@ use runyard_proto::v1::{
     CreateTokenRequest, ListMaintenanceRequest, ListTokensRequest, PlanMaintenanceRequest,
     RemoveUserRequest,
 };
-use runyard_transport::CallKey;
+use runyard_transport::RequestKey;
 use tonic::{Code, Request};
 
 use crate::common::Group;
 
-fn keyed<T>(key: &CallKey, message: T) -> Request<T> {
+fn keyed<T>(key: &RequestKey, message: T) -> Request<T> {
     let mut request = Request::new(message);
     key.write(request.metadata_mut());
     request
@@ -19,8 +19,8 @@ fn keyed<T>(key: &CallKey, message: T) -> Request<T> {
 async fn f17_a_change_whose_answer_was_lost_is_made_once_and_answered_the_same() {
     let group = Group::start().await;
     group.grant("eve", "viewer", "").await;
-    let (first, second) = (CallKey::generate(), CallKey::generate());
-    let make = async |key: &CallKey| {
+    let (first, second) = (RequestKey::generate(), RequestKey::generate());
+    let make = async |key: &RequestKey| {
         let (kind, name) = ("user".into(), "eve".into());
         let request = CreateTokenRequest { kind, name, ..CreateTokenRequest::default() };
         let made = group.fleet(&group.admin).create_token(keyed(key, request)).await;
@@ -35,7 +35,7 @@ async fn f17_a_change_whose_answer_was_lost_is_made_once_and_answered_the_same()
 
     // It would be planned twice without a key.
     group.join("node-1").await;
-    let plan = async |key: Option<&CallKey>| {
+    let plan = async |key: Option<&RequestKey>| {
         let (node, from_ms, lasts_ms) = ("node-1".into(), u64::MAX / 2, 1_000);
         let request = PlanMaintenanceRequest { node, from_ms, lasts_ms, ..Default::default() };
         let request = match key {
@@ -45,7 +45,7 @@ async fn f17_a_change_whose_answer_was_lost_is_made_once_and_answered_the_same()
         let planned = group.fleet(&group.admin).plan_maintenance(request).await;
         planned.expect("planned").into_inner().number
     };
-    let key = CallKey::generate();
+    let key = RequestKey::generate();
     let numbers =
         [plan(Some(&key)).await, plan(Some(&key)).await, plan(None).await, plan(None).await];
     assert_eq!(numbers, [1, 1, 2, 3]);
@@ -53,15 +53,15 @@ async fn f17_a_change_whose_answer_was_lost_is_made_once_and_answered_the_same()
     assert_eq!(planned.expect("a list").into_inner().items.len(), 3);
 
     // What was removed is not missed by who removed it.
-    let remove = async |key: &CallKey| {
+    let remove = async |key: &RequestKey| {
         let request = RemoveUserRequest { name: "eve".into() };
         group.fleet(&group.admin).remove_user(keyed(key, request)).await
     };
-    let key = CallKey::generate();
+    let key = RequestKey::generate();
     for _ in 0..2 {
         remove(&key).await.expect("removed");
     }
-    let refused = remove(&CallKey::generate()).await.expect_err("she is gone");
+    let refused = remove(&RequestKey::generate()).await.expect_err("she is gone");
     assert_eq!(refused.code(), Code::NotFound);
     group.stop().await;
 }

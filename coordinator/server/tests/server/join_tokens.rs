@@ -9,7 +9,7 @@ use runyard_proto::v1::{
 };
 use runyard_state::STATE_VERSION;
 use runyard_transport::token::JoinToken;
-use runyard_transport::{AgentKey, CallKey};
+use runyard_transport::{AgentKey, RequestKey};
 use tonic::{Code, Status};
 
 use crate::common::{Group, Session, hello, wait_for};
@@ -143,7 +143,7 @@ async fn a18_a_coordinators_token_lets_in_one_that_may_ask_again_and_raises_an_a
     .await
     .parse()
     .expect("a join token");
-    let enter = async |key: &CallKey| {
+    let enter = async |key: &RequestKey| {
         let mut request = tonic::Request::new(EnterRequest {
             token_id: token.id.as_str().into(),
             token_secret: token.secret.expose().into(),
@@ -153,7 +153,7 @@ async fn a18_a_coordinators_token_lets_in_one_that_may_ask_again_and_raises_an_a
         key.write(request.metadata_mut());
         GroupClient::new(group.anybody().lazy()).enter(request).await
     };
-    let key = CallKey::generate();
+    let key = RequestKey::generate();
     // Both at once, as where the first is thought to be lost, and once more.
     let (one, two) = tokio::join!(enter(&key), enter(&key));
     let first = one.expect("it enters").into_inner();
@@ -161,7 +161,7 @@ async fn a18_a_coordinators_token_lets_in_one_that_may_ask_again_and_raises_an_a
         assert_eq!(again.expect("its answer was lost").into_inner(), first);
     }
     let first = format!("{:016x}", first.peer);
-    let refused = enter(&CallKey::generate()).await.expect_err("it is good once");
+    let refused = enter(&RequestKey::generate()).await.expect_err("it is good once");
     assert_eq!(refused.code(), Code::PermissionDenied);
     for part in [format!("coordinator {first}"), format!("runyard cluster remove {first}")] {
         assert!(refused.message().contains(&part), "`{part}` is missing in {}", refused.message());

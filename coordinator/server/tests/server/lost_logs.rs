@@ -8,7 +8,7 @@ use runyard_proto::agent::{
     Channel, Exit, Phase, Result as WorkerResult, SealRequest, WorkerReport,
 };
 use runyard_proto::v1::{GetRunRequest, LogRecord, LogsRequest, RemoveNodeRequest, SubmitRequest};
-use runyard_transport::{AgentIdentity, Target};
+use runyard_transport::{AgentIdentity, ClusterTarget};
 use runyard_types::ProjectName;
 use tokio_stream::StreamExt;
 
@@ -57,7 +57,7 @@ async fn seal_head(group: &Group, identity: &AgentIdentity) {
     let record = Record { offset: 0, at_ms: 1, stderr: false, data: HEAD.into(), cut_bytes: 0 };
     writer.push(&record).expect("it follows");
     let segment = writer.finish().expect("a segment");
-    let channel = Target::agent(&group.addresses(), identity).expect("a target").lazy();
+    let channel = ClusterTarget::agent(&group.addresses(), identity).expect("a target").lazy();
     let remote = Remote::new(channel, ProjectName::default_project());
     let digest = remote.put_blob(segment).await.expect("stored");
     let request = SealRequest {

@@ -4,7 +4,7 @@ use runyard_blobs::Remote;
 use runyard_blobs::segment::{Record, SegmentWriter};
 use runyard_proto::agent::{Channel, Phase, Result as WorkerResult, SealRequest, WorkerReport};
 use runyard_proto::v1::{MetricsRequest, SubmitRequest};
-use runyard_transport::{AgentIdentity, Target};
+use runyard_transport::{AgentIdentity, ClusterTarget};
 use runyard_types::ProjectName;
 
 use crate::common::{Group, Session, hello, report};
@@ -23,7 +23,7 @@ async fn measure(
     let data = line.as_bytes().to_vec().into();
     let record = Record { offset: from, at_ms: 1, stderr: false, data, cut_bytes: 0 };
     writer.push(&record).expect("it follows");
-    let channel = Target::agent(&group.addresses(), identity).expect("a target").lazy();
+    let channel = ClusterTarget::agent(&group.addresses(), identity).expect("a target").lazy();
     let remote = Remote::new(channel, ProjectName::default_project());
     let segment = remote.put_blob(writer.finish().expect("a segment")).await.expect("stored");
     let to = from + line.len() as u64;

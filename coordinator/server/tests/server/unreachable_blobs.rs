@@ -6,7 +6,7 @@ use std::path::Path;
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::{AddPeerRequest, StatusRequest, StatusResponse, TransferLeaderRequest};
 use runyard_server::{ServerConfig, enter, start};
-use runyard_transport::{AuthInterceptor, Target, Trust};
+use runyard_transport::{AuthInterceptor, ClusterTarget, TrustAnchor};
 use tokio_util::sync::CancellationToken;
 
 use crate::common::{Authed, Group, wait_for};
@@ -58,8 +58,8 @@ async fn f12_a_coordinator_without_the_blobs_lets_another_one_lead() {
     };
     let stop = CancellationToken::new();
     let second = start(config, stop.clone()).await.expect("starts");
-    let trust = Trust::Ca(first.ca.certificate().clone());
-    let target = Target::user(&[second.address.to_string()], trust).expect("a target");
+    let trust = TrustAnchor::Ca(first.ca.certificate().clone());
+    let target = ClusterTarget::user(&[second.address.to_string()], trust).expect("a target");
     wait_for("the second one to vote", async || {
         let status = status(&fleet).await?;
         let votes = status.peers.iter().filter(|peer| peer.role == "voter").count() == 1;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use runyard_blobs::{RelPath, Remote, Uploader};
 use runyard_proto::agent::{Exit, Phase, Result as WorkerResult, WorkerReport};
 use runyard_proto::v1::{Output, SubmitRequest};
-use runyard_transport::Target;
+use runyard_transport::ClusterTarget;
 use runyard_types::ProjectName;
 use tonic::Code;
 
@@ -57,7 +57,7 @@ async fn f41_a_disk_that_fails_for_a_while_costs_neither_a_result_nor_an_upload(
     session.desired(|set| set.workers.iter().any(|worker| worker.started)).await;
     let files = tempfile::tempdir().expect("a folder");
     std::fs::write(files.path().join("f"), "the result").expect("writes");
-    let channel = Target::agent(&group.addresses(), &identity).expect("a target").lazy();
+    let channel = ClusterTarget::agent(&group.addresses(), &identity).expect("a target").lazy();
     let uploader = Uploader::new(Remote::new(channel, ProjectName::default_project()));
     let tree = uploader.publish_dir(files.path(), &RelPath::default()).await.expect("published");
     let packs = group.dir().join("blobs/projects/default/packs");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use runyard_transport::retry::{Verdict, classify};
+use runyard_transport::retry::{RetryDecision, classify};
 use tonic::{Code, Status};
 
 /// Whoever is told that others are served first comes back so many times as often: it works, and takes its time.
@@ -58,7 +58,7 @@ fn may_pass(status: &Status) -> bool {
     match status.code() {
         // Without a time to come back it is a limit that stays: a project's room, say.
         Code::ResourceExhausted => {
-            matches!(classify(status), Verdict::Retry { after: Some(_) })
+            matches!(classify(status), RetryDecision::Retry { after: Some(_) })
         }
         Code::Unavailable
         | Code::Unknown

@@ -6,12 +6,12 @@ use super::{DEFAULT_PORT, DialError};
 
 /// Where to dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Address {
+pub(super) struct DialAddress {
     host: String,
     port: u16,
 }
 
-impl Address {
+impl DialAddress {
     /// Parses an address; a leading `https://` and a trailing `/` are taken off, because people
     /// paste what the browser shows.
     pub(super) fn parse(text: &str) -> Result<Self, DialError> {
@@ -63,7 +63,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for DialAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {
             write!(f, "[{}]:{}", self.host, self.port)
@@ -87,7 +87,7 @@ mod tests {
             ("[fd00::7]:80", "[fd00::7]:80"),
             ("https://ci.example.org:7443/", "ci.example.org:7443"),
         ] {
-            assert_eq!(Address::parse(text).expect(text).to_string(), shown);
+            assert_eq!(DialAddress::parse(text).expect(text).to_string(), shown);
         }
     }
 
@@ -107,7 +107,7 @@ mod tests {
             "ci:1/path",
             "::1",
         ] {
-            assert!(matches!(Address::parse(bad), Err(DialError::Address { .. })), "{bad}");
+            assert!(matches!(DialAddress::parse(bad), Err(DialError::Address { .. })), "{bad}");
         }
     }
 }

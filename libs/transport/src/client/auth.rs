@@ -6,7 +6,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
-use crate::CallKey;
+use crate::RequestKey;
 use crate::token::UserToken;
 
 /// Adds `authorization: Bearer …` to every call. Put it only on channels of a pinned CA.
@@ -14,7 +14,7 @@ use crate::token::UserToken;
 pub struct AuthInterceptor {
     header: Option<MetadataValue<Ascii>>,
     stale: bool,
-    key: Option<CallKey>,
+    key: Option<RequestKey>,
 }
 
 impl fmt::Debug for AuthInterceptor {
@@ -48,7 +48,7 @@ impl AuthInterceptor {
     /// Calls are tries of one call, which is carried out once.
     #[must_use]
     pub fn keyed(self) -> Self {
-        Self { key: Some(CallKey::generate()), ..self }
+        Self { key: Some(RequestKey::generate()), ..self }
     }
 }
 

@@ -9,22 +9,26 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use tokio::sync::oneshot;
 
-use super::dial::{DialError, Dialer, Dialled};
-use super::line::Line;
+use super::dial::{DialError, Dialer, DialledConnection};
+use super::failover::FailoverConnection;
 use crate::task;
 
 /// What a dial has come to is kept for so long. A call that waits takes it at once.
-const OFFERED_FOR: Duration = Duration::from_millis(250);
+const DIAL_RESULT_TTL: Duration = Duration::from_millis(250);
 
 /// Gone when its time is over.
-type Offer = Weak<Mutex<Option<Result<Dialled, DialError>>>>;
+type DialResultSlot = Weak<Mutex<Option<Result<DialledConnection, DialError>>>>;
 
 /// Hands out `first` once, then dials.
 pub(super) fn connector(
     dialer: Arc<Dialer>,
-    mut first: Option<Dialled>,
-) -> impl tower::Service<http::Uri, Response = TokioIo<Line>, Error = DialError, Future: Send>
-+ Send
+    mut first: Option<DialledConnection>,
+) -> impl tower::Service<
+    http::Uri,
+    Response = TokioIo<FailoverConnection>,
+    Error = DialError,
+    Future: Send,
+> + Send
 + 'static {
     tower::service_fn(move |_: http::Uri| {
         let (dialer, ready) = (dialer.clone(), first.take());
@@ -33,13 +37,13 @@ pub(super) fn connector(
                 Some(dialled) => dialled,
                 None => dial(&dialer).await?,
             };
-            Ok(TokioIo::new(Line::new(dialled, dialer)))
+            Ok(TokioIo::new(FailoverConnection::new(dialled, dialer)))
         }
     })
 }
 
 /// A connection, or why there is none, as of now: however long nobody has polled this.
-async fn dial(dialer: &Arc<Dialer>) -> Result<Dialled, DialError> {
+async fn dial(dialer: &Arc<Dialer>) -> Result<DialledConnection, DialError> {
     loop {
         let (tell, told) = oneshot::channel();
         task::spawn("dial", offer(dialer.clone(), tell));
@@ -53,10 +57,10 @@ async fn dial(dialer: &Arc<Dialer>) -> Result<Dialled, DialError> {
     }
 }
 
-async fn offer(dialer: Arc<Dialer>, to: oneshot::Sender<Offer>) {
+async fn offer(dialer: Arc<Dialer>, to: oneshot::Sender<DialResultSlot>) {
     let outcome = dialer.dial().await;
     let kept = Arc::new(Mutex::new(Some(outcome)));
     if to.send(Arc::downgrade(&kept)).is_ok() {
-        tokio::time::sleep(OFFERED_FOR).await;
+        tokio::time::sleep(DIAL_RESULT_TTL).await;
     }
 }

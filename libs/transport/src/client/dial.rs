@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::address::Address;
+use super::address::DialAddress;
 use super::proxy::Proxy;
 use super::verify::PinMismatch;
 
@@ -100,12 +100,12 @@ const GRACE: Duration = Duration::from_millis(100);
 /// And so many times as long as the other one took.
 const GRACE_TIMES: u32 = 4;
 /// Coordinators close what says nothing for five seconds.
-const SPARE_FOR: Duration = Duration::from_secs(2);
+const SPARE_CONNECTION_TTL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Dialer {
     /// Never empty; it grows as the group tells of more, and none changes its place.
-    pub(super) addresses: Arc<RwLock<Vec<Address>>>,
+    pub(super) addresses: Arc<RwLock<Vec<DialAddress>>>,
     /// Asked for whatever address is dialled: the first of all addresses, then the next. Never empty. Where there is no
     /// choice between hosts, only the last.
     pub(super) names: Vec<ServerName<'static>>,
@@ -117,18 +117,18 @@ pub(super) struct Dialer {
     /// The address that answered last, tried first.
     pub(super) preferred: AtomicUsize,
     /// What showed that another coordinator is silent: the next connection.
-    pub(super) spare: Mutex<Option<(Instant, Dialled)>>,
+    pub(super) spare: Mutex<Option<(Instant, DialledConnection)>>,
 }
 
 /// A connection, and the place of its address.
 #[derive(Debug)]
-pub(super) struct Dialled {
+pub(super) struct DialledConnection {
     pub(super) stream: TlsStream<TcpStream>,
     pub(super) at: usize,
 }
 
 impl Dialer {
-    pub(super) fn addresses(&self) -> Vec<Address> {
+    pub(super) fn addresses(&self) -> Vec<DialAddress> {
         self.addresses.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -138,7 +138,7 @@ impl Dialer {
     }
 
     /// Adds what is not there yet.
-    pub(super) fn learn(&self, more: impl Iterator<Item = Address>) {
+    pub(super) fn learn(&self, more: impl Iterator<Item = DialAddress>) {
         let mut addresses = self.addresses.write().unwrap_or_else(PoisonError::into_inner);
         for address in more {
             if addresses.len() < ADDRESSES_MAX && !addresses.contains(&address) {
@@ -148,9 +148,10 @@ impl Dialer {
     }
 
     /// Connects to the address that answered last, or to another one if that fails or takes its time.
-    pub(super) async fn dial(&self) -> Result<Dialled, DialError> {
+    pub(super) async fn dial(&self) -> Result<DialledConnection, DialError> {
         let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some((_, spare)) = spare.filter(|(since, _)| since.elapsed() < SPARE_FOR) {
+        if let Some((_, spare)) = spare.filter(|(since, _)| since.elapsed() < SPARE_CONNECTION_TTL)
+        {
             return Ok(spare);
         }
         let preferred = self.preferred.load(Ordering::Relaxed);
@@ -170,13 +171,13 @@ impl Dialer {
 
     /// What may be asked for at an address. One that is a name may stand for several hosts.
     fn names(&self) -> &[ServerName<'static>] {
-        let has_choice = self.has_several() || self.addresses().iter().any(Address::is_name);
+        let has_choice = self.has_several() || self.addresses().iter().any(DialAddress::is_name);
         if has_choice { &self.names } else { &self.names[self.names.len() - 1..] }
     }
 
     /// Dials addresses in their turn: the next when one fails, or when none has answered for a while. The first that
     /// answers wins; the other attempts are dropped.
-    async fn race(&self, order: &[usize]) -> Result<Dialled, DialError> {
+    async fn race(&self, order: &[usize]) -> Result<DialledConnection, DialError> {
         let addresses = &self.addresses();
         let turns = self.names().iter().flat_map(|name| order.iter().map(move |at| (name, at)));
         let turns: Vec<_> = turns.collect();
@@ -198,7 +199,7 @@ impl Dialer {
             tokio::select! {
                 // Cancel-safe: attempts stay in the set.
                 ended = racing.next() => match ended {
-                    Some((_, at, Ok(stream))) => return Ok(Dialled { stream, at }),
+                    Some((_, at, Ok(stream))) => return Ok(DialledConnection { stream, at }),
                     Some((turn, _, Err(error))) => {
                         errors.push((turn, error));
                         is_time = !is_next_name || racing.is_empty();
@@ -263,7 +264,7 @@ impl Dialer {
 
     async fn dial_one(
         &self,
-        address: &Address,
+        address: &DialAddress,
         name: &ServerName<'static>,
     ) -> Result<TlsStream<TcpStream>, DialError> {
         let attempt = async {
@@ -287,7 +288,7 @@ impl Dialer {
     /// answered for a while.
     async fn dial_first(
         &self,
-        address: &Address,
+        address: &DialAddress,
         hosts: Vec<SocketAddr>,
         name: &ServerName<'static>,
     ) -> Result<TlsStream<TcpStream>, DialError> {
@@ -318,7 +319,7 @@ impl Dialer {
 
     async fn dial_host(
         &self,
-        address: &Address,
+        address: &DialAddress,
         host: SocketAddr,
         name: &ServerName<'static>,
     ) -> Result<TlsStream<TcpStream>, DialError> {
@@ -328,7 +329,7 @@ impl Dialer {
 
     async fn secure(
         &self,
-        address: &Address,
+        address: &DialAddress,
         tcp: TcpStream,
         name: &ServerName<'static>,
     ) -> Result<TlsStream<TcpStream>, DialError> {
@@ -343,12 +344,12 @@ fn stagger() -> Duration {
     STAGGER.mul_f64(1.0 + rand::random::<f64>() / 2.0)
 }
 
-fn cannot_connect(address: &Address, source: io::Error) -> DialError {
+fn cannot_connect(address: &DialAddress, source: io::Error) -> DialError {
     DialError::Connect { address: address.to_string(), source }
 }
 
 /// Tells apart what a person must do something different about.
-fn explain(address: &Address, error: io::Error) -> DialError {
+fn explain(address: &DialAddress, error: io::Error) -> DialError {
     let address = address.to_string();
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsError>());
     match tls {

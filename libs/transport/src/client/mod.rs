@@ -2,19 +2,19 @@
 
 mod address;
 mod auth;
+mod client_cert;
 mod connector;
 mod dial;
-mod line;
+mod failover;
+mod frame_tracker;
 mod proxy;
-mod questions;
-mod shown;
 mod target;
 mod verify;
 
 pub use auth::AuthInterceptor;
 pub use dial::DialError;
-pub use target::{Target, connect_agent, connect_user, fetch_ca};
-pub use verify::Trust;
+pub use target::{ClusterTarget, connect_agent, connect_user, fetch_ca};
+pub use verify::TrustAnchor;
 
 /// The port of users and agents where an address names none.
 pub const DEFAULT_PORT: u16 = 7443;

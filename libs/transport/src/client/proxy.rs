@@ -13,7 +13,7 @@ use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use tokio::net::TcpStream;
 use tower::Service as _;
 
-use super::address::Address;
+use super::address::DialAddress;
 
 /// A proxy, and where it is to lead.
 #[derive(Debug)]
@@ -24,12 +24,12 @@ pub(super) struct Proxy {
 
 impl Proxy {
     /// The one that the environment of this process names for an address. This host needs none.
-    pub(super) fn to(address: &Address) -> Option<Self> {
+    pub(super) fn to(address: &DialAddress) -> Option<Self> {
         static RULES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
         Self::by(&RULES, address)
     }
 
-    fn by(rules: &Matcher, address: &Address) -> Option<Self> {
+    fn by(rules: &Matcher, address: &DialAddress) -> Option<Self> {
         let to: Uri = format!("https://{address}").parse().ok()?;
         let by = rules.intercept(&to).filter(|_| !address.is_this_host())?;
         if by.uri().scheme() != Some(&Scheme::HTTP) {
@@ -63,8 +63,8 @@ mod tests {
 
     use super::*;
 
-    fn address(text: &str) -> Address {
-        Address::parse(text).expect("an address")
+    fn address(text: &str) -> DialAddress {
+        DialAddress::parse(text).expect("an address")
     }
 
     #[test]

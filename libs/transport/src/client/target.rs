@@ -13,43 +13,43 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 
-use super::address::Address;
+use super::address::DialAddress;
+use super::client_cert::ClientCertResolver;
 use super::connector::connector;
 use super::dial::Dialer;
-use super::shown::Shown;
-use super::verify::{GroupVerifier, Trust};
+use super::verify::{ClusterCertVerifier, TrustAnchor};
 use super::{DialError, PEER_SERVER_NAME};
-use crate::{AgentIdentity, Pin, TlsIdentity, limits, provider};
+use crate::{AgentIdentity, CaPin, TlsIdentity, limits, provider};
 
 /// The largest window of HTTP/2 (RFC 9113, 6.9.1).
 const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
 
 /// The coordinators of a group and the face that is shown to them.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct ClusterTarget {
     dialer: Arc<Dialer>,
     /// What all clones of this target show.
-    shown: Option<Arc<Shown>>,
+    shown: Option<Arc<ClientCertResolver>>,
     /// Whom they believe.
-    verifier: Arc<GroupVerifier>,
+    verifier: Arc<ClusterCertVerifier>,
 }
 
-impl Target {
+impl ClusterTarget {
     /// As a user, or as an agent that has yet to join: no certificate is shown.
-    pub fn user(addresses: &[String], trust: Trust) -> Result<Self, DialError> {
+    pub fn user(addresses: &[String], trust: TrustAnchor) -> Result<Self, DialError> {
         Self::new(addresses, &[ROAMING_SERVER_NAME, USER_SERVER_NAME], trust, None)
     }
 
     /// As the agent of `identity`.
     pub fn agent(addresses: &[String], identity: &AgentIdentity) -> Result<Self, DialError> {
-        let trust = Trust::Any(identity.authorities().to_vec());
+        let trust = TrustAnchor::Any(identity.authorities().to_vec());
         let shown = (identity.chain(), identity.key());
         Self::new(addresses, &[AGENT_SERVER_NAME], trust, Some(shown))
     }
 
     /// As a coordinator, to coordinators, whose certificates must be peers', too.
     pub fn peer(addresses: &[String], identity: &TlsIdentity) -> Result<Self, DialError> {
-        let trust = Trust::Any(identity.client_roots.clone());
+        let trust = TrustAnchor::Any(identity.client_roots.clone());
         let shown = (identity.chain.clone(), identity.key.clone_key());
         Self::new(addresses, &[PEER_SERVER_NAME], trust, Some(shown))
     }
@@ -57,24 +57,24 @@ impl Target {
     fn new(
         addresses: &[String],
         names: &[&'static str],
-        trust: Trust,
+        trust: TrustAnchor,
         shown: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
     ) -> Result<Self, DialError> {
         let addresses =
-            addresses.iter().map(|text| Address::parse(text)).collect::<Result<Vec<_>, _>>()?;
+            addresses.iter().map(|text| DialAddress::parse(text)).collect::<Result<Vec<_>, _>>()?;
         if addresses.is_empty() {
             return Err(DialError::NoAddress);
         }
         let name = |name: &&'static str| ServerName::try_from(*name).expect("a plain DNS name");
         let names_of_server = names.iter().map(name).collect();
-        let verifier = Arc::new(GroupVerifier::new(trust, names == [PEER_SERVER_NAME]));
+        let verifier = Arc::new(ClusterCertVerifier::new(trust, names == [PEER_SERVER_NAME]));
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(DialError::Identity)?
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone());
         let shown = shown
-            .map(|(chain, key)| Shown::new(chain, key).map(Arc::new))
+            .map(|(chain, key)| ClientCertResolver::new(chain, key).map(Arc::new))
             .transpose()
             .map_err(DialError::Identity)?;
         let mut config = match &shown {
@@ -104,17 +104,17 @@ impl Target {
     /// Dials these too from now on, where the others do not answer; here and in all clones of this target.
     /// Malformed ones are passed over.
     pub fn learn(&self, addresses: &[String]) {
-        self.dialer.learn(addresses.iter().filter_map(|text| Address::parse(text).ok()));
+        self.dialer.learn(addresses.iter().filter_map(|text| DialAddress::parse(text).ok()));
     }
 
     /// The fingerprints of the authorities whose coordinators it believes.
-    pub fn trusted(&self) -> Vec<Pin> {
+    pub fn trusted(&self) -> Vec<CaPin> {
         self.verifier.trusted()
     }
 
     /// Believes coordinators of these authorities from now on, here and in all clones of this target.
     pub fn trust(&self, authorities: Vec<CertificateDer<'static>>) {
-        self.verifier.replace(Trust::Any(authorities));
+        self.verifier.replace(TrustAnchor::Any(authorities));
     }
 
     /// Shows `identity` from now on, and trusts whom it does, here and in all clones of this target: the next connection
@@ -186,16 +186,16 @@ impl Target {
     /// look like a dead one.
     pub fn lazy_patient(&self) -> Channel {
         endpoint()
-            .initial_stream_window_size(limits::PATIENT_WINDOW_BYTES)
-            .initial_connection_window_size(limits::PATIENT_WINDOW_BYTES)
-            .max_frame_size(limits::PATIENT_FRAME_BYTES_MAX)
+            .initial_stream_window_size(limits::SLOW_LINK_WINDOW_BYTES)
+            .initial_connection_window_size(limits::SLOW_LINK_WINDOW_BYTES)
+            .max_frame_size(limits::SLOW_LINK_FRAME_BYTES_MAX)
             .connect_with_connector_lazy(connector(self.dialer.clone(), None))
     }
 }
 
 /// Connects as a user to the first of `addresses` that answers.
-pub async fn connect_user(addresses: &[String], trust: Trust) -> Result<Channel, DialError> {
-    Target::user(addresses, trust)?.connect().await
+pub async fn connect_user(addresses: &[String], trust: TrustAnchor) -> Result<Channel, DialError> {
+    ClusterTarget::user(addresses, trust)?.connect().await
 }
 
 /// Connects as an agent to the first of `addresses` that answers.
@@ -203,16 +203,16 @@ pub async fn connect_agent(
     addresses: &[String],
     identity: &AgentIdentity,
 ) -> Result<Channel, DialError> {
-    Target::agent(addresses, identity)?.connect().await
+    ClusterTarget::agent(addresses, identity)?.connect().await
 }
 
 /// Fetches the group's CA, knowing only its pin. The pin is checked in the handshake, before
 /// anything is sent; the returned certificate is the one that has it.
 pub async fn fetch_ca(
     addresses: &[String],
-    pin: Pin,
+    pin: CaPin,
 ) -> Result<CertificateDer<'static>, DialError> {
-    let stream = Target::user(addresses, Trust::Pin(pin))?.dial().await?;
+    let stream = ClusterTarget::user(addresses, TrustAnchor::Pin(pin))?.dial().await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let ca = pin.find(chain).expect("the handshake found the pin in this very chain");
     Ok(ca.clone().into_owned())

@@ -13,52 +13,52 @@ use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
 };
 
-use crate::{Pin, Role, provider};
+use crate::{CaPin, CertRole, provider};
 
 /// How a client knows its group.
 #[derive(Debug, Clone)]
-pub enum Trust {
+pub enum TrustAnchor {
     /// By the CA's certificate.
     Ca(CertificateDer<'static>),
     /// By those of several, while one follows the other.
     Any(Vec<CertificateDer<'static>>),
     /// By the SHA-256 of the CA's public key; the server sends the certificate along.
-    Pin(Pin),
+    Pin(CaPin),
 }
 
 /// The server's chain has no CA with the pin.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the server belongs to another group: its CA is {presented}, not {expected}")]
 pub(super) struct PinMismatch {
-    pub(super) expected: Pin,
+    pub(super) expected: CaPin,
     pub(super) presented: String,
 }
 
 #[derive(Debug)]
-pub(super) struct GroupVerifier {
-    trust: RwLock<Trust>,
+pub(super) struct ClusterCertVerifier {
+    trust: RwLock<TrustAnchor>,
     /// On the peers' port the server must be a peer, too.
     peers_only: bool,
 }
 
-impl GroupVerifier {
-    pub(super) fn new(trust: Trust, peers_only: bool) -> Self {
+impl ClusterCertVerifier {
+    pub(super) fn new(trust: TrustAnchor, peers_only: bool) -> Self {
         Self { trust: RwLock::new(trust), peers_only }
     }
 
     /// Handshakes that begin from now on go by this.
-    pub(super) fn replace(&self, trust: Trust) {
+    pub(super) fn replace(&self, trust: TrustAnchor) {
         *self.trust.write().unwrap_or_else(PoisonError::into_inner) = trust;
     }
 
-    pub(super) fn trusted(&self) -> Vec<Pin> {
+    pub(super) fn trusted(&self) -> Vec<CaPin> {
         let pins = |authorities: &[CertificateDer<'_>]| {
-            authorities.iter().filter_map(|authority| Pin::of(authority).ok()).collect()
+            authorities.iter().filter_map(|authority| CaPin::of(authority).ok()).collect()
         };
         match &*self.trust.read().unwrap_or_else(PoisonError::into_inner) {
-            Trust::Ca(ca) => pins(std::slice::from_ref(ca)),
-            Trust::Any(authorities) => pins(authorities),
-            Trust::Pin(pin) => vec![*pin],
+            TrustAnchor::Ca(ca) => pins(std::slice::from_ref(ca)),
+            TrustAnchor::Any(authorities) => pins(authorities),
+            TrustAnchor::Pin(pin) => vec![*pin],
         }
     }
 
@@ -67,9 +67,9 @@ impl GroupVerifier {
         chain: &[CertificateDer<'_>],
     ) -> Result<Vec<CertificateDer<'static>>, Error> {
         match &*self.trust.read().unwrap_or_else(PoisonError::into_inner) {
-            Trust::Ca(ca) => Ok(vec![ca.clone()]),
-            Trust::Any(authorities) => Ok(authorities.clone()),
-            Trust::Pin(pin) => match pin.find(chain) {
+            TrustAnchor::Ca(ca) => Ok(vec![ca.clone()]),
+            TrustAnchor::Any(authorities) => Ok(authorities.clone()),
+            TrustAnchor::Pin(pin) => match pin.find(chain) {
                 Some(ca) => Ok(vec![ca.clone().into_owned()]),
                 None => Err(Error::InvalidCertificate(CertificateError::Other(OtherError(
                     Arc::new(PinMismatch { expected: *pin, presented: presented(chain) }),
@@ -81,14 +81,14 @@ impl GroupVerifier {
 
 fn presented(chain: &[CertificateDer<'_>]) -> String {
     // The group's own comes first, and then those above it, if it has any.
-    match chain.first().map(Pin::of) {
+    match chain.first().map(CaPin::of) {
         Some(Ok(pin)) => pin.to_string(),
         Some(Err(_)) => "unreadable".into(),
         None => "not shown".into(),
     }
 }
 
-impl ServerCertVerifier for GroupVerifier {
+impl ServerCertVerifier for ClusterCertVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -106,7 +106,7 @@ impl ServerCertVerifier for GroupVerifier {
             .map_err(|error| Error::General(error.to_string()))?;
         let verified =
             chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
-        if self.peers_only && !matches!(Role::of(end_entity), Ok(Role::Peer(_))) {
+        if self.peers_only && !matches!(CertRole::of(end_entity), Ok(CertRole::Peer(_))) {
             return Err(Error::InvalidCertificate(CertificateError::InvalidPurpose));
         }
         Ok(verified)

@@ -32,14 +32,14 @@ pub enum TlsConfigError {
 
 /// The configurations of one listener.
 #[derive(Debug)]
-pub(super) struct Configs {
+pub(super) struct ListenerTlsConfigs {
     /// For names that ask for no certificate; on the peers' port there are none.
     open: Option<Arc<ServerConfig>>,
     /// For names that ask for one.
     identified: Arc<ServerConfig>,
 }
 
-impl Configs {
+impl ListenerTlsConfigs {
     pub(super) fn new(audience: Audience, identity: &TlsIdentity) -> Result<Self, TlsConfigError> {
         let verifier = RoleVerifier::new(audience, &identity.client_roots)?;
         let builder = builder()?.with_client_cert_verifier(Arc::new(verifier));

@@ -17,16 +17,16 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use super::crowd::Ticket;
+use super::fair_limiter::FairPermit;
 use super::verify::dates;
-use crate::Role;
+use crate::CertRole;
 use crate::cork::Cork;
-use crate::limits::{FIRST_BYTES, FIRST_BYTES_WITHIN};
+use crate::limits::{FIRST_BYTES, FIRST_BYTES_TIMEOUT};
 
 /// Who is at the other end, as far as TLS can say. `fingerprint` is the BLAKE3 of the key's
 /// SubjectPublicKeyInfo; whether that key is known and not revoked is for the state to say.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Identity {
+pub enum ClientIdentity {
     /// Nobody in particular: a user (whose calls carry a token), a browser, an agent-to-be.
     Anonymous,
     /// The agent of a node.
@@ -42,7 +42,7 @@ pub enum Identity {
 pub struct ConnectInfo {
     pub peer_addr: SocketAddr,
     /// As it was at the handshake.
-    pub identity: Identity,
+    pub identity: ClientIdentity,
     /// The end of the certificate that was shown, in milliseconds since 1970 UTC.
     pub not_after_ms: Option<u64>,
 }
@@ -66,15 +66,15 @@ pub struct TlsConn {
     cork: Cork,
     info: ConnectInfo,
     /// Until the caller has said enough to be somebody's request.
-    opening: Option<Opening>,
+    opening: Option<FirstBytesDeadline>,
     /// Its place among the connections without a certificate.
-    ticket: Option<Ticket>,
+    ticket: Option<FairPermit>,
     /// What ends it, if something may.
     over: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
 /// How much is awaited still, and until when.
-struct Opening {
+struct FirstBytesDeadline {
     missing: usize,
     until: Pin<Box<Sleep>>,
 }
@@ -92,11 +92,11 @@ impl TlsConn {
                 let identity = identity_of(leaf, UnixTime::now())?;
                 (identity, dates(leaf).map(|(_, end)| end.as_secs().saturating_mul(1_000)))
             }
-            _ => (Identity::Anonymous, None),
+            _ => (ClientIdentity::Anonymous, None),
         };
-        let opening = Some(Opening {
+        let opening = Some(FirstBytesDeadline {
             missing: FIRST_BYTES,
-            until: Box::pin(tokio::time::sleep(FIRST_BYTES_WITHIN)),
+            until: Box::pin(tokio::time::sleep(FIRST_BYTES_TIMEOUT)),
         });
         let info = ConnectInfo { peer_addr, identity, not_after_ms };
         Ok(Self {
@@ -110,7 +110,7 @@ impl TlsConn {
     }
 
     /// Holds a place as long as the connection lives.
-    pub(super) fn hold(&mut self, ticket: Ticket) {
+    pub(super) fn hold(&mut self, ticket: FairPermit) {
         self.ticket = Some(ticket);
     }
 
@@ -126,19 +126,20 @@ impl TlsConn {
 }
 
 /// Reads the identity out of a certificate that the handshake has verified.
-fn identity_of(leaf: &CertificateDer<'_>, now: UnixTime) -> io::Result<Identity> {
+fn identity_of(leaf: &CertificateDer<'_>, now: UnixTime) -> io::Result<ClientIdentity> {
     let invalid = |what: &'static str| io::Error::new(io::ErrorKind::InvalidData, what);
-    let role = Role::of(leaf).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let role =
+        CertRole::of(leaf).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let parsed = ParsedCertificate::try_from(leaf)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let fingerprint = Digest::of(&parsed.subject_public_key_info());
     let (begin, end) = dates(leaf).ok_or_else(|| invalid("the certificate has no dates"))?;
     Ok(match role {
-        Role::Peer(id) => Identity::Peer { id, fingerprint },
-        Role::Agent(node) if now < begin || now > end => {
-            Identity::ExpiredAgent { node, fingerprint }
+        CertRole::Peer(id) => ClientIdentity::Peer { id, fingerprint },
+        CertRole::Agent(node) if now < begin || now > end => {
+            ClientIdentity::ExpiredAgent { node, fingerprint }
         }
-        Role::Agent(node) => Identity::Agent { node, fingerprint },
+        CertRole::Agent(node) => ClientIdentity::Agent { node, fingerprint },
     })
 }
 

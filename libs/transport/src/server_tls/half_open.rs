@@ -12,27 +12,27 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::HONEST_HANDSHAKE;
+use crate::limits::EXPECTED_HANDSHAKE_TIME;
 
 #[derive(Debug)]
-pub(super) struct HalfOpen {
-    table: Mutex<Table>,
+pub(super) struct HandshakeLimiter {
+    table: Mutex<HandshakeTable>,
     per_ip_max: usize,
     max: usize,
 }
 
 /// In the order in which they give way: those that said no hello, then the others, the oldest first.
-type Turn = (bool, u64);
+type EvictionOrder = (bool, u64);
 
 #[derive(Debug, Default)]
-struct Table {
+struct HandshakeTable {
     next: u64,
-    by_turn: BTreeMap<Turn, Guest>,
+    by_turn: BTreeMap<EvictionOrder, PendingHandshake>,
     per_ip: HashMap<IpAddr, usize>,
 }
 
 #[derive(Debug)]
-struct Guest {
+struct PendingHandshake {
     ip: IpAddr,
     begun: Instant,
     evicted: CancellationToken,
@@ -40,22 +40,22 @@ struct Guest {
 
 /// A place in the table, given back when dropped.
 #[derive(Debug)]
-pub(super) struct Slot {
-    owner: Arc<HalfOpen>,
-    turn: Turn,
+pub(super) struct HandshakePermit {
+    owner: Arc<HandshakeLimiter>,
+    turn: EvictionOrder,
     ip: IpAddr,
     /// Cancelled when a newer handshake took the place.
     pub(super) evicted: CancellationToken,
 }
 
-impl HalfOpen {
+impl HandshakeLimiter {
     pub(super) fn new(per_ip_max: usize, max: usize) -> Arc<Self> {
         Arc::new(Self { table: Mutex::default(), per_ip_max, max })
     }
 
     /// Makes room for a handshake with `ip`, if need be at the cost of another one. `None`: all have said hello just now, and
     /// many of them are of that address.
-    pub(super) fn admit(self: &Arc<Self>, ip: IpAddr) -> Option<Slot> {
+    pub(super) fn admit(self: &Arc<Self>, ip: IpAddr) -> Option<HandshakePermit> {
         let ip = network_of(ip);
         let mut table = self.lock();
         // An address that has many pays with its own.
@@ -65,7 +65,7 @@ impl HalfOpen {
                 table.by_turn.iter().find(|(_, guest)| !is_crowded || guest.ip == ip)
         {
             let (has_greeted, _) = *turn;
-            let is_honest = has_greeted && first.begun.elapsed() < HONEST_HANDSHAKE;
+            let is_honest = has_greeted && first.begun.elapsed() < EXPECTED_HANDSHAKE_TIME;
             if is_honest && is_crowded {
                 return None;
             }
@@ -77,13 +77,13 @@ impl HalfOpen {
         let turn = (false, table.next);
         table.next += 1;
         let evicted = CancellationToken::new();
-        let guest = Guest { ip, begun: Instant::now(), evicted: evicted.clone() };
+        let guest = PendingHandshake { ip, begun: Instant::now(), evicted: evicted.clone() };
         table.by_turn.insert(turn, guest);
         *table.per_ip.entry(ip).or_default() += 1;
-        Some(Slot { owner: self.clone(), turn, ip, evicted })
+        Some(HandshakePermit { owner: self.clone(), turn, ip, evicted })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, HandshakeTable> {
         // Each section leaves the table whole, so a panic elsewhere does not spoil it.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -94,12 +94,12 @@ impl HalfOpen {
     }
 }
 
-impl Table {
+impl HandshakeTable {
     fn count(&self, ip: IpAddr) -> usize {
         self.per_ip.get(&ip).copied().unwrap_or(0)
     }
 
-    fn remove(&mut self, turn: Turn) -> Option<Guest> {
+    fn remove(&mut self, turn: EvictionOrder) -> Option<PendingHandshake> {
         let guest = self.by_turn.remove(&turn)?;
         match self.per_ip.get_mut(&guest.ip) {
             Some(count) if *count > 1 => *count -= 1,
@@ -109,7 +109,7 @@ impl Table {
     }
 }
 
-impl Slot {
+impl HandshakePermit {
     /// Notes that the client has said hello.
     pub(super) fn greeted(&mut self) {
         let mut table = self.owner.lock();
@@ -126,7 +126,7 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
         self.owner.lock().remove(self.turn);
     }
@@ -151,17 +151,20 @@ mod tests {
         text.parse().expect("an address")
     }
 
-    fn slots(table: &Arc<HalfOpen>, ips: impl Iterator<Item = String>) -> Vec<Slot> {
+    fn slots(
+        table: &Arc<HandshakeLimiter>,
+        ips: impl Iterator<Item = String>,
+    ) -> Vec<HandshakePermit> {
         ips.map(|text| table.admit(ip(&text)).expect("a place")).collect()
     }
 
-    fn kept(slots: &[Slot]) -> Vec<bool> {
+    fn kept(slots: &[HandshakePermit]) -> Vec<bool> {
         slots.iter().map(|slot| !slot.evicted.is_cancelled()).collect()
     }
 
     #[test]
     fn a38_the_whole_table_is_bounded_and_the_oldest_gives_way() {
-        let table = HalfOpen::new(100, 3);
+        let table = HandshakeLimiter::new(100, 3);
         let slots = slots(&table, (1..=6).map(|n| format!("10.0.0.{n}")));
         assert_eq!(kept(&slots), [false, false, false, true, true, true]);
         assert_eq!(table.len(), 3);
@@ -172,7 +175,7 @@ mod tests {
 
     #[test]
     fn a38_whoever_has_said_nothing_gives_way_first() {
-        let table = HalfOpen::new(100, 3);
+        let table = HandshakeLimiter::new(100, 3);
         let mut slots = slots(&table, (1..=3).map(|n| format!("10.0.0.{n}")));
         slots[0].greeted();
         slots.push(table.admit(ip("10.0.0.4")).expect("a place"));
@@ -184,23 +187,23 @@ mod tests {
 
     #[tokio::test]
     async fn a38_a_fleet_of_one_address_that_comes_at_once_does_not_turn_itself_out() {
-        let table = HalfOpen::new(2, 3);
+        let table = HandshakeLimiter::new(2, 3);
         let mut slots = slots(&table, (0..3).map(|_| "10.0.0.1".into()));
-        slots.iter_mut().for_each(Slot::greeted);
+        slots.iter_mut().for_each(HandshakePermit::greeted);
         assert!(table.admit(ip("::ffff:10.0.0.1")).is_none(), "they are about to be done");
         slots.push(table.admit(ip("10.0.0.2")).expect("a place for another address"));
         slots[3].greeted();
         assert_eq!(kept(&slots), [false, true, true, true]);
-        tokio::time::sleep(HONEST_HANDSHAKE).await;
+        tokio::time::sleep(EXPECTED_HANDSHAKE_TIME).await;
         let _late = table.admit(ip("10.0.0.1")).expect("nobody honest takes so long");
         assert_eq!(kept(&slots), [false, false, true, true]);
     }
 
     #[test]
     fn a38_who_floods_costs_nobody_else_a_place() {
-        let table = HalfOpen::new(2, 3);
+        let table = HandshakeLimiter::new(2, 3);
         let mut flood = slots(&table, (0..3).map(|_| "10.0.0.1".into()));
-        flood.iter_mut().for_each(Slot::greeted);
+        flood.iter_mut().for_each(HandshakePermit::greeted);
         let other = table.admit(ip("10.0.0.2")).expect("a place");
         assert!(table.admit(ip("10.0.0.1")).is_none());
         assert!(!other.evicted.is_cancelled());
@@ -208,7 +211,7 @@ mod tests {
 
     #[test]
     fn a38_one_prefix_of_ipv6_is_one_address() {
-        let table = HalfOpen::new(1, 100);
+        let table = HandshakeLimiter::new(1, 100);
         let first = table.admit(ip("2001:db8:1:2::1")).expect("a place");
         let other = table.admit(ip("2001:db8:1:3::1")).expect("a place");
         assert!(!first.is_crowded() && !other.is_crowded());

@@ -18,12 +18,12 @@ use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use tokio_util::sync::CancellationToken;
 
-use super::config::{Audience, Configs, TlsConfigError};
-use super::conn::{Identity, TlsConn};
-use super::crowd::Crowd;
-use super::half_open::{HalfOpen, Slot};
-use super::turned_away::turn_away;
-use crate::limits::{HANDSHAKE_TIMEOUT, HONEST_HANDSHAKE, Room};
+use super::config::{Audience, ListenerTlsConfigs, TlsConfigError};
+use super::conn::{ClientIdentity, TlsConn};
+use super::fair_limiter::FairLimiter;
+use super::half_open::{HandshakeLimiter, HandshakePermit};
+use super::overload::reject_overloaded;
+use crate::limits::{EXPECTED_HANDSHAKE_TIME, HANDSHAKE_TIMEOUT, ListenerLimits};
 use crate::{TlsIdentity, descriptor_limit, task};
 
 /// Connections that wait for the server to take them.
@@ -54,34 +54,34 @@ pub enum ListenError {
 /// The connections of a port, as a stream for `serve_with_incoming`. Dropping it closes the port;
 /// connections that were handed over live on.
 #[derive(Debug)]
-pub struct Listener {
+pub struct TlsListener {
     local_addr: SocketAddr,
     ready: mpsc::Receiver<TlsConn>,
-    reloader: Reloader,
+    reloader: ListenerControl,
 }
 
 /// Replaces the certificate of a running listener, and can send callers elsewhere.
 #[derive(Debug, Clone)]
-pub struct Reloader {
+pub struct ListenerControl {
     audience: Audience,
-    configs: Arc<watch::Sender<Arc<Configs>>>,
-    roaming: Door,
+    configs: Arc<watch::Sender<Arc<ListenerTlsConfigs>>>,
+    roaming: DrainSignal,
 }
 
 /// Callers who know other coordinators, too; on a port for peers, all do.
 const ROAMING: [&str; 2] = [AGENT_SERVER_NAME, ROAMING_SERVER_NAME];
 
 /// Cancelled as long as they are to go there; each connection of theirs ends with it.
-type Door = Arc<Mutex<CancellationToken>>;
+type DrainSignal = Arc<Mutex<CancellationToken>>;
 
-fn now(door: &Door) -> MutexGuard<'_, CancellationToken> {
+fn now(door: &DrainSignal) -> MutexGuard<'_, CancellationToken> {
     door.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Reloader {
+impl ListenerControl {
     /// New connections get `identity` from now on; open ones keep what they have.
     pub fn replace(&self, identity: &TlsIdentity) -> Result<(), TlsConfigError> {
-        let configs = Configs::new(self.audience, identity)?;
+        let configs = ListenerTlsConfigs::new(self.audience, identity)?;
         self.configs.send_replace(Arc::new(configs));
         Ok(())
     }
@@ -107,23 +107,23 @@ impl Reloader {
     }
 }
 
-/// Opens `addr` for `audience`. Port 0 takes a free one, see [`Listener::local_addr`].
+/// Opens `addr` for `audience`. Port 0 takes a free one, see [`TlsListener::local_addr`].
 pub async fn listen(
     addr: SocketAddr,
     audience: Audience,
     identity: &TlsIdentity,
-) -> Result<Listener, ListenError> {
-    listen_within(addr, audience, identity, Room::of(descriptor_limit())).await
+) -> Result<TlsListener, ListenError> {
+    listen_with_limits(addr, audience, identity, ListenerLimits::of(descriptor_limit())).await
 }
 
 /// The same with so many connections.
-pub async fn listen_within(
+pub async fn listen_with_limits(
     addr: SocketAddr,
     audience: Audience,
     identity: &TlsIdentity,
-    room: Room,
-) -> Result<Listener, ListenError> {
-    let configs = Arc::new(Configs::new(audience, identity)?);
+    room: ListenerLimits,
+) -> Result<TlsListener, ListenError> {
+    let configs = Arc::new(ListenerTlsConfigs::new(audience, identity)?);
     let bind = |source: io::Error| match source.kind() {
         io::ErrorKind::AddrInUse => ListenError::Taken { addr },
         _ => ListenError::Bind { addr, source },
@@ -132,19 +132,19 @@ pub async fn listen_within(
     let local_addr = tcp.local_addr().map_err(bind)?;
     let (configs, current) = watch::channel(configs);
     let (sender, ready) = mpsc::channel(READY_MAX);
-    let roaming = Door::default();
+    let roaming = DrainSignal::default();
     task::spawn("tls-accept", accept_loop(tcp, current, roaming.clone(), sender, room));
-    let reloader = Reloader { audience, configs: Arc::new(configs), roaming };
-    Ok(Listener { local_addr, ready, reloader })
+    let reloader = ListenerControl { audience, configs: Arc::new(configs), roaming };
+    Ok(TlsListener { local_addr, ready, reloader })
 }
 
-impl Listener {
+impl TlsListener {
     /// The address that was bound, with its port.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
     /// A handle by which the certificate is replaced.
-    pub fn reloader(&self) -> Reloader {
+    pub fn reloader(&self) -> ListenerControl {
         self.reloader.clone()
     }
     /// The next connection, for servers that are not tonic's. `None` never comes while the process
@@ -157,7 +157,7 @@ impl Listener {
     }
 }
 
-impl Stream for Listener {
+impl Stream for TlsListener {
     type Item = io::Result<TlsConn>;
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.ready.poll_recv(cx).map(|conn| conn.map(Ok))
@@ -166,14 +166,14 @@ impl Stream for Listener {
 
 async fn accept_loop(
     tcp: TcpListener,
-    configs: watch::Receiver<Arc<Configs>>,
-    roaming: Door,
+    configs: watch::Receiver<Arc<ListenerTlsConfigs>>,
+    roaming: DrainSignal,
     ready: mpsc::Sender<TlsConn>,
-    room: Room,
+    room: ListenerLimits,
 ) {
-    let half_open = HalfOpen::new(room.half_open_per_ip, room.half_open);
-    let hall = Hall {
-        crowd: Crowd::new(room.anonymous_per_ip, room.anonymous),
+    let half_open = HandshakeLimiter::new(room.half_open_per_ip, room.half_open);
+    let hall = AcceptQueue {
+        crowd: FairLimiter::new(room.anonymous_per_ip, room.anonymous),
         turned_away: Arc::default(),
         ready,
     };
@@ -222,25 +222,25 @@ async fn accept_loop(
 
 /// Where connections go whose handshake is done.
 #[derive(Debug, Clone)]
-struct Hall {
-    crowd: Arc<Crowd>,
+struct AcceptQueue {
+    crowd: Arc<FairLimiter>,
     /// How many found no place.
     turned_away: Arc<AtomicU64>,
     ready: mpsc::Sender<TlsConn>,
 }
 
-impl Hall {
+impl AcceptQueue {
     /// Hands a connection over. One without a certificate needs a place in the crowd; where there is none it keeps that of
     /// its handshake, for as long as it takes to say so.
-    async fn receive(&self, mut conn: TlsConn, slot: Slot) {
+    async fn receive(&self, mut conn: TlsConn, slot: HandshakePermit) {
         let ip = conn.info().peer_addr.ip();
-        if conn.info().identity == Identity::Anonymous {
+        if conn.info().identity == ClientIdentity::Anonymous {
             let Some(place) = self.crowd.enter(ip) else {
                 self.note_turned_away(ip);
                 tokio::select! {
                     // Both close the connection.
                     () = slot.evicted.cancelled() => {}
-                    () = turn_away(conn) => {}
+                    () = reject_overloaded(conn) => {}
                 }
                 return;
             };
@@ -263,13 +263,13 @@ impl Hall {
 async fn handshake(
     stream: TcpStream,
     peer: SocketAddr,
-    slot: &mut Slot,
-    configs: Arc<Configs>,
+    slot: &mut HandshakePermit,
+    configs: Arc<ListenerTlsConfigs>,
     door: CancellationToken,
 ) -> io::Result<TlsConn> {
     crate::socket::prepare(&stream)?;
     let mut greeting = pin!(greeting(stream));
-    let start = match timeout(HONEST_HANDSHAKE, greeting.as_mut()).await {
+    let start = match timeout(EXPECTED_HANDSHAKE_TIME, greeting.as_mut()).await {
         Ok(start) => start?,
         Err(_) if slot.is_crowded() => {
             let why = "it says nothing, and many others of its address don't either";

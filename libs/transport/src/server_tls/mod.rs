@@ -2,14 +2,14 @@
 
 mod config;
 mod conn;
-mod crowd;
+mod fair_limiter;
 mod half_open;
 mod listener;
-mod turned_away;
+mod overload;
 mod verify;
 
 pub use config::{Audience, TlsConfigError};
-pub use conn::{ConnectInfo, Identity, TlsConn};
-pub use crowd::{Crowd, Ticket};
+pub use conn::{ClientIdentity, ConnectInfo, TlsConn};
+pub use fair_limiter::{FairLimiter, FairPermit};
 pub use half_open::network_of;
-pub use listener::{ListenError, Listener, Reloader, listen, listen_within};
+pub use listener::{ListenError, ListenerControl, TlsListener, listen, listen_with_limits};

@@ -13,7 +13,7 @@ use rustls::{
 };
 
 use super::config::{Audience, TlsConfigError};
-use crate::{Role, Validity, provider};
+use crate::{CertRole, CertValidity, provider};
 
 /// Takes certificates of the group's CAs that have the role of the port.
 ///
@@ -40,10 +40,10 @@ impl RoleVerifier {
         Ok(Self { audience, chain })
     }
 
-    fn role_fits(&self, role: &Role) -> bool {
+    fn role_fits(&self, role: &CertRole) -> bool {
         match role {
-            Role::Agent(_) => self.audience == Audience::UsersAndAgents,
-            Role::Peer(_) => self.audience == Audience::Peers,
+            CertRole::Agent(_) => self.audience == Audience::UsersAndAgents,
+            CertRole::Peer(_) => self.audience == Audience::Peers,
         }
     }
 }
@@ -73,7 +73,7 @@ impl ClientCertVerifier for RoleVerifier {
             }
             other => other?,
         };
-        let role = Role::of(end_entity).map_err(|error| {
+        let role = CertRole::of(end_entity).map_err(|error| {
             Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
         })?;
         if self.role_fits(&role) {
@@ -108,7 +108,7 @@ impl ClientCertVerifier for RoleVerifier {
 
 /// The certificate's first and last second.
 pub(super) fn dates(certificate: &CertificateDer<'_>) -> Option<(UnixTime, UnixTime)> {
-    let validity = Validity::of(certificate).ok()?;
+    let validity = CertValidity::of(certificate).ok()?;
     let at = |ms| UnixTime::since_unix_epoch(Duration::from_millis(ms));
     Some((at(validity.not_before_ms), at(validity.not_after_ms)))
 }

@@ -3,9 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use runyard_transport::ca::{CA_LIFETIME, Ca};
-use runyard_transport::retry::is_untimely;
+use runyard_transport::retry::is_cert_time_error;
 use runyard_transport::{
-    AgentIdentity, Audience, DialError, Target, TlsIdentity, Trust, connect_agent, connect_user,
+    AgentIdentity, Audience, ClusterTarget, DialError, TlsIdentity, TrustAnchor, connect_agent,
+    connect_user,
 };
 use rustls::pki_types::CertificateDer;
 
@@ -55,12 +56,12 @@ async fn f42_an_expired_server_is_refused() {
     let ca = Ca::create("test", SystemTime::now() - 500 * DAY).expect("a CA");
     let old = ca.issue_server(&[], SystemTime::now() - 400 * DAY).expect("issued");
     let group = Group::with(ca, Audience::UsersAndAgents, &old).await;
-    let refused = connect_user(&group.addresses(), Trust::Pin(group.ca.pin())).await;
+    let refused = connect_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin())).await;
     assert!(matches!(refused, Err(DialError::Clock { .. })), "{refused:?}");
     // A new certificate, without a restart.
     let new = group.ca.issue_server(&[], SystemTime::now()).expect("issued");
     group.reloader.replace(&new).expect("replaced");
-    connect_user(&group.addresses(), Trust::Pin(group.ca.pin())).await.expect("connected");
+    connect_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin())).await.expect("connected");
 }
 
 #[tokio::test]
@@ -68,7 +69,8 @@ async fn f42_an_authority_that_has_ended_is_trusted_by_whoever_knows_it() {
     let ca = Ca::create("test", SystemTime::now() - CA_LIFETIME - DAY).expect("a CA");
     let shown = ca.issue_server(&[], SystemTime::now()).expect("issued");
     let group = Group::with(ca, Audience::UsersAndAgents, &shown).await;
-    for trust in [Trust::Pin(group.ca.pin()), Trust::Ca(group.ca.certificate().clone())] {
+    for trust in [TrustAnchor::Pin(group.ca.pin()), TrustAnchor::Ca(group.ca.certificate().clone())]
+    {
         connect_user(&group.addresses(), trust).await.expect("connected");
     }
     let agent = group.agent("gpu-7");
@@ -81,7 +83,7 @@ async fn f21_who_meets_a_certificate_of_another_time_is_told_both_times() {
     let group = Group::start().await;
     let ahead = group.ca.issue_server(&[], SystemTime::now() + 3 * DAY).expect("issued");
     group.reloader.replace(&ahead).expect("replaced");
-    let refused = connect_user(&group.addresses(), Trust::Pin(group.ca.pin())).await;
+    let refused = connect_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin())).await;
     let said = refused.expect_err("it is not good yet").to_string();
     let times: Vec<&str> = said.split([' ', ';']).filter(|word| word.ends_with('Z')).collect();
     let [from, now] = times[..] else { panic!("{said}") };
@@ -96,20 +98,20 @@ async fn f21_coordinators_know_that_a_clock_keeps_them_apart_whichever_of_them_r
     let shown = ca.issue_peer(1, now).expect("issued");
     let group = Group::with(ca, Audience::Peers, &shown).await;
     let call = async |caller: &TlsIdentity| {
-        who(Target::peer(&group.addresses(), caller).expect("usable").lazy()).await
+        who(ClusterTarget::peer(&group.addresses(), caller).expect("usable").lazy()).await
     };
     let right = group.ca.issue_peer(2, now).expect("issued");
     assert_eq!(call(&right).await.expect("answered"), "peer 2");
     let ahead = group.ca.issue_peer(2, now + 3 * DAY).expect("issued");
     // Its alert may be lost with the connection, which it closes at once: coordinators try again, too.
     let mut refusals = Vec::new();
-    while !refusals.iter().any(is_untimely) {
+    while !refusals.iter().any(is_cert_time_error) {
         assert!(refusals.len() < 50, "{refusals:?}");
         refusals.push(call(&ahead).await.expect_err("it is not good yet"));
     }
     group.reloader.replace(&ahead).expect("replaced");
     let refusal = call(&right).await.expect_err("it is not good yet");
-    assert!(is_untimely(&refusal), "{refusal:?}");
+    assert!(is_cert_time_error(&refusal), "{refusal:?}");
 }
 
 #[tokio::test]

@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 use runyard_proto::agent::JoinRequest;
 use runyard_proto::agent::enrol_client::EnrolClient;
 use runyard_transport::ca::Ca;
-use runyard_transport::retry::{Backoff, Verdict, classify, request, retry};
+use runyard_transport::retry::{Backoff, RetryDecision, classify, request, retry};
 use runyard_transport::token::UserToken;
 use runyard_transport::{
-    Audience, AuthInterceptor, DialError, Target, Trust, connect_user, listen, task,
+    Audience, AuthInterceptor, ClusterTarget, DialError, TrustAnchor, connect_user, listen, task,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -70,7 +70,7 @@ async fn the_next_address_is_tried_and_all_failures_are_named() {
     let group = Group::start().await;
     let (_kept, dead) = dead_address();
     let dead = dead.to_string();
-    let trust = || Trust::Pin(group.ca.pin());
+    let trust = || TrustAnchor::Pin(group.ca.pin());
     let both = [dead.clone(), group.addr.to_string()];
     let channel = connect_user(&both, trust()).await.expect("the second answers");
     assert_eq!(who(channel).await.expect("answered"), "anonymous");
@@ -89,8 +89,8 @@ async fn f12_an_address_that_is_learned_helps_all_clones_when_the_first_is_dead(
     let group = Group::start().await;
     let (_kept, dead) = dead_address();
     let dead = dead.to_string();
-    let trust = Trust::Pin(group.ca.pin());
-    let target = Target::user(std::slice::from_ref(&dead), trust).expect("an address");
+    let trust = TrustAnchor::Pin(group.ca.pin());
+    let target = ClusterTarget::user(std::slice::from_ref(&dead), trust).expect("an address");
     let heartbeats = target.clone().connect_timeout(Duration::from_secs(9));
     assert!(heartbeats.connect().await.is_err());
     let learned = [dead.clone(), "no address".into(), group.addr.to_string()];
@@ -108,13 +108,13 @@ async fn f12_nobody_waits_for_a_silent_address_while_another_one_answers() {
     let silent = mute.local_addr().expect("bound").to_string();
     let mut addresses = vec![silent; 6];
     addresses.push(group.addr.to_string());
-    let target = Target::user(&addresses, Trust::Pin(group.ca.pin())).expect("usable");
+    let target = ClusterTarget::user(&addresses, TrustAnchor::Pin(group.ca.pin())).expect("usable");
     // Whoever waited for the first one would wait for longer than this test does.
     let target = target.connect_timeout(LONG * 10);
     let channel = tokio::time::timeout(LONG, target.connect()).await.expect("it waits for nobody");
     let channel = channel.expect("one answers");
     assert_eq!(who(channel).await.expect("answered"), "anonymous");
-    let alone = Target::user(&addresses[..1], Trust::Pin(group.ca.pin()))
+    let alone = ClusterTarget::user(&addresses[..1], TrustAnchor::Pin(group.ca.pin()))
         .expect("usable")
         .connect_timeout(Duration::from_millis(300));
     assert!(matches!(alone.dial().await, Err(DialError::Timeout { .. })));
@@ -127,7 +127,7 @@ async fn f18_callers_leave_a_coordinator_that_sends_them_elsewhere() {
     let ca = Ca::from_der(group.ca.certificate(), group.ca.key_der()).expect("the same");
     let other = Group::with(ca, Audience::UsersAndAgents, &identity).await;
     let addresses = [group.addr.to_string(), other.addr.to_string()];
-    let target = Target::agent(&addresses, &group.agent("gpu-1")).expect("usable");
+    let target = ClusterTarget::agent(&addresses, &group.agent("gpu-1")).expect("usable");
     let channel = target.connect().await.expect("connected");
     let open = task::spawn("call", {
         let channel = channel.clone();
@@ -138,13 +138,13 @@ async fn f18_callers_leave_a_coordinator_that_sends_them_elsewhere() {
         reloader.admit_roaming(false);
     }
     let status = open.await.expect("no panic").expect_err("its connection ended");
-    assert_eq!(classify(&status), Verdict::Retry { after: None }, "{status:?}");
+    assert_eq!(classify(&status), RetryDecision::Retry { after: None }, "{status:?}");
     assert!(target.connect().await.is_err(), "neither takes agents");
     other.reloader.admit_roaming(true);
     let again = retry(Backoff::default(), || who(channel.clone())).await;
     assert_eq!(again.expect("the other one takes it"), "agent gpu-1");
-    let trust = Trust::Ca(group.ca.certificate().clone());
-    let user = Target::user(&addresses, trust.clone()).expect("usable").dial().await;
+    let trust = TrustAnchor::Ca(group.ca.certificate().clone());
+    let user = ClusterTarget::user(&addresses, trust.clone()).expect("usable").dial().await;
     let answers = user.expect("the other one takes users, too").get_ref().0.peer_addr();
     assert_eq!(answers.expect("connected"), other.addr);
     let user = connect_user(&group.addresses(), trust.clone()).await.expect("he knows no other");
@@ -158,7 +158,7 @@ async fn f18_callers_leave_a_coordinator_that_sends_them_elsewhere() {
 async fn calls_carry_the_token() {
     let group = Group::start().await;
     let token = UserToken::generate();
-    let trust = Trust::Ca(group.ca.certificate().clone());
+    let trust = TrustAnchor::Ca(group.ca.certificate().clone());
     let channel = connect_user(&group.addresses(), trust).await.expect("connected");
     let mut client = EnrolClient::with_interceptor(channel.clone(), AuthInterceptor::new(&token));
     let answer = client.join(JoinRequest::default()).await.expect("answered").into_inner();
@@ -178,7 +178,8 @@ async fn a_server_keeps_no_headers_for_a_client() {
     let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
     let any = "127.0.0.1:0".parse().expect("an address");
     let mut listener = listen(any, Audience::UsersAndAgents, &identity).await.expect("a port");
-    let (address, trust) = (listener.local_addr().to_string(), Trust::Ca(ca.certificate().clone()));
+    let (address, trust) =
+        (listener.local_addr().to_string(), TrustAnchor::Ca(ca.certificate().clone()));
     task::spawn("client", async move {
         let _channel = connect_user(&[address], trust).await.expect("connected");
         std::future::pending::<()>().await;
@@ -201,20 +202,20 @@ fn hang() -> JoinRequest {
 #[tokio::test]
 async fn a_call_is_given_up_at_its_deadline() {
     let group = Group::start().await;
-    let trust = Trust::Pin(group.ca.pin());
+    let trust = TrustAnchor::Pin(group.ca.pin());
     let channel = connect_user(&group.addresses(), trust).await.expect("connected");
     let mut client = EnrolClient::new(channel);
     let call = client.join(request(hang(), Duration::from_millis(200)));
     let call = tokio::time::timeout(LONG, call).await.expect("it is given up");
     let status = call.expect_err("cut");
-    assert_eq!(classify(&status), Verdict::Final, "{status:?}");
+    assert_eq!(classify(&status), RetryDecision::Final, "{status:?}");
 }
 
 #[tokio::test]
 async fn a_broken_connection_is_worth_a_retry_and_replaced() {
     let group = Group::start().await;
     let (addr, line) = line_to(group.addr).await;
-    let trust = Trust::Pin(group.ca.pin());
+    let trust = TrustAnchor::Pin(group.ca.pin());
     let channel = connect_user(&[addr.to_string()], trust).await.expect("connected");
     let call = task::spawn("call", {
         let channel = channel.clone();
@@ -223,7 +224,7 @@ async fn a_broken_connection_is_worth_a_retry_and_replaced() {
     assert_eq!(who(channel.clone()).await.expect("answered"), "anonymous");
     line.send(Line::Cut).expect("the line is there");
     let status = call.await.expect("no panic").expect_err("broken");
-    assert_eq!(classify(&status), Verdict::Retry { after: None }, "{status:?}");
+    assert_eq!(classify(&status), RetryDecision::Retry { after: None }, "{status:?}");
     line.send(Line::Up).expect("the line is there");
     assert_eq!(who(channel).await.expect("a new connection"), "anonymous");
 }
@@ -232,7 +233,7 @@ async fn a_broken_connection_is_worth_a_retry_and_replaced() {
 async fn f15_a_silent_connection_is_given_up_within_five_seconds() {
     let group = Group::start().await;
     let (addr, line) = line_to(group.addr).await;
-    let trust = Trust::Pin(group.ca.pin());
+    let trust = TrustAnchor::Pin(group.ca.pin());
     let channel = connect_user(&[addr.to_string()], trust).await.expect("connected");
     assert_eq!(who(channel.clone()).await.expect("answered"), "anonymous");
     line.send(Line::Silent).expect("the line is there");
@@ -240,14 +241,15 @@ async fn f15_a_silent_connection_is_given_up_within_five_seconds() {
     let mut client = EnrolClient::new(channel);
     let call = tokio::time::timeout(LONG, client.join(hang())).await.expect("it is given up");
     let status = call.expect_err("silent");
-    assert_eq!(classify(&status), Verdict::Retry { after: None }, "{status:?}");
+    assert_eq!(classify(&status), RetryDecision::Retry { after: None }, "{status:?}");
 }
 
 #[tokio::test]
 async fn a_lazy_channel_tells_at_its_first_call() {
     let group = Group::start().await;
     let other = Group::start().await;
-    let target = Target::user(&group.addresses(), Trust::Pin(other.ca.pin())).expect("usable");
+    let target =
+        ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(other.ca.pin())).expect("usable");
     let status = who(target.lazy()).await.expect_err("another group's");
     assert_eq!(status.code(), tonic::Code::Unavailable);
     assert!(status.message().contains("another group"), "{status:?}");

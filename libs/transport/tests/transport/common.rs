@@ -13,8 +13,8 @@ use runyard_proto::agent::{JoinRequest, JoinResponse};
 use runyard_transport::ca::Ca;
 use runyard_transport::token::UserToken;
 use runyard_transport::{
-    AgentIdentity, AgentKey, Audience, ConnectInfo, Identity, Reloader, TlsIdentity, limits,
-    listen, task,
+    AgentIdentity, AgentKey, Audience, ClientIdentity, ConnectInfo, ListenerControl, TlsIdentity,
+    limits, listen, task,
 };
 use runyard_types::NodeName;
 use rustls::pki_types::ServerName;
@@ -43,10 +43,10 @@ impl Enrol for WhoAmI {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let info = ConnectInfo::of(&request).expect("the connection came by the listener");
         let caller = match &info.identity {
-            Identity::Anonymous => "anonymous".to_string(),
-            Identity::Agent { node, .. } => format!("agent {node}"),
-            Identity::ExpiredAgent { node, .. } => format!("expired agent {node}"),
-            Identity::Peer { id, .. } => format!("peer {id}"),
+            ClientIdentity::Anonymous => "anonymous".to_string(),
+            ClientIdentity::Agent { node, .. } => format!("agent {node}"),
+            ClientIdentity::ExpiredAgent { node, .. } => format!("expired agent {node}"),
+            ClientIdentity::Peer { id, .. } => format!("peer {id}"),
         };
         let token = request
             .metadata()
@@ -67,7 +67,7 @@ impl Enrol for WhoAmI {
 pub(crate) struct Group {
     pub(crate) ca: Ca,
     pub(crate) addr: SocketAddr,
-    pub(crate) reloader: Reloader,
+    pub(crate) reloader: ListenerControl,
 }
 
 impl Group {

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use runyard_transport::ca::Ca;
-use runyard_transport::{Audience, Listener, Target, TlsConn, Trust, limits, listen, task};
+use runyard_transport::{
+    Audience, ClusterTarget, TlsConn, TlsListener, TrustAnchor, limits, listen, task,
+};
 use socket2::{SockFilter, SockRef};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -20,12 +22,13 @@ use tokio_util::sync::CancellationToken;
 use crate::common::{Group, LONG, cut_after, who};
 
 /// A port, and a user of it.
-async fn port() -> (Listener, Target) {
+async fn port() -> (TlsListener, ClusterTarget) {
     let ca = Ca::create("test", SystemTime::now()).expect("a CA");
     let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
     let any = "127.0.0.1:0".parse().expect("an address");
     let listener = listen(any, Audience::UsersAndAgents, &identity).await.expect("a port");
-    let user = Target::user(&[listener.local_addr().to_string()], Trust::Pin(ca.pin()));
+    let user =
+        ClusterTarget::user(&[listener.local_addr().to_string()], TrustAnchor::Pin(ca.pin()));
     (listener, user.expect("a target"))
 }
 
@@ -41,7 +44,8 @@ async fn a_dial_is_left(then: impl AsyncFnOnce(TcpStream, &Group)) {
     let group = Group::start().await;
     let front = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = front.local_addr().expect("bound").to_string();
-    let channel = Target::user(&[address], Trust::Pin(group.ca.pin())).expect("a target").lazy();
+    let channel =
+        ClusterTarget::user(&[address], TrustAnchor::Pin(group.ca.pin())).expect("a target").lazy();
     let (left, _) = tokio::select! {
         accepted = front.accept() => accepted.expect("it dials"),
         answer = who(channel.clone()) => panic!("nobody is there: {answer:?}"),
@@ -84,17 +88,18 @@ async fn f15_a_connection_that_comes_too_late_for_its_call_is_closed_and_not_kep
 #[tokio::test]
 async fn f15_an_agent_or_a_peer_that_says_nothing_after_its_handshake_is_cut() {
     let group = Group::start().await;
-    let agent = Target::agent(&group.addresses(), &group.agent("gpu-7")).expect("a target");
+    let agent = ClusterTarget::agent(&group.addresses(), &group.agent("gpu-7")).expect("a target");
     let ca = Ca::create("test", SystemTime::now()).expect("a CA");
     let [one, two] = [1, 2].map(|id| ca.issue_peer(id, SystemTime::now()).expect("issued"));
     let peers = Group::with(ca, Audience::Peers, &one).await;
-    let peer = Target::peer(&peers.addresses(), &two).expect("a target");
+    let peer = ClusterTarget::peer(&peers.addresses(), &two).expect("a target");
 
     let begun = Instant::now();
-    let silent = async |who: Target| cut_after(who.dial().await.expect("connected"), begun).await;
+    let silent =
+        async |who: ClusterTarget| cut_after(who.dial().await.expect("connected"), begun).await;
     let (agent, peer) = tokio::join!(silent(agent), silent(peer));
     for took in [agent, peer] {
-        assert!(took >= limits::FIRST_BYTES_WITHIN, "it was let in, and cut after {took:?}");
+        assert!(took >= limits::FIRST_BYTES_TIMEOUT, "it was let in, and cut after {took:?}");
     }
 }
 
@@ -103,7 +108,8 @@ async fn f15_an_agent_or_a_peer_that_says_nothing_after_its_handshake_is_cut() {
 async fn f15_a_caller_that_answers_no_ping_is_cut() {
     const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let group = Group::start().await;
-    let user = Target::user(&group.addresses(), Trust::Pin(group.ca.pin())).expect("a target");
+    let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
+        .expect("a target");
     let begun = Instant::now();
     let mut stream = user.dial().await.expect("connected");
     stream.write_all(PREFACE_AND_SETTINGS).await.expect("sent");

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use runyard_transport::{Target, Trust, connect_agent, limits, raise_descriptor_limit, task};
+use runyard_transport::{
+    ClusterTarget, TrustAnchor, connect_agent, limits, raise_descriptor_limit, task,
+};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -16,7 +18,8 @@ use crate::common::{Group, LONG, cut_after, who};
 #[tokio::test]
 async fn a38_silence_after_the_handshake_is_cut_and_a_few_bytes_do_not_help() {
     let group = Group::start().await;
-    let user = Target::user(&group.addresses(), Trust::Pin(group.ca.pin())).expect("a target");
+    let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
+        .expect("a target");
     let begun = Instant::now();
     let silent = user.dial().await.expect("connected");
     let mut dripping = user.dial().await.expect("connected");
@@ -27,7 +30,7 @@ async fn a38_silence_after_the_handshake_is_cut_and_a_few_bytes_do_not_help() {
     assert_eq!(who(speaking.clone()).await.expect("answered"), "anonymous");
     let (silent, dripping) = tokio::join!(cut_after(silent, begun), cut_after(dripping, begun));
     for took in [silent, dripping] {
-        assert!(took >= limits::FIRST_BYTES_WITHIN, "{took:?}");
+        assert!(took >= limits::FIRST_BYTES_TIMEOUT, "{took:?}");
     }
     assert_eq!(who(speaking).await.expect("answered"), "anonymous");
 }
@@ -43,9 +46,10 @@ async fn idle(stream: TlsStream<TcpStream>) -> Option<SendRequest<Full<Bytes>>> 
 
 #[tokio::test]
 async fn a38_a_crowd_of_users_leaves_room_for_agents_and_gives_its_places_back() {
-    let room = limits::Room::of(raise_descriptor_limit());
+    let room = limits::ListenerLimits::of(raise_descriptor_limit());
     let group = Group::start().await;
-    let user = Target::user(&group.addresses(), Trust::Pin(group.ca.pin())).expect("a target");
+    let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
+        .expect("a target");
     let mut crowd = Vec::new();
     loop {
         assert!(

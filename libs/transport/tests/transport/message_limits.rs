@@ -1,7 +1,7 @@
 //! A37: lengths that lie, compressed bombs and deep messages are refused; the server lives on.
 
 use runyard_proto::USER_SERVER_NAME;
-use runyard_transport::{Trust, connect_user, limits};
+use runyard_transport::{TrustAnchor, connect_user, limits};
 
 use crate::common::{Group, raw_call, who};
 
@@ -9,7 +9,7 @@ async fn refused(group: &Group, body: Vec<u8>, encoding: Option<&str>) -> (i32, 
     let client = group.foreign_client(None);
     let stream = group.foreign_connect(USER_SERVER_NAME, client).await.expect("connected");
     let answer = raw_call(stream, body, encoding).await.expect("an answer");
-    let trust = Trust::Pin(group.ca.pin());
+    let trust = TrustAnchor::Pin(group.ca.pin());
     let user = connect_user(&group.addresses(), trust).await.expect("connected");
     assert_eq!(who(user).await.expect("the server lives on"), "anonymous");
     answer

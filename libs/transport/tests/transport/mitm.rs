@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use runyard_transport::ca::Ca;
 use runyard_transport::token::JoinToken;
-use runyard_transport::{DialError, TlsIdentity, Trust, connect_user, fetch_ca, task};
+use runyard_transport::{DialError, TlsIdentity, TrustAnchor, connect_user, fetch_ca, task};
 use rustls::ServerConfig;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -60,7 +60,7 @@ async fn a19_the_right_server_gives_its_ca() {
     let token: JoinToken = JoinToken::generate(group.ca.pin()).expose().parse().expect("a token");
     let ca = fetch_ca(&group.addresses(), token.pin).await.expect("fetched");
     assert_eq!(&ca, group.ca.certificate());
-    let channel = connect_user(&group.addresses(), Trust::Ca(ca)).await.expect("connected");
+    let channel = connect_user(&group.addresses(), TrustAnchor::Ca(ca)).await.expect("connected");
     assert_eq!(who(channel).await.expect("answered"), "anonymous");
 }
 
@@ -105,7 +105,7 @@ async fn a19_a_known_ca_is_held_to_as_well() {
     let mine = evil();
     let identity = evil().issue_server(&[], SystemTime::now()).expect("issued");
     let (addr, finished) = in_the_middle(identity).await;
-    let trust = Trust::Ca(mine.certificate().clone());
+    let trust = TrustAnchor::Ca(mine.certificate().clone());
     let error = connect_user(&[addr.to_string()], trust).await.expect_err("refused");
     assert!(matches!(error, DialError::Certificate { .. }), "{error:?}");
     assert!(!finished.await.expect("reported"));

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use runyard_transport::ca::AGENT_LIFETIME;
-use runyard_transport::{Target, Trust};
+use runyard_transport::{ClusterTarget, TrustAnchor};
 
 use crate::common::{Group, who};
 
@@ -11,7 +11,7 @@ use crate::common::{Group, who};
 async fn f42_a_renewed_certificate_is_shown_by_all_clones_of_a_target() {
     let group = Group::start().await;
     let expired = group.agent_at("gpu-7", SystemTime::now() - AGENT_LIFETIME * 2);
-    let target = Target::agent(&group.addresses(), &expired).expect("a target");
+    let target = ClusterTarget::agent(&group.addresses(), &expired).expect("a target");
     let (clone, open) = (target.clone(), target.connect().await.expect("connected"));
     assert_eq!(who(open.clone()).await.expect("answered"), "expired agent gpu-7");
 
@@ -29,6 +29,7 @@ async fn f42_a_renewed_certificate_is_shown_by_all_clones_of_a_target() {
     let patient = target.connect_timeout(Duration::from_secs(9));
     assert_eq!(who(patient.lazy()).await.expect("answered"), "agent gpu-7");
 
-    let user = Target::user(&group.addresses(), Trust::Pin(group.ca.pin())).expect("a target");
+    let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
+        .expect("a target");
     user.show(&renewed).expect_err("a user shows no certificate");
 }

@@ -5,7 +5,8 @@ use std::time::SystemTime;
 use runyard_proto::{AGENT_SERVER_NAME, USER_SERVER_NAME};
 use runyard_transport::ca::Ca;
 use runyard_transport::{
-    AgentIdentity, Audience, DialError, Target, TlsIdentity, Trust, connect_agent, connect_user,
+    AgentIdentity, Audience, ClusterTarget, DialError, TlsIdentity, TrustAnchor, connect_agent,
+    connect_user,
 };
 
 use crate::common::{Group, agent_of, raw_call, who};
@@ -36,7 +37,7 @@ async fn a20_agents_are_known_by_their_certificate_and_users_are_not_asked() {
     let group = Group::start().await;
     let agent = connect_agent(&group.addresses(), &group.agent("gpu-7")).await.expect("connected");
     assert_eq!(who(agent).await.expect("answered"), "agent gpu-7");
-    let trust = Trust::Pin(group.ca.pin());
+    let trust = TrustAnchor::Pin(group.ca.pin());
     let user = connect_user(&group.addresses(), trust).await.expect("connected");
     assert_eq!(who(user).await.expect("answered"), "anonymous");
 }
@@ -53,7 +54,7 @@ async fn a20_an_agents_certificate_opens_no_other_door() {
     // As a server: clients of ours refuse it.
     let ca = Ca::from_der(group.ca.certificate(), group.ca.key_der()).expect("the same CA");
     let fake = Group::with(ca, Audience::UsersAndAgents, &agent).await;
-    let refused = connect_user(&fake.addresses(), Trust::Pin(group.ca.pin())).await;
+    let refused = connect_user(&fake.addresses(), TrustAnchor::Pin(group.ca.pin())).await;
     assert!(matches!(refused, Err(DialError::Certificate { .. })), "{refused:?}");
 
     // As a peer: the peers' port refuses it, and takes a peer's.
@@ -62,7 +63,7 @@ async fn a20_an_agents_certificate_opens_no_other_door() {
     assert!(!can_call(&peers, "peer.runyard", None).await);
     let peer = group.ca.issue_peer(2, SystemTime::now()).expect("issued");
     assert!(can_call(&peers, "peer.runyard", Some(&peer)).await);
-    let channel = Target::peer(&peers.addresses(), &peer).expect("usable").connect().await;
+    let channel = ClusterTarget::peer(&peers.addresses(), &peer).expect("usable").connect().await;
     assert_eq!(who(channel.expect("connected")).await.expect("answered"), "peer 2");
 }
 
@@ -93,6 +94,6 @@ async fn a20_the_agents_name_takes_agents_only() {
 async fn a20_a_peer_does_not_talk_to_a_mere_server() {
     let group = Group::start().await;
     let peer = group.ca.issue_peer(2, SystemTime::now()).expect("issued");
-    let refused = Target::peer(&group.addresses(), &peer).expect("usable").connect().await;
+    let refused = ClusterTarget::peer(&group.addresses(), &peer).expect("usable").connect().await;
     assert!(matches!(refused, Err(DialError::Certificate { .. })), "{refused:?}");
 }

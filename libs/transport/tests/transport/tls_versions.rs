@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use runyard_proto::USER_SERVER_NAME;
-use runyard_transport::{DialError, Trust, connect_user, task};
+use runyard_transport::{DialError, TrustAnchor, connect_user, task};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -69,6 +69,6 @@ async fn a40_a_plain_server_is_recognised() {
         drop(stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await);
     });
     let group = Group::start().await;
-    let error = connect_user(&[addr], Trust::Pin(group.ca.pin())).await.expect_err("refused");
+    let error = connect_user(&[addr], TrustAnchor::Pin(group.ca.pin())).await.expect_err("refused");
     assert!(matches!(error, DialError::NotTls { .. }), "{error:?}");
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use runyard_transport::token::UserToken;
-use runyard_transport::{Trust, certificate_from_pem};
+use runyard_transport::{TrustAnchor, certificate_from_pem};
 
 use crate::Failure;
 use crate::args::Args;
@@ -29,7 +29,8 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
         let begun = Instant::now();
         let (mut child, address) = serve(&runyard, dir.path(), "error")?;
         let answered =
-            until_answered(std::slice::from_ref(&address), Trust::Ca(ca.clone()), &token).await;
+            until_answered(std::slice::from_ref(&address), TrustAnchor::Ca(ca.clone()), &token)
+                .await;
         let seconds = begun.elapsed().as_secs_f64();
         // As a crash would: the next start recovers.
         child.kill()?;
@@ -57,7 +58,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
 /// A call that reads the state, until it is answered.
 async fn until_answered(
     address: &[String],
-    trust: Trust,
+    trust: TrustAnchor,
     token: &UserToken,
 ) -> Result<(), Failure> {
     let give_up = Instant::now() + GIVE_UP;

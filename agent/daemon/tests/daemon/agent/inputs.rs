@@ -107,9 +107,9 @@ async fn code_and_inputs_are_placed_and_a_gang_waits_for_its_go() {
     std::fs::write(code.join("run.sh"), "cat $RUNYARD_INPUT_DATA/x.csv $RUNYARD_INPUT_ONE")
         .expect("written");
     std::fs::write(code.join("data/x.csv"), "1,2\n").expect("written");
-    let target = runyard_transport::Target::user(
+    let target = runyard_transport::ClusterTarget::user(
         std::slice::from_ref(&group.address),
-        runyard_transport::Trust::Pin(group.token.pin),
+        runyard_transport::TrustAnchor::Pin(group.token.pin),
     );
     let remote = Remote::new(target.expect("a target").lazy(), common::project());
     let uploader = Uploader::new(remote);

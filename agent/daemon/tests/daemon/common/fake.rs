@@ -19,7 +19,7 @@ use runyard_proto::agent::{
 use runyard_proto::v1::WorkerInput;
 use runyard_transport::ca::{AGENT_LIFETIME, Ca};
 use runyard_transport::token::JoinToken;
-use runyard_transport::{ConnectInfo, Identity, task};
+use runyard_transport::{ClientIdentity, ConnectInfo, task};
 use runyard_types::{Digest, NodeName};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -324,7 +324,7 @@ impl Agent for Fake {
         request: Request<Streaming<FromAgent>>,
     ) -> Result<Response<Answers>, Status> {
         let info = ConnectInfo::of(&request).expect("by the listener");
-        if !matches!(info.identity, Identity::Agent { .. }) {
+        if !matches!(info.identity, ClientIdentity::Agent { .. }) {
             return Err(Status::unauthenticated("this certificate is over"));
         }
         let certificate_end_ms = info.not_after_ms.expect("an agent shows a certificate");
@@ -485,7 +485,8 @@ impl Agent for Fake {
         if let Some(status) = refused {
             return Err(status);
         }
-        let (Identity::Agent { node, .. } | Identity::ExpiredAgent { node, .. }) = info.identity
+        let (ClientIdentity::Agent { node, .. } | ClientIdentity::ExpiredAgent { node, .. }) =
+            info.identity
         else {
             return Err(Status::unauthenticated("no certificate"));
         };

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use runyard_client::Env;
 use runyard_errors::{Context as _, Kind, Result};
-use runyard_transport::{Contexts, CredentialsFile};
+use runyard_transport::{ContextStore, CredentialsFile};
 use runyard_types::Name;
 
 use super::handle::Handle;
@@ -40,7 +40,7 @@ pub(super) async fn write(handle: &Handle, env: &Env) -> Result<()> {
     }
     let name = Name::new("dev").context(Kind::Internal, || "the context's name".into())?;
     let context =
-        Contexts::at(&env.paths.config).save(&name, &CredentialsFile::load(&credentials)?);
+        ContextStore::at(&env.paths.config).save(&name, &CredentialsFile::load(&credentials)?);
     if let Err(error) = context {
         // A read-only home takes nothing from those who work here.
         env.printer.warn(&format!("warning: no context `dev` could be written: {error}"));

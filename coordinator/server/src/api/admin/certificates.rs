@@ -11,7 +11,7 @@ use runyard_proto::v1::{
 };
 use runyard_state::{Command, SetAuthorities, State, entity};
 use runyard_support::{error_chain, instant, wall_ms};
-use runyard_transport::Validity;
+use runyard_transport::CertValidity;
 use runyard_transport::ca::Ca;
 use runyard_types::TimestampMs;
 use tonic::{Request, Status};
@@ -73,7 +73,7 @@ fn authority(ca: &Ca) -> Certificate {
         kind: "authority".to_owned(),
         name: ca.name(),
         fingerprint: ca.pin().to_string(),
-        until_ms: Validity::of(ca.certificate()).map_or(0, |validity| validity.not_after_ms),
+        until_ms: CertValidity::of(ca.certificate()).map_or(0, |validity| validity.not_after_ms),
         ..Certificate::default()
     }
 }

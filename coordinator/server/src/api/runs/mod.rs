@@ -25,7 +25,7 @@ use runyard_proto::v1::{
 };
 use runyard_replication::View;
 use runyard_state::{CancelRun, Command, DeleteRun, Reply, RetryRun};
-use runyard_transport::{Ticket, task};
+use runyard_transport::{FairPermit, task};
 use runyard_types::{ProjectName, StageName};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -67,7 +67,7 @@ const RECORDS_WAITING_MAX: usize = 16;
 /// What a task sends, with its `place` until the reader has all of it: that waits here though the task has ended.
 fn answers<T: Send + 'static>(
     sent: mpsc::Receiver<Result<T, Status>>,
-    place: Ticket<String>,
+    place: FairPermit<String>,
 ) -> Answers<T> {
     Box::pin(ReceiverStream::new(sent).map(move |answer| {
         let _held = &place;

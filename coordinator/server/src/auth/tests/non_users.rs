@@ -6,7 +6,7 @@ use runyard_proto::peer::group_server::GroupServer;
 use runyard_proto::v1::StatusRequest;
 use runyard_state::entity::TokenKind;
 use runyard_state::{CreateToken, JoinNode};
-use runyard_transport::Identity;
+use runyard_transport::ClientIdentity;
 use runyard_transport::token::JoinToken;
 use runyard_types::{Digest, NodeName};
 
@@ -46,7 +46,11 @@ impl World {
 
 fn agent(node: NodeName, fingerprint: Digest) -> ConnectInfo {
     let peer_addr = "10.0.0.7:9".parse().expect("an address");
-    ConnectInfo { peer_addr, identity: Identity::Agent { node, fingerprint }, not_after_ms: None }
+    ConnectInfo {
+        peer_addr,
+        identity: ClientIdentity::Agent { node, fingerprint },
+        not_after_ms: None,
+    }
 }
 
 /// An empty message of a call, in a project if it is in one.
@@ -168,7 +172,7 @@ async fn a20_an_agents_call_without_its_certificate_is_refused_whatever_token_co
 /// A connection without a certificate, from one of some addresses.
 fn stranger(last: u8) -> ConnectInfo {
     let peer_addr = ([10, 0, 0, last], 4_711).into();
-    ConnectInfo { peer_addr, identity: Identity::Anonymous, not_after_ms: None }
+    ConnectInfo { peer_addr, identity: ClientIdentity::Anonymous, not_after_ms: None }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,41 +17,41 @@ use super::half_open::network_of;
 
 /// A number of places.
 #[derive(Debug)]
-pub struct Crowd<K: Eq + Hash = IpAddr> {
-    table: Mutex<Table<K>>,
+pub struct FairLimiter<K: Eq + Hash = IpAddr> {
+    table: Mutex<PermitCounts<K>>,
     of_one_max: usize,
     max: usize,
 }
 
 #[derive(Debug)]
-struct Table<K> {
+struct PermitCounts<K> {
     all: usize,
     by_owner: HashMap<K, usize>,
 }
 
 /// A place in the crowd, given back when dropped.
 #[derive(Debug)]
-pub struct Ticket<K: Eq + Hash = IpAddr> {
-    crowd: Arc<Crowd<K>>,
+pub struct FairPermit<K: Eq + Hash = IpAddr> {
+    crowd: Arc<FairLimiter<K>>,
     owner: K,
 }
 
-impl Crowd {
+impl FairLimiter {
     /// A place for somebody at `ip`; `None`: its address (IPv6: its /64) or the whole has no more.
-    pub fn enter(self: &Arc<Self>, ip: IpAddr) -> Option<Ticket> {
+    pub fn enter(self: &Arc<Self>, ip: IpAddr) -> Option<FairPermit> {
         self.enter_as(network_of(ip))
     }
 }
 
-impl<K: Eq + Hash + Clone> Crowd<K> {
+impl<K: Eq + Hash + Clone> FairLimiter<K> {
     /// `max` places, of which one owner has `of_one_max` at most; that should be no more than half.
     pub fn new(of_one_max: usize, max: usize) -> Arc<Self> {
-        let table = Mutex::new(Table { all: 0, by_owner: HashMap::new() });
+        let table = Mutex::new(PermitCounts { all: 0, by_owner: HashMap::new() });
         Arc::new(Self { table, of_one_max, max })
     }
 
     /// A place for `owner`; `None`: he has his share, or the whole has no more.
-    pub fn enter_as(self: &Arc<Self>, owner: K) -> Option<Ticket<K>> {
+    pub fn enter_as(self: &Arc<Self>, owner: K) -> Option<FairPermit<K>> {
         let mut table = self.lock();
         let here = table.by_owner.get(&owner).copied().unwrap_or(0);
         if here >= self.share(self.max.saturating_sub(table.all)) {
@@ -59,7 +59,7 @@ impl<K: Eq + Hash + Clone> Crowd<K> {
         }
         table.by_owner.insert(owner.clone(), here + 1);
         table.all += 1;
-        Some(Ticket { crowd: self.clone(), owner })
+        Some(FairPermit { crowd: self.clone(), owner })
     }
 
     /// How many an owner may have when so many are free: three times what is free beyond the last quarter. That is for
@@ -71,14 +71,14 @@ impl<K: Eq + Hash + Clone> Crowd<K> {
     }
 }
 
-impl<K: Eq + Hash> Crowd<K> {
-    fn lock(&self) -> MutexGuard<'_, Table<K>> {
+impl<K: Eq + Hash> FairLimiter<K> {
+    fn lock(&self) -> MutexGuard<'_, PermitCounts<K>> {
         // Each section leaves the table whole, so a panic elsewhere does not spoil it.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<K: Eq + Hash> Drop for Ticket<K> {
+impl<K: Eq + Hash> Drop for FairPermit<K> {
     fn drop(&mut self) {
         let mut table = self.crowd.lock();
         table.all = table.all.saturating_sub(1);
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn a38_the_newest_of_a_crowd_is_turned_away_and_places_come_back() {
-        let crowd = Crowd::new(2, 3);
+        let crowd = FairLimiter::new(2, 3);
         let ip = |text: &str| text.parse::<IpAddr>().expect("an address");
         let first = crowd.enter(ip("10.0.0.1")).expect("room");
         let _second = crowd.enter(ip("::ffff:10.0.0.1")).expect("room");
@@ -109,7 +109,7 @@ mod tests {
     }
 
     /// All the places that `owner` is given now.
-    fn grab(crowd: &Arc<Crowd<usize>>, owner: usize) -> Vec<Ticket<usize>> {
+    fn grab(crowd: &Arc<FairLimiter<usize>>, owner: usize) -> Vec<FairPermit<usize>> {
         std::iter::from_fn(|| crowd.enter_as(owner)).collect()
     }
 
@@ -117,7 +117,7 @@ mod tests {
     fn a39_any_number_of_loud_projects_leaves_places_for_a_calm_one() {
         const CALM: usize = usize::MAX;
         for loud in 1..=100 {
-            let crowd = Crowd::new(128, 256);
+            let crowd = FairLimiter::new(128, 256);
             // In turns, as those do who began together.
             let mut held = Vec::new();
             loop {
@@ -131,7 +131,7 @@ mod tests {
             assert!(!grab(&crowd, CALM).is_empty(), "{loud} have all");
         }
         // One after another, each as much as it is given.
-        let crowd = Crowd::new(128, 256);
+        let crowd = FairLimiter::new(128, 256);
         let held: Vec<_> = (0..16).map(|owner| grab(&crowd, owner)).collect();
         assert!(held.iter().all(|held| !held.is_empty()));
         assert!(!grab(&crowd, CALM).is_empty());
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a39_those_who_came_late_get_their_share_as_places_come_back() {
-        let crowd = Crowd::new(128, 256);
+        let crowd = FairLimiter::new(128, 256);
         let (mut first, mut second) = (grab(&crowd, 1), grab(&crowd, 2));
         assert!(first.len() > 2 * second.len(), "{} and {}", first.len(), second.len());
         for _ in 0..256 {

@@ -10,11 +10,11 @@ use rustls::{Error, SignatureScheme};
 use crate::provider;
 
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct ClientCertResolver {
     key: RwLock<Arc<CertifiedKey>>,
 }
 
-impl Shown {
+impl ClientCertResolver {
     pub(super) fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
@@ -42,7 +42,7 @@ fn certified(
     CertifiedKey::from_der(chain, key, &provider()).map(Arc::new)
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for ClientCertResolver {
     fn resolve(&self, _: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let key = self.key.read().unwrap_or_else(PoisonError::into_inner).clone();
         key.key.choose_scheme(schemes)?;

@@ -16,52 +16,52 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_rustls::client::TlsStream;
 
-use super::dial::{Dialer, Dialled};
-use super::questions::Questions;
+use super::dial::{Dialer, DialledConnection};
+use super::frame_tracker::Http2FrameTracker;
 use crate::cork::Cork;
 
 /// A question that has no answer for so long raises a doubt.
-const PATIENCE: Duration = Duration::from_millis(250);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Each doubt without reason doubles the patience, up to this; each prompt answer halves it.
-const PATIENCE_MAX: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 
-type Asking = Pin<Box<dyn Future<Output = bool> + Send>>;
+type FailoverProbe = Pin<Box<dyn Future<Output = bool> + Send>>;
 
-pub(super) struct Line {
+pub(super) struct FailoverConnection {
     stream: TlsStream<TcpStream>,
     cork: Cork,
     dialer: Arc<Dialer>,
     /// The place of its address.
     at: usize,
     patience: Duration,
-    questions: Questions,
+    questions: Http2FrameTracker,
     /// Since when something that wants an answer has none.
     said: Option<Instant>,
     /// Ends when the patience does; means nothing while nothing was said.
     timer: Pin<Box<Sleep>>,
     /// Finds out whether the coordinator is silent.
-    asking: Option<Asking>,
+    asking: Option<FailoverProbe>,
     /// The kernel has no room for more: what it has must be sent first.
     is_full: bool,
 }
 
-impl fmt::Debug for Line {
+impl fmt::Debug for FailoverConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Line").field("at", &self.at).finish_non_exhaustive()
+        f.debug_struct("FailoverConnection").field("at", &self.at).finish_non_exhaustive()
     }
 }
 
-impl Line {
-    pub(super) fn new(dialled: Dialled, dialer: Arc<Dialer>) -> Self {
-        let Dialled { stream, at } = dialled;
-        let timer = Box::pin(sleep(PATIENCE));
+impl FailoverConnection {
+    pub(super) fn new(dialled: DialledConnection, dialer: Arc<Dialer>) -> Self {
+        let DialledConnection { stream, at } = dialled;
+        let timer = Box::pin(sleep(RESPONSE_TIMEOUT));
         Self {
             stream,
             cork: Cork::default(),
             dialer,
             at,
-            patience: PATIENCE,
-            questions: Questions::new(),
+            patience: RESPONSE_TIMEOUT,
+            questions: Http2FrameTracker::new(),
             said: None,
             timer,
             asking: None,
@@ -105,8 +105,8 @@ impl Line {
     }
 
     fn hear(&mut self) {
-        if self.said.take().is_some_and(|since| since.elapsed() < PATIENCE) {
-            self.patience = (self.patience / 2).max(PATIENCE);
+        if self.said.take().is_some_and(|since| since.elapsed() < RESPONSE_TIMEOUT) {
+            self.patience = (self.patience / 2).max(RESPONSE_TIMEOUT);
         }
         self.asking = None;
     }
@@ -127,14 +127,14 @@ impl Line {
             Poll::Ready(false) => {
                 // It only takes its time. The next ping, or the next call, raises the next doubt.
                 (self.asking, self.said) = (None, None);
-                self.patience = (self.patience * 2).min(PATIENCE_MAX);
+                self.patience = (self.patience * 2).min(RESPONSE_TIMEOUT_MAX);
                 false
             }
         }
     }
 }
 
-impl AsyncRead for Line {
+impl AsyncRead for FailoverConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -154,7 +154,7 @@ impl AsyncRead for Line {
     }
 }
 
-impl AsyncWrite for Line {
+impl AsyncWrite for FailoverConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -202,12 +202,12 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::time::timeout;
 
-    use super::super::address::Address;
-    use super::super::questions::written::{PREFACE, ping, report};
-    use super::super::verify::{GroupVerifier, Trust};
+    use super::super::address::DialAddress;
+    use super::super::frame_tracker::written::{PREFACE, ping, report};
+    use super::super::verify::{ClusterCertVerifier, TrustAnchor};
     use super::*;
     use crate::ca::Ca;
-    use crate::{Audience, Listener, listen, provider};
+    use crate::{Audience, TlsListener, listen, provider};
 
     /// What must come does so long before this, on any machine.
     const LONG: Duration = Duration::from_secs(60);
@@ -216,28 +216,28 @@ mod tests {
         [PREFACE.to_vec(), ping()].concat()
     }
 
-    async fn coordinator(ca: &Ca) -> (Listener, Address) {
+    async fn coordinator(ca: &Ca) -> (TlsListener, DialAddress) {
         let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
         let any = "127.0.0.1:0".parse().expect("an address");
         let listener = listen(any, Audience::UsersAndAgents, &identity).await.expect("a port");
-        let address = Address::parse(&listener.local_addr().to_string()).expect("an address");
+        let address = DialAddress::parse(&listener.local_addr().to_string()).expect("an address");
         (listener, address)
     }
 
     /// Takes connections and says nothing, as the kernel does for a process that is stopped.
-    async fn stopped() -> (TcpListener, Address) {
+    async fn stopped() -> (TcpListener, DialAddress) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string();
-        (listener, Address::parse(&address).expect("an address"))
+        (listener, DialAddress::parse(&address).expect("an address"))
     }
 
-    fn dialer(ca: &Ca, addresses: Vec<Address>, limit: Duration) -> Arc<Dialer> {
-        let trust = Trust::Ca(ca.certificate().clone());
+    fn dialer(ca: &Ca, addresses: Vec<DialAddress>, limit: Duration) -> Arc<Dialer> {
+        let trust = TrustAnchor::Ca(ca.certificate().clone());
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("ring has it")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(GroupVerifier::new(trust, false)))
+            .with_custom_certificate_verifier(Arc::new(ClusterCertVerifier::new(trust, false)))
             .with_no_client_auth();
         Arc::new(Dialer {
             addresses: Arc::new(RwLock::new(addresses)),
@@ -259,7 +259,7 @@ mod tests {
         let (dialled, conn) = tokio::join!(dialer.dial(), first.accept());
         let (dialled, _conn) = (dialled.expect("connected"), conn.expect("accepted"));
         assert_eq!(dialled.at, 0);
-        let mut line = Line::new(dialled, dialer.clone());
+        let mut line = FailoverConnection::new(dialled, dialer.clone());
         // It is stopped from here on: the connection stands, and nobody answers a new one.
         let (_stopped, address) = stopped().await;
         dialer.addresses.write().expect("no panic")[0] = address;
@@ -300,7 +300,7 @@ mod tests {
         let dialer = dialer(&ca, vec![address, other], LONG * 10);
         let (dialled, conn) = tokio::join!(dialer.dial(), first.accept());
         let mut conn = conn.expect("accepted");
-        let mut line = Line::new(dialled.expect("connected"), dialer.clone());
+        let mut line = FailoverConnection::new(dialled.expect("connected"), dialer.clone());
         line.write_all(&first_question()).await.expect("written");
         let answer = async {
             conn.read_exact(&mut first_question()).await.expect("read");
@@ -321,7 +321,7 @@ mod tests {
         let ((mut first, address), (_stopped, other)) = (coordinator(&ca).await, stopped().await);
         let dialer = dialer(&ca, vec![address, other], LONG);
         let (dialled, _conn) = tokio::join!(dialer.dial(), first.accept());
-        let mut line = Line::new(dialled.expect("connected"), dialer);
+        let mut line = FailoverConnection::new(dialled.expect("connected"), dialer);
         let report = report();
         let pieces = [io::IoSlice::new(PREFACE), io::IoSlice::new(&report)];
         let written = line.write_vectored(&pieces).await.expect("written");

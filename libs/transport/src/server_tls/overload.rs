@@ -20,14 +20,14 @@ use super::TlsConn;
 use crate::retry::busy;
 
 /// How long the telling may take.
-const TOLD_WITHIN: Duration = Duration::from_secs(2);
-const WHY: &str = "this coordinator has too many connections; try again in a moment";
+const REJECT_TIMEOUT: Duration = Duration::from_secs(2);
+const OVERLOAD_MESSAGE: &str = "this coordinator has too many connections; try again in a moment";
 
 /// Refuses what is asked on the connection, then closes it.
 ///
 /// # Cancel safety
 /// Dropped, the connection closes without an answer.
-pub(super) async fn turn_away(conn: TlsConn) {
+pub(super) async fn reject_overloaded(conn: TlsConn) {
     let told = Notify::new();
     let refuse = service_fn(|request: Request<Incoming>| {
         told.notify_one();
@@ -45,15 +45,15 @@ pub(super) async fn turn_away(conn: TlsConn) {
         connection.as_mut().graceful_shutdown();
         let _ = connection.await;
     };
-    let _ = timeout(TOLD_WITHIN, telling).await;
+    let _ = timeout(REJECT_TIMEOUT, telling).await;
 }
 
 fn refusal<B>(request: &Request<B>) -> Response<String> {
     let kind = request.headers().get(CONTENT_TYPE);
     if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        return busy(WHY).into_http();
+        return busy(OVERLOAD_MESSAGE).into_http();
     }
-    let mut response = Response::new(format!("{WHY}\n"));
+    let mut response = Response::new(format!("{OVERLOAD_MESSAGE}\n"));
     *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
     response.headers_mut().insert(RETRY_AFTER, http::HeaderValue::from_static("1"));
     response

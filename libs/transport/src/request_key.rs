@@ -17,15 +17,15 @@ const HEADER: &str = "runyard-key";
 
 /// 32 random bytes that only the caller of one call knows. They are not shown by `Debug`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct CallKey([u8; 32]);
+pub struct RequestKey([u8; 32]);
 
-impl fmt::Debug for CallKey {
+impl fmt::Debug for RequestKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("CallKey(..)")
     }
 }
 
-impl CallKey {
+impl RequestKey {
     /// One for a call that is about to be made.
     pub fn generate() -> Self {
         Self(rand::random())
@@ -95,17 +95,17 @@ mod tests {
 
     #[test]
     fn f17_each_try_of_a_call_has_its_key_and_nobody_else_has() {
-        let key = CallKey::generate();
+        let key = RequestKey::generate();
         let mut call = MetadataMap::new();
-        assert_eq!(CallKey::of(&call, "ada").expect("none is fine"), None);
+        assert_eq!(RequestKey::of(&call, "ada").expect("none is fine"), None);
         key.write(&mut call);
-        let of = |whose: &str| CallKey::of(&call, whose).expect("well formed").expect("a key");
+        let of = |whose: &str| RequestKey::of(&call, whose).expect("well formed").expect("a key");
         assert_eq!(of("ada").digest(), of("ada").digest());
         assert_ne!(of("ada").digest(), of("bob").digest());
         assert!(!format!("{call:?} {key:?}").contains(&hex::encode(key.0)));
         for bad in ["", "1", &"g".repeat(64), &"0".repeat(66)] {
             call.insert(HEADER, bad.parse().expect("a value"));
-            let refused = CallKey::of(&call, "ada").expect_err(bad);
+            let refused = RequestKey::of(&call, "ada").expect_err(bad);
             assert_eq!(refused.code(), tonic::Code::InvalidArgument);
         }
     }
@@ -114,9 +114,9 @@ mod tests {
     fn one_that_is_kept_is_the_same_for_the_next_process() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("key");
-        let key = CallKey::kept(&path).expect("kept");
-        assert_eq!(CallKey::kept(&path).expect("read"), key);
+        let key = RequestKey::kept(&path).expect("kept");
+        assert_eq!(RequestKey::kept(&path).expect("read"), key);
         fs_err::write(&path, "cut").expect("written");
-        assert_ne!(CallKey::kept(&path).expect("another"), key);
+        assert_ne!(RequestKey::kept(&path).expect("another"), key);
     }
 }

@@ -18,7 +18,7 @@ const ACK: u8 = 0x1;
 
 /// Follows the frames of one connection, in whatever pieces they are written.
 #[derive(Debug)]
-pub(super) struct Questions {
+pub(super) struct Http2FrameTracker {
     /// Bytes until the next frame begins.
     rest: usize,
     head: [u8; HEAD_BYTES],
@@ -26,7 +26,7 @@ pub(super) struct Questions {
     known: usize,
 }
 
-impl Questions {
+impl Http2FrameTracker {
     /// Of a connection on which nothing was written yet.
     pub(super) fn new() -> Self {
         Self { rest: PREFACE_BYTES, head: [0; HEAD_BYTES], known: 0 }
@@ -99,13 +99,13 @@ mod tests {
             (ping(), true),
         ];
         for piece in [1, 4, 9, 10, 1_000] {
-            let mut questions = Questions::new();
+            let mut questions = Http2FrameTracker::new();
             for (part, asks) in &parts {
                 let found = part.chunks(piece).filter(|bytes| questions.are_in(bytes)).count();
                 assert_eq!(found, usize::from(*asks), "{part:?} in pieces of {piece}");
             }
         }
-        let mut questions = Questions::new();
+        let mut questions = Http2FrameTracker::new();
         assert!(!questions.are_in(&[PREFACE.to_vec(), report(), report()].concat()));
         assert!(questions.are_in(&[report(), ping(), report()].concat()));
     }

@@ -18,21 +18,21 @@ pub const MESSAGE_BYTES_MAX: usize = 512 << 10;
 /// What of them one message has.
 const PIECE_BYTES: usize = 64 << 10;
 /// What was taken is told for so many bytes at once.
-const TOLD_BYTES: u64 = (WINDOW_BYTES / 4) as u64;
+const ACK_THRESHOLD_BYTES: u64 = (WINDOW_BYTES / 4) as u64;
 /// After the source is over, how long more may take to come: somebody else may hold it open for ever.
-const LATE: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What may be sent before the other end has taken more.
 #[derive(Debug)]
-pub struct Window(Semaphore);
+pub struct FlowWindow(Semaphore);
 
-impl Default for Window {
+impl Default for FlowWindow {
     fn default() -> Self {
         Self(Semaphore::new(WINDOW_BYTES))
     }
 }
 
-impl Window {
+impl FlowWindow {
     /// The other end says that it has taken so many bytes.
     pub fn taken(&self, bytes: u64) {
         // Never more than were on their way, whatever it says.
@@ -52,7 +52,7 @@ impl Window {
 /// there is sent.
 pub async fn send<T>(
     mut source: impl AsyncRead + Unpin,
-    window: &Window,
+    window: &FlowWindow,
     to: &mpsc::Sender<T>,
     message: impl Fn(Bytes) -> T,
     over: impl Future<Output = ()>,
@@ -69,7 +69,7 @@ pub async fn send<T>(
                 is_over = true;
                 continue;
             }
-            () = tokio::time::sleep(LATE), if is_over => return,
+            () = tokio::time::sleep(DRAIN_TIMEOUT), if is_over => return,
         };
         // The other end of a terminal that nobody has open any more is an error.
         let Ok(read @ 1..) = read else { return };
@@ -100,7 +100,7 @@ pub async fn write<T>(
         to.write_all(&buffer[..read]).await?;
         to.flush().await?;
         untold += read as u64;
-        if untold >= TOLD_BYTES {
+        if untold >= ACK_THRESHOLD_BYTES {
             // If nobody hears it, nothing more will arrive.
             let _ = tell.send(message(std::mem::take(&mut untold))).await;
         }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    enum Message {
+    enum FlowMessage {
         Data(Bytes),
         Taken(u64),
     }
@@ -124,11 +124,11 @@ mod tests {
     #[tokio::test]
     async fn what_nobody_takes_is_no_more_than_the_window() {
         let (to, mut sent) = mpsc::channel(1_000);
-        let window = Window::default();
-        let sending = send(repeat(7), &window, &to, Message::Data, pending());
+        let window = FlowWindow::default();
+        let sending = send(repeat(7), &window, &to, FlowMessage::Data, pending());
         tokio::time::timeout(Duration::from_millis(200), sending).await.expect_err("it waits");
         let mut bytes = 0;
-        while let Ok(Message::Data(piece)) = sent.try_recv() {
+        while let Ok(FlowMessage::Data(piece)) = sent.try_recv() {
             bytes += piece.len();
         }
         assert_eq!(bytes, WINDOW_BYTES);
@@ -142,23 +142,23 @@ mod tests {
         let (to, mut sent) = mpsc::channel(4);
         let (tell, mut told) = mpsc::channel(4);
         let (mut put, arrived) = duplex(WINDOW_BYTES);
-        let (window, mut written) = (Window::default(), Vec::new());
+        let (window, mut written) = (FlowWindow::default(), Vec::new());
         let sending = async {
-            send(&bytes[..], &window, &to, Message::Data, pending()).await;
+            send(&bytes[..], &window, &to, FlowMessage::Data, pending()).await;
             drop(to);
         };
         let moving = async {
-            while let Some(Message::Data(piece)) = sent.recv().await {
+            while let Some(FlowMessage::Data(piece)) = sent.recv().await {
                 put.write_all(&piece).await.expect("there is room");
             }
             drop(put);
         };
         let writing = async {
-            write(arrived, &mut written, &tell, Message::Taken).await.expect("written");
+            write(arrived, &mut written, &tell, FlowMessage::Taken).await.expect("written");
             drop(tell);
         };
         let telling = async {
-            while let Some(Message::Taken(bytes)) = told.recv().await {
+            while let Some(FlowMessage::Taken(bytes)) = told.recv().await {
                 window.taken(bytes);
             }
         };
@@ -171,8 +171,8 @@ mod tests {
         let (mut held, source) = duplex(64);
         held.write_all(b"last words").await.expect("there is room");
         let (to, mut sent) = mpsc::channel(4);
-        send(source, &Window::default(), &to, Message::Data, async {}).await;
-        let Some(Message::Data(piece)) = sent.recv().await else { panic!("nothing came") };
+        send(source, &FlowWindow::default(), &to, FlowMessage::Data, async {}).await;
+        let Some(FlowMessage::Data(piece)) = sent.recv().await else { panic!("nothing came") };
         assert_eq!(piece, "last words");
         drop(held);
     }

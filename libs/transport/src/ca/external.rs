@@ -15,13 +15,13 @@ use crate::pem::{self, PemError};
 use crate::{PinError, TlsIdentity, provider};
 
 /// An authority has to be good for so long still.
-const LEFT_MIN: Duration = Duration::from_secs(90 * 86_400);
+const REMAINING_VALIDITY_MIN: Duration = Duration::from_secs(90 * 86_400);
 /// What turns any private key of OpenSSL into the form that is read here.
 const CONVERT: &str = "`openssl pkcs8 -topk8 -nocrypt -in KEY -out NEW` turns it into one that is";
 
 /// Why an authority can't be a group's. Each says what would do.
 #[derive(Debug, thiserror::Error)]
-pub enum GivenError {
+pub enum ExternalCaError {
     #[error("the certificates cannot be read")]
     Certificates(#[source] PemError),
     #[error("the private key cannot be read; it has to be PEM, and {CONVERT}")]
@@ -76,9 +76,9 @@ impl Ca {
     /// # Errors
     ///
     /// If a group could not go by it.
-    pub fn given(certificates: &str, key: &str, now: SystemTime) -> Result<Self, GivenError> {
+    pub fn given(certificates: &str, key: &str, now: SystemTime) -> Result<Self, ExternalCaError> {
         let key = read_key(key)?;
-        let mut others = pem::certificates(certificates).map_err(GivenError::Certificates)?;
+        let mut others = pem::certificates(certificates).map_err(ExternalCaError::Certificates)?;
         let mut own = None;
         for (at, certificate) in others.iter().enumerate() {
             if parse(certificate)?.public_key().subject_public_key.as_ref() == key.public_key_raw()
@@ -90,37 +90,39 @@ impl Ca {
         let own = match own {
             Some(at) => others.remove(at),
             None if others.is_empty() => {
-                return Err(GivenError::Certificates(PemError::Missing("CERTIFICATE")));
+                return Err(ExternalCaError::Certificates(PemError::Missing("CERTIFICATE")));
             }
-            None => return Err(GivenError::OtherKey),
+            None => return Err(ExternalCaError::OtherKey),
         };
         let chain = order(own, others)?;
         for (below, certificate) in (0..).zip(&chain) {
             check(&parse(certificate)?, below, now)?;
         }
         let mut above = chain.into_iter();
-        let own = above.next().ok_or(GivenError::OtherKey)?;
+        let own = above.next().ok_or(ExternalCaError::OtherKey)?;
         let name = subject(&own);
         let mut ca = Self::assemble(own, key).map_err(|error| match error {
-            CaError::Unusable(_) => GivenError::Name { subject: name },
+            CaError::Unusable(_) => ExternalCaError::Name { subject: name },
             error => error.into(),
         })?;
         ca.above = above.collect();
         ca.check_name()?;
-        trusts(&ca, &ca.issue_server(&[], now)?, now).map_err(|source| GivenError::Untrusted {
-            subject: subject(&ca.certificate),
-            source: Box::new(source),
+        trusts(&ca, &ca.issue_server(&[], now)?, now).map_err(|source| {
+            ExternalCaError::Untrusted {
+                subject: subject(&ca.certificate),
+                source: Box::new(source),
+            }
         })?;
         Ok(ca)
     }
 
     /// What it signs must name it as it names itself.
-    fn check_name(&self) -> Result<(), GivenError> {
+    fn check_name(&self) -> Result<(), ExternalCaError> {
         let leaf = self.issue_server(&[], SystemTime::now())?;
         let (leaf, own) = (parse(&leaf.chain[0])?, parse(&self.certificate)?);
         match leaf.issuer().as_raw() == own.subject().as_raw() {
             true => Ok(()),
-            false => Err(GivenError::Name { subject: own.subject().to_string() }),
+            false => Err(ExternalCaError::Name { subject: own.subject().to_string() }),
         }
     }
 }
@@ -154,18 +156,18 @@ fn trusts_below(
     verifier.verify_server_cert(leaf, rest, &name, &[], now).map(drop)
 }
 
-fn read_key(text: &str) -> Result<KeyPair, GivenError> {
+fn read_key(text: &str) -> Result<KeyPair, ExternalCaError> {
     let key = match pem::private_key(text) {
         Ok(PrivateKeyDer::Pkcs8(key)) => key,
-        Ok(_) => return Err(GivenError::KeyForm),
-        Err(_) if text.contains("ENCRYPTED") => return Err(GivenError::KeyForm),
-        Err(error) => return Err(GivenError::Key(error)),
+        Ok(_) => return Err(ExternalCaError::KeyForm),
+        Err(_) if text.contains("ENCRYPTED") => return Err(ExternalCaError::KeyForm),
+        Err(error) => return Err(ExternalCaError::Key(error)),
     };
     KeyPair::try_from(&PrivatePkcs8KeyDer::from(key.secret_pkcs8_der()))
-        .map_err(|_| GivenError::KeyKind)
+        .map_err(|_| ExternalCaError::KeyKind)
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, GivenError> {
+fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, ExternalCaError> {
     let parsed = X509Certificate::from_der(certificate).map(|(_, parsed)| parsed);
     parsed.map_err(|_| {
         let error = rustls::Error::InvalidCertificate(rustls::CertificateError::BadEncoding);
@@ -186,7 +188,7 @@ pub(super) fn is_root(certificate: &CertificateDer<'_>) -> bool {
 fn order(
     own: CertificateDer<'static>,
     mut others: Vec<CertificateDer<'static>>,
-) -> Result<Vec<CertificateDer<'static>>, GivenError> {
+) -> Result<Vec<CertificateDer<'static>>, ExternalCaError> {
     let mut chain = vec![own];
     while !others.is_empty() {
         let last = parse(&chain[chain.len() - 1])?;
@@ -197,7 +199,7 @@ fn order(
             })
         };
         let Some(at) = others.iter().position(signed) else {
-            return Err(GivenError::Chain {
+            return Err(ExternalCaError::Chain {
                 subject: last.subject().to_string(),
                 issuer: last.issuer().to_string(),
             });
@@ -209,29 +211,33 @@ fn order(
 }
 
 /// Whether a certificate is an authority's at `now`, with so many authorities between it and what the group signs.
-fn check(certificate: &X509Certificate<'_>, below: u32, now: SystemTime) -> Result<(), GivenError> {
+fn check(
+    certificate: &X509Certificate<'_>,
+    below: u32,
+    now: SystemTime,
+) -> Result<(), ExternalCaError> {
     let subject = certificate.subject().to_string();
     let constraints = certificate.basic_constraints().ok().flatten().map(|found| found.value);
     let Some(constraints) = constraints.filter(|found| found.ca) else {
         let lacks = "its basic constraints do not say `CA:TRUE`";
-        return Err(GivenError::NoAuthority { subject, lacks });
+        return Err(ExternalCaError::NoAuthority { subject, lacks });
     };
     if let Ok(Some(usage)) = certificate.key_usage()
         && !usage.value.key_cert_sign()
     {
         let lacks = "its key usage does not have `keyCertSign`";
-        return Err(GivenError::NoAuthority { subject, lacks });
+        return Err(ExternalCaError::NoAuthority { subject, lacks });
     }
     if let Some(allowed) = constraints.path_len_constraint.filter(|allowed| *allowed < below) {
-        return Err(GivenError::PathLength { subject, allowed, below });
+        return Err(ExternalCaError::PathLength { subject, allowed, below });
     }
     let validity = certificate.validity();
     let at = |time: SystemTime| i64::try_from(since_epoch(time).as_secs()).unwrap_or(i64::MAX);
     if validity.not_before.timestamp() > at(now) {
-        return Err(GivenError::Begins { subject, from: validity.not_before.to_string() });
+        return Err(ExternalCaError::Begins { subject, from: validity.not_before.to_string() });
     }
-    if validity.not_after.timestamp() < at(now + LEFT_MIN) {
-        return Err(GivenError::Ends { subject, until: validity.not_after.to_string() });
+    if validity.not_after.timestamp() < at(now + REMAINING_VALIDITY_MIN) {
+        return Err(ExternalCaError::Ends { subject, until: validity.not_after.to_string() });
     }
     Ok(())
 }
