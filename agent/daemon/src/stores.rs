@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::Cache;
+use runyard_blobs::BlobCache;
 use runyard_runtime::environment::Environments;
 
 use crate::containers::{Containers, Images};
@@ -11,7 +11,7 @@ use crate::containers::{Containers, Images};
 #[derive(Debug)]
 pub(crate) struct LocalStores {
     /// Code, inputs and models, by content.
-    pub(crate) files: Arc<Cache>,
+    pub(crate) files: Arc<BlobCache>,
     pub(crate) environments: Environments,
     /// The container engine, which stores the images.
     pub(crate) containers: Arc<Containers>,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use runyard_blobs::segment::Manifest;
+use runyard_blobs::segment::SegmentManifest;
 use runyard_blobs::{LocalStore, StoreError};
 use runyard_consensus::StateMachine as _;
 use runyard_encryption::SealingKey;
@@ -175,7 +175,7 @@ fn has(
                     Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => return Ok(false),
                     Err(error) => return Err(error),
                 };
-                let Ok(manifest) = Manifest::decode(&bytes) else { return Ok(false) };
+                let Ok(manifest) = SegmentManifest::decode(&bytes) else { return Ok(false) };
                 let segments: Vec<Digest> =
                     manifest.segments.iter().map(|one| one.digest).collect();
                 if !store.find_missing(project, &segments).is_empty() {

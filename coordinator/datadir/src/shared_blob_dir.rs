@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::StoreError;
-use runyard_blobs::store::{Copying, last_term};
+use runyard_blobs::store::{StoreCopyOptions, last_term};
 
 use crate::blob_dir::{is_same, remember, remembered};
 use crate::directory::store_dir;
@@ -151,7 +151,7 @@ impl Sharer<'_> {
         self.claim(dir)?;
         remember(self.home, dir)?;
         let making = coming(dir);
-        let copying = Copying { from: own, to: dir, making: &making, in_use: false };
+        let copying = StoreCopyOptions { from: own, to: dir, making: &making, in_use: false };
         copying.run(|_| true).map_err(|source| SharedError::Copy {
             own: own.to_owned(),
             dir: dir.to_owned(),

@@ -15,7 +15,7 @@ pub trait Leader {
     /// Whether the project has the whole tree at `root`.
     ///
     /// # Errors
-    /// The store can't say; see [`StoreError::is_passing`].
+    /// The store can't say; see [`StoreError::is_transient`].
     fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError>;
 
     /// The root of one tree with all that is in several, which it stores.

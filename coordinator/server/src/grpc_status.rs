@@ -1,7 +1,7 @@
 //! The one mapping of the server's errors to gRPC.
 
 use runyard_blobs::StoreError;
-use runyard_blobs::segment::ListError;
+use runyard_blobs::segment::ManifestChainError;
 use runyard_consensus::{ProposeError, ReadError};
 use runyard_replication::Denied;
 use runyard_state::Refusal;
@@ -54,10 +54,10 @@ pub(crate) fn store(error: StoreError) -> Status {
 }
 
 /// The same about the lists of a log's segments.
-pub(crate) fn list(error: ListError) -> Status {
+pub(crate) fn list(error: ManifestChainError) -> Status {
     match error {
-        ListError::Store(error) => store(error),
-        ListError::Decode(error) => Status::data_loss(error.to_string()),
+        ManifestChainError::Store(error) => store(error),
+        ManifestChainError::Decode(error) => Status::data_loss(error.to_string()),
     }
 }
 

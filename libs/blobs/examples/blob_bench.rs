@@ -10,7 +10,9 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-use runyard_blobs::{BlobService, Cache, Downloader, LocalStore, RelPath, Remote, Uploader};
+use runyard_blobs::{
+    BlobCache, BlobService, Downloader, LocalStore, RelPath, RemoteStore, Uploader,
+};
 use runyard_proto::v1::blobs_server::BlobsServer;
 use runyard_transport::ca::Ca;
 use runyard_transport::{Audience, TrustAnchor, connect_user, limits, listen};
@@ -190,7 +192,7 @@ async fn one_way(
         time.push(timed(publish).await?);
     }
     let root = root.ok_or("nothing was published")?;
-    let download = Downloader::new(remote).with_cache(Cache::open(&at.join("cache"), 1 << 40)?);
+    let download = Downloader::new(remote).with_cache(BlobCache::open(&at.join("cache"), 1 << 40)?);
     for (n, time) in times[2..].iter_mut().enumerate().filter(|_| sizes.fetching) {
         shell("sync")?;
         warm(sizes.bytes);
@@ -244,7 +246,7 @@ fn cpu_seconds() -> Result<f64, Failure> {
 }
 
 /// Serves the store as a coordinator does, over TLS on loopback.
-async fn serve(store: Arc<LocalStore>) -> Result<Remote, Failure> {
+async fn serve(store: Arc<LocalStore>) -> Result<RemoteStore, Failure> {
     let now = SystemTime::now();
     let ca = Ca::create("bench", now)?;
     let identity = ca.issue_server(&["127.0.0.1".into()], now)?;
@@ -259,7 +261,7 @@ async fn serve(store: Arc<LocalStore>) -> Result<Remote, Failure> {
     });
     let trust = TrustAnchor::Ca(ca.certificate().clone());
     let channel = connect_user(&[address], trust).await?;
-    Ok(Remote::new(channel, ProjectName::default_project()))
+    Ok(RemoteStore::new(channel, ProjectName::default_project()))
 }
 
 fn shell(script: &str) -> Result<(), Failure> {

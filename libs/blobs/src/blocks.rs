@@ -16,7 +16,7 @@ pub(crate) struct BlockPool {
 }
 
 /// A block that goes back to its pool.
-struct Block {
+struct PooledBlock {
     bytes: Vec<u8>,
     pool: BlockPool,
 }
@@ -41,7 +41,7 @@ impl BlockPool {
         if bytes.capacity() != self.size {
             return bytes.into();
         }
-        Bytes::from_owner(Block { bytes, pool: self.clone() })
+        Bytes::from_owner(PooledBlock { bytes, pool: self.clone() })
     }
 
     /// Blocks that nobody holds.
@@ -51,13 +51,13 @@ impl BlockPool {
     }
 }
 
-impl AsRef<[u8]> for Block {
+impl AsRef<[u8]> for PooledBlock {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Block {
+impl Drop for PooledBlock {
     fn drop(&mut self) {
         let mut bytes = std::mem::take(&mut self.bytes);
         bytes.clear();

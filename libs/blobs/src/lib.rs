@@ -17,12 +17,12 @@ pub mod tree;
 #[cfg(test)]
 mod testing;
 
-pub use cache::Cache;
+pub use cache::BlobCache;
 pub use chunk::{Chunk, ChunkRef};
 pub use client::{
-    Downloader, Fetched, Measured, MeasuredFile, Progress, Published, Remote, TransferError,
-    Uploader,
+    Downloader, FetchedTree, MeasuredFile, MeasuredTree, PublishedTree, RemoteStore, TransferError,
+    TransferProgress, Uploader,
 };
-pub use service::{Access, Authorise, BlobService, Traffic};
+pub use service::{BlobAccess, BlobAuthorizer, BlobService, BlobTraffic};
 pub use store::{LocalStore, StoreError};
 pub use tree::{RelPath, Tree, TreeFile};

@@ -36,26 +36,26 @@ pub const DATA_BYTES: usize = 256 << 10;
 /// Streams served at once; more are told to come back.
 const STREAMS_MAX: usize = 256;
 /// Those of one project, and of several less: whatever they send, logs and results of others have a way.
-const STREAMS_OF_ONE_MAX: usize = STREAMS_MAX / 2;
+const STREAMS_PER_PROJECT_MAX: usize = STREAMS_MAX / 2;
 /// A sender that is silent for longer, or a reader that takes nothing for longer, is cut; it goes on where it
 /// was.
-const SILENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a call wants to do in a project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum BlobAccess {
     Read,
     Write,
 }
 
 /// Decides whether a caller may do that; it must not block.
-pub type Authorise = Arc<
-    dyn Fn(&MetadataMap, &Extensions, &ProjectName, Access) -> Result<(), Status> + Send + Sync,
+pub type BlobAuthorizer = Arc<
+    dyn Fn(&MetadataMap, &Extensions, &ProjectName, BlobAccess) -> Result<(), Status> + Send + Sync,
 >;
 
 /// Bytes of chunks and packs that a service has received and sent.
 #[derive(Debug, Default)]
-pub struct Traffic {
+pub struct BlobTraffic {
     pub received: AtomicU64,
     pub sent: AtomicU64,
 }
@@ -64,8 +64,8 @@ pub struct Traffic {
 #[derive(Clone)]
 pub struct BlobService {
     store: Arc<LocalStore>,
-    authorise: Authorise,
-    traffic: Arc<Traffic>,
+    authorise: BlobAuthorizer,
+    traffic: Arc<BlobTraffic>,
     streams: Arc<FairLimiter<ProjectName>>,
     silence: Duration,
 }
@@ -76,7 +76,7 @@ impl std::fmt::Debug for BlobService {
     }
 }
 
-enum Arrival {
+enum UploadEvent {
     Data(u64, Bytes),
     /// The sender has sent all.
     End,
@@ -84,14 +84,14 @@ enum Arrival {
 
 impl BlobService {
     /// Serves `store` to those whom `authorise` lets in.
-    pub fn new(store: Arc<LocalStore>, authorise: Authorise) -> Self {
-        let streams = FairLimiter::new(STREAMS_OF_ONE_MAX, STREAMS_MAX);
-        Self { store, authorise, traffic: Arc::default(), streams, silence: SILENCE }
+    pub fn new(store: Arc<LocalStore>, authorise: BlobAuthorizer) -> Self {
+        let streams = FairLimiter::new(STREAMS_PER_PROJECT_MAX, STREAMS_MAX);
+        Self { store, authorise, traffic: Arc::default(), streams, silence: IDLE_TIMEOUT }
     }
 
     /// Counts its bytes there.
     #[must_use]
-    pub fn counting(mut self, traffic: Arc<Traffic>) -> Self {
+    pub fn counting(mut self, traffic: Arc<BlobTraffic>) -> Self {
         self.traffic = traffic;
         self
     }
@@ -108,7 +108,7 @@ impl BlobService {
         metadata: &MetadataMap,
         extensions: &Extensions,
         project: &str,
-        access: Access,
+        access: BlobAccess,
     ) -> Result<ProjectName, Status> {
         let project = ProjectName::new(project)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -136,7 +136,7 @@ impl BlobService {
     {
         let first = next(&mut messages, self.silence).await?;
         let first = first.ok_or_else(|| Status::invalid_argument("the upload names no pack"))?;
-        let project = self.enter(metadata, extensions, &first.project, Access::Write)?;
+        let project = self.enter(metadata, extensions, &first.project, BlobAccess::Write)?;
         let pack = pack_id(&first.pack)?;
         let permit = self.stream(&project)?;
         let (arrivals, received) = mpsc::channel(8);
@@ -153,16 +153,16 @@ impl BlobService {
         };
         count(&first.data);
         // When the writer has failed its end of the channel is closed; its error is told below.
-        let mut open = arrivals.send(Arrival::Data(first.offset, first.data)).await.is_ok();
+        let mut open = arrivals.send(UploadEvent::Data(first.offset, first.data)).await.is_ok();
         while open {
             match next(&mut messages, self.silence).await? {
                 Some(message) => {
                     count(&message.data);
-                    let arrival = Arrival::Data(message.offset, message.data);
+                    let arrival = UploadEvent::Data(message.offset, message.data);
                     open = arrivals.send(arrival).await.is_ok();
                 }
                 None => {
-                    let _ = arrivals.send(Arrival::End).await;
+                    let _ = arrivals.send(UploadEvent::End).await;
                     break;
                 }
             }
@@ -189,12 +189,12 @@ fn write_pack(
     upload: &PackUpload,
     pack: PackId,
     size: u64,
-    mut received: mpsc::Receiver<Arrival>,
+    mut received: mpsc::Receiver<UploadEvent>,
 ) -> Result<u64, StoreError> {
     while let Some(arrival) = received.blocking_recv() {
         match arrival {
-            Arrival::Data(offset, data) => upload.append(offset, &data)?,
-            Arrival::End => return upload.finish(),
+            UploadEvent::Data(offset, data) => upload.append(offset, &data)?,
+            UploadEvent::End => return upload.finish(),
         }
     }
     // The sender was cut off and nobody waits for an answer; what came stays for the next try.
@@ -209,7 +209,7 @@ impl Blobs for BlobService {
         request: Request<FindMissingRequest>,
     ) -> Result<Response<FindMissingResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, Access::Read)?;
+        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Read)?;
         let ids = digests(&request.chunks)?;
         let missing = self.store.find_missing(&project, &ids);
         let missing = missing.iter().map(|id| Bytes::copy_from_slice(id.as_bytes())).collect();
@@ -221,7 +221,7 @@ impl Blobs for BlobService {
         request: Request<PackStatusRequest>,
     ) -> Result<Response<PackStatusResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, Access::Write)?;
+        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Write)?;
         let pack = pack_id(&request.pack)?;
         let store = self.store.clone();
         let found = spawn_blocking(move || {
@@ -240,7 +240,7 @@ impl Blobs for BlobService {
         request: Request<LocateChunksRequest>,
     ) -> Result<Response<LocateChunksResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, Access::Read)?;
+        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Read)?;
         let (mut located, mut entries) = (LocateChunksResponse::default(), Vec::new());
         for id in digests(&request.chunks)? {
             let Some((path, entry)) = self.store.place(&project, &id) else { break };
@@ -269,7 +269,7 @@ impl Blobs for BlobService {
         request: Request<PutChunksRequest>,
     ) -> Result<Response<PutChunksResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, Access::Write)?;
+        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Write)?;
         let stored = request.chunks.len() as u64;
         let bytes = request.chunks.iter().map(|chunk| chunk.len() as u64).sum();
         self.traffic.received.fetch_add(bytes, Ordering::Relaxed);
@@ -293,13 +293,14 @@ impl Blobs for BlobService {
         request: Request<ReadChunksRequest>,
     ) -> Result<Response<Self::ReadChunksStream>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, Access::Read)?;
+        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Read)?;
         let ids = digests(&request.chunks)?;
         let permit = self.stream(&project)?;
         let (answers, stream) = mpsc::channel(8);
         let cut = Arc::new(AtomicBool::new(false));
         let traffic = self.traffic.clone();
-        let answers = Answers { answers, silence: self.silence, cut: cut.clone(), traffic };
+        let answers =
+            ChunkResponseSender { answers, silence: self.silence, cut: cut.clone(), traffic };
         let store = self.store.clone();
         spawn_blocking(move || {
             let mut rest = ids.as_slice();
@@ -333,18 +334,18 @@ impl Blobs for BlobService {
     }
 }
 
-type Answer = Result<ReadChunksResponse, Status>;
+type ReadChunksResult = Result<ReadChunksResponse, Status>;
 
 /// The way to a reader, from a blocking thread.
-struct Answers {
-    answers: mpsc::Sender<Answer>,
+struct ChunkResponseSender {
+    answers: mpsc::Sender<ReadChunksResult>,
     silence: Duration,
     /// The reader took nothing for too long.
     cut: Arc<AtomicBool>,
-    traffic: Arc<Traffic>,
+    traffic: Arc<BlobTraffic>,
 }
 
-impl Answers {
+impl ChunkResponseSender {
     /// Sends a chunk in messages of [`DATA_BYTES`]; false when the reader is gone or cut.
     fn send_chunk(&self, id: &Digest, data: &Bytes) -> bool {
         let chunk = Bytes::copy_from_slice(id.as_bytes());
@@ -368,7 +369,7 @@ impl Answers {
 
     /// Waits for room, but not without end: a reader that reads nothing holds a thread and one of
     /// [`STREAMS_MAX`] places.
-    fn send(&self, answer: Answer) -> bool {
+    fn send(&self, answer: ReadChunksResult) -> bool {
         let answer = match self.answers.try_send(answer) {
             Ok(()) => return true,
             Err(TrySendError::Closed(_)) => return false,

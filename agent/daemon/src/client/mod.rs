@@ -3,7 +3,7 @@
 mod channels;
 mod transfers;
 
-use runyard_blobs::Remote;
+use runyard_blobs::RemoteStore;
 use runyard_transport::ClusterTarget;
 use runyard_types::ProjectName;
 use tokio::runtime::Handle;
@@ -32,7 +32,7 @@ impl CoordinatorClient {
     }
 
     /// Returns a client for the blobs of `project`.
-    pub(crate) fn remote(&self, project: &ProjectName) -> Remote {
-        Remote::new(self.channels.bulk(), project.clone())
+    pub(crate) fn remote(&self, project: &ProjectName) -> RemoteStore {
+        RemoteStore::new(self.channels.bulk(), project.clone())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use runyard_blobs::segment::Record;
+use runyard_blobs::segment::SegmentRecord;
 use runyard_proto::agent::Channel;
 use runyard_runtime::WorkerError;
 use runyard_runtime::spool::{Body, SpoolReader, Stream};
@@ -269,13 +269,13 @@ fn read(
 }
 
 /// A record of the spool as one of a segment.
-pub(super) fn record(record: runyard_runtime::spool::Record) -> Record {
+pub(super) fn record(record: runyard_runtime::spool::Record) -> SegmentRecord {
     let (data, cut_bytes) = match record.body {
         Body::Data(data) => (Bytes::from(data), 0),
         Body::Cut { len, .. } => (Bytes::new(), len),
         Body::End => (Bytes::new(), 0),
     };
-    Record {
+    SegmentRecord {
         offset: record.offset,
         at_ms: record.at_ms,
         stderr: record.stream == Stream::Stderr,

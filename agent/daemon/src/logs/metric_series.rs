@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use runyard_blobs::segment::Record;
+use runyard_blobs::segment::SegmentRecord;
 use runyard_proto::agent::Channel;
 use runyard_runtime::clock;
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ struct Series {
     /// Sealed up to here; `None`: not asked yet.
     sealed_to: Option<u64>,
     /// Read and not sealed.
-    waiting: Vec<Record>,
+    waiting: Vec<SegmentRecord>,
     waiting_bytes: usize,
     waiting_since: Option<Instant>,
 }
@@ -118,7 +118,7 @@ impl Series {
         let data = bytes.slice(skip..end);
         self.waiting_bytes += data.len();
         self.waiting_since.get_or_insert_with(Instant::now);
-        self.waiting.push(Record {
+        self.waiting.push(SegmentRecord {
             offset: self.read_to + skip as u64,
             at_ms: clock::utc_ms(),
             stderr: false,

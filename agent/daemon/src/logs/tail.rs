@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use runyard_blobs::segment::Record;
+use runyard_blobs::segment::SegmentRecord;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{TailChunk, TailRequest};
 use runyard_proto::v1::LogPart;
@@ -123,7 +123,7 @@ fn find(registry: &WorkerRegistry, request: &TailRequest) -> Option<Arc<Job>> {
     registry.get(&WorkerKey::parse(&project, &request.worker).ok()?)
 }
 
-fn part(record: Record) -> LogPart {
+fn part(record: SegmentRecord) -> LogPart {
     LogPart {
         offset: record.offset,
         at_ms: record.at_ms,
@@ -141,7 +141,7 @@ struct Tail {
 }
 
 struct Round {
-    records: Vec<Record>,
+    records: Vec<SegmentRecord>,
     next: Next,
 }
 
@@ -176,7 +176,7 @@ impl Tail {
 }
 
 struct Read {
-    records: Vec<Record>,
+    records: Vec<SegmentRecord>,
     reader: SpoolReader,
     lost_at: Option<u64>,
     next: Next,
@@ -206,11 +206,11 @@ fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<Read, Fault> {
 
 /// Joins what follows each other and was read in the same millisecond from the same stream: a reader sees no
 /// difference, and a stage that writes line by line costs no message for each.
-fn joined(records: impl Iterator<Item = Record>) -> Vec<Record> {
-    let mut joined: Vec<Record> = Vec::new();
+fn joined(records: impl Iterator<Item = SegmentRecord>) -> Vec<SegmentRecord> {
+    let mut joined: Vec<SegmentRecord> = Vec::new();
     let mut run: Vec<Bytes> = Vec::new();
     let mut run_bytes = 0;
-    let close = |joined: &mut Vec<Record>, run: &mut Vec<Bytes>| {
+    let close = |joined: &mut Vec<SegmentRecord>, run: &mut Vec<Bytes>| {
         if let (Some(last), true) = (joined.last_mut(), run.len() > 1) {
             last.data = run.concat().into();
         }
@@ -240,14 +240,14 @@ fn joined(records: impl Iterator<Item = Record>) -> Vec<Record> {
 mod tests {
     use super::*;
 
-    fn data(offset: u64, at_ms: u64, stderr: bool, text: &'static str) -> Record {
+    fn data(offset: u64, at_ms: u64, stderr: bool, text: &'static str) -> SegmentRecord {
         let data = Bytes::from_static(text.as_bytes());
-        Record { offset, at_ms, stderr, data, cut_bytes: 0 }
+        SegmentRecord { offset, at_ms, stderr, data, cut_bytes: 0 }
     }
 
     #[test]
     fn records_of_one_millisecond_and_stream_are_joined_and_nothing_else_is() {
-        let cut = Record { cut_bytes: 5, ..data(13, 8, false, "") };
+        let cut = SegmentRecord { cut_bytes: 5, ..data(13, 8, false, "") };
         let records = [
             data(0, 7, false, "ab"),
             data(2, 7, false, "cd"),
@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn a_joined_record_stays_within_what_is_read_at_a_time() {
         let half = Bytes::from(vec![b'x'; READ_BYTES / 2]);
-        let piece = |n: u64| Record {
+        let piece = |n: u64| SegmentRecord {
             offset: n * half.len() as u64,
             at_ms: 1,
             stderr: false,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use runyard_blobs::client::TransferError;
-use runyard_blobs::segment::{Record, SegmentError, SegmentWriter};
+use runyard_blobs::segment::{SegmentError, SegmentRecord, SegmentWriter};
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{Channel, SealRequest};
 use runyard_transport::retry::{self, Backoff, RetryDecision, classify};
@@ -59,7 +59,7 @@ impl Draft {
         Self { from, writer: None, cut_bytes: 0 }
     }
 
-    pub(super) fn push(&mut self, record: &Record) -> Result<(), SegmentError> {
+    pub(super) fn push(&mut self, record: &SegmentRecord) -> Result<(), SegmentError> {
         let writer = match &mut self.writer {
             Some(writer) => writer,
             None => self.writer.insert(SegmentWriter::new(self.from)?),
@@ -191,7 +191,7 @@ mod tests {
     fn a_part_says_how_much_of_it_was_dropped() {
         let record = |offset, cut_bytes| {
             let data = Bytes::from_static(b"line\n");
-            Record { offset, at_ms: 1, stderr: false, data, cut_bytes }
+            SegmentRecord { offset, at_ms: 1, stderr: false, data, cut_bytes }
         };
         let mut draft = Draft::new(0);
         draft.push(&record(0, 7)).expect("a record");

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use runyard_blobs::Cache;
+use runyard_blobs::BlobCache;
 use runyard_devices::Devices;
 use runyard_runtime::cgroup::Layout;
 use runyard_runtime::environment::Environments;
@@ -19,7 +19,7 @@ use crate::worker::{ProcessHost, SpareSpaces};
 /// What of the host is opened by calls that block.
 pub(super) struct Host {
     pub(super) processes: ProcessHost,
-    pub(super) file_cache: Arc<Cache>,
+    pub(super) file_cache: Arc<BlobCache>,
     pub(super) environments: Environments,
     pub(super) containers: Containers,
     pub(super) devices: Arc<Devices>,
@@ -82,7 +82,7 @@ impl Host {
                     .map_err(AgentError::io("look into", &spaces))?,
                 isolation,
             },
-            file_cache: Cache::open(&paths.cached_files(), config.cache_bytes)?,
+            file_cache: BlobCache::open(&paths.cached_files(), config.cache_bytes)?,
             environments: environments(config, paths)?,
             containers,
             devices: Arc::new(devices),

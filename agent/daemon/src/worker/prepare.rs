@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use runyard_agent_core::Input;
-use runyard_blobs::client::OnProgress;
-use runyard_blobs::{Downloader, Progress};
+use runyard_blobs::client::ProgressCallback;
+use runyard_blobs::{Downloader, TransferProgress};
 use runyard_proto::agent as wire;
 use runyard_runtime::container::Program;
 use runyard_runtime::environment::Built;
@@ -194,10 +194,10 @@ pub(super) fn downloader(ctx: &WorkerContext, job: &Job, what: &str) -> Download
 /// Rare enough that nobody is flooded.
 const PROGRESS_INTERVAL_BYTES: u64 = 16 << 20;
 
-fn progress(job: &Job, what: &str) -> OnProgress {
+fn progress(job: &Job, what: &str) -> ProgressCallback {
     let told = std::sync::atomic::AtomicU64::new(0);
     let (key, what) = (job.key.clone(), what.to_owned());
-    Arc::new(move |now: Progress| {
+    Arc::new(move |now: TransferProgress| {
         let step = now.wire_bytes / PROGRESS_INTERVAL_BYTES;
         if told.swap(step, std::sync::atomic::Ordering::Relaxed) != step {
             let (done, all) = (now.bytes >> 20, now.bytes_total >> 20);

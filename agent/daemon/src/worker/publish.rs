@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use runyard_agent_core::Input;
 use runyard_blobs::client::TransferError;
 use runyard_blobs::files::FileError;
-use runyard_blobs::{Published, RelPath, Uploader};
+use runyard_blobs::{PublishedTree, RelPath, Uploader};
 use runyard_devices::health::Work;
 use runyard_proto::agent::{WorkerReport, WorkerSpec};
 use runyard_proto::v1::Output;
@@ -329,7 +329,7 @@ async fn results_of(
     job: &Job,
     spec: &WorkerSpec,
     space: &Workspace,
-) -> Result<Option<Published>, Fault> {
+) -> Result<Option<PublishedTree>, Fault> {
     if spec.results.is_empty() {
         if !wrote_results(spec, space) {
             return Ok(None);
@@ -366,9 +366,9 @@ pub(super) async fn until_stored<W>(
     job: &Job,
     what: &str,
     publish: W,
-) -> Result<Published, Fault>
+) -> Result<PublishedTree, Fault>
 where
-    W: AsyncFnOnce(Uploader) -> Result<Published, TransferError> + Clone + Send + 'static,
+    W: AsyncFnOnce(Uploader) -> Result<PublishedTree, TransferError> + Clone + Send + 'static,
 {
     let mut failing_since: Option<Instant> = None;
     loop {
@@ -415,7 +415,7 @@ fn users(what: &str, error: &TransferError) -> Option<Fault> {
     Some(Fault::failure(text))
 }
 
-fn wire(name: &str, kind: &str, tree: &Published) -> Output {
+fn wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
     Output {
         name: name.to_owned(),
         kind: kind.to_owned(),

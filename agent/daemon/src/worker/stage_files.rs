@@ -5,14 +5,14 @@ use std::io::Read;
 use std::path::Path;
 
 use runyard_blobs::RelPath;
-use runyard_blobs::files::Root;
+use runyard_blobs::files::RootDir;
 
 use crate::fault::chain;
 
 /// Opens a regular file below `root`, through no link.
 pub(crate) fn open_stage_file(root: &Path, path: &str) -> Result<File, String> {
     let path = RelPath::parse(path).map_err(|error| error.to_string())?;
-    let root = Root::open(root).map_err(|error| chain(&error))?;
+    let root = RootDir::open(root).map_err(|error| chain(&error))?;
     let file = root.read(&path).map_err(|error| chain(&error))?;
     let meta = file.metadata().map_err(|error| error.to_string())?;
     if meta.is_file() { Ok(file) } else { Err(format!("`{path}` is not a regular file")) }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use runyard_blobs::{Downloader, Published, RelPath, Remote, TransferError, Uploader};
+use runyard_blobs::{Downloader, PublishedTree, RelPath, RemoteStore, TransferError, Uploader};
 use runyard_errors::{Context as _, Error, Kind, Result};
 use runyard_output::Progress;
 use runyard_proto::PROGRAMS_PROJECT;
@@ -25,8 +25,8 @@ pub struct Sent {
     pub sent_bytes: u64,
 }
 
-impl From<Published> for Sent {
-    fn from(published: Published) -> Self {
+impl From<PublishedTree> for Sent {
+    fn from(published: PublishedTree) -> Self {
         Self {
             root: published.root.to_string(),
             files: published.files,
@@ -148,12 +148,12 @@ impl Client {
         Ok((bar, uploader))
     }
 
-    fn remote(&self) -> Result<Remote> {
+    fn remote(&self) -> Result<RemoteStore> {
         let project =
             ProjectName::new(&self.project).map_err(|error| Error::usage(error.to_string()))?;
         let request = self.reader().auth.call(tonic::Request::new(()))?;
         let metadata: MetadataMap = request.metadata().clone();
-        Ok(Remote::new(self.channel.clone(), project).with_metadata(metadata))
+        Ok(RemoteStore::new(self.channel.clone(), project).with_metadata(metadata))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use runyard_blobs::files::{ScanLimits, scan_code, scan_named};
-use runyard_blobs::{Measured, TransferError};
+use runyard_blobs::{MeasuredTree, TransferError};
 use runyard_errors::Result;
 use runyard_output::Progress;
 
@@ -35,7 +35,7 @@ impl Client {
         folder: &Path,
         paths: &Paths,
         progress: &Progress,
-    ) -> Result<Measured> {
+    ) -> Result<MeasuredTree> {
         let folder = whole(folder)?;
         let (bar, uploader) = self.uploader("reading", "code", &folder, "code", paths, progress)?;
         let measured = uploader.measure_code(&folder).await;
@@ -52,7 +52,7 @@ impl Client {
         path: &str,
         paths: &Paths,
         progress: &Progress,
-    ) -> Result<Measured> {
+    ) -> Result<MeasuredTree> {
         let folder = whole(folder)?;
         let named = named(&folder, path)?;
         let (bar, uploader) = self.uploader("reading", "input", &folder, path, paths, progress)?;

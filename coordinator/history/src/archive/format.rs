@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use runyard_blobs::StoreError;
-use runyard_blobs::segment::{ListError, SegmentError, SegmentRef};
+use runyard_blobs::segment::{ManifestChainError, SegmentError, SegmentRef};
 use runyard_types::{DecodeError, Digest};
 use serde::{Deserialize, Serialize};
 
@@ -40,11 +40,11 @@ impl ArchiveError {
     }
 }
 
-impl From<ListError> for ArchiveError {
-    fn from(error: ListError) -> Self {
+impl From<ManifestChainError> for ArchiveError {
+    fn from(error: ManifestChainError) -> Self {
         match error {
-            ListError::Store(error) => error.into(),
-            ListError::Decode(error) => error.into(),
+            ManifestChainError::Store(error) => error.into(),
+            ManifestChainError::Decode(error) => error.into(),
         }
     }
 }

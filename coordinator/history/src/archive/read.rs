@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use runyard_blobs::LocalStore;
-use runyard_blobs::segment::{Record, Segment, SegmentRef, newest_first, segments_from};
+use runyard_blobs::segment::{Segment, SegmentRecord, SegmentRef, newest_first, segments_from};
 use runyard_replication::Part;
 use runyard_state::Event;
 use runyard_state::entity::{Archive, Run, Task};
@@ -47,7 +47,7 @@ fn gather(
 }
 
 /// What a record has; `None` where it was deleted.
-pub(super) fn part(record: &Record) -> Result<Option<Part>, ArchiveError> {
+pub(super) fn part(record: &SegmentRecord) -> Result<Option<Part>, ArchiveError> {
     match record.data.is_empty() {
         true => Ok(None),
         false => Ok(Some(decode("a part of the archive", &record.data)?)),

@@ -1,7 +1,7 @@
 //! Writing the next segments.
 
 use runyard_blobs::LocalStore;
-use runyard_blobs::segment::{Record, SegmentRef, SegmentWriter};
+use runyard_blobs::segment::{SegmentRecord, SegmentRef, SegmentWriter};
 use runyard_replication::{Part, Written};
 use runyard_state::entity::Archive;
 use runyard_types::{Digest, ProjectName, decode, encode};
@@ -43,7 +43,13 @@ pub fn append(
         if matches!(part, Part::Replica(_)) {
             replicas.push(offset);
         }
-        writer.push(&Record { offset, at_ms, stderr: false, data: data.into(), cut_bytes: 0 })?;
+        writer.push(&SegmentRecord {
+            offset,
+            at_ms,
+            stderr: false,
+            data: data.into(),
+            cut_bytes: 0,
+        })?;
     }
     let end = writer.end();
     log.seal(from, writer)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_blobs::LocalStore;
-use runyard_blobs::segment::Manifest;
+use runyard_blobs::segment::SegmentManifest;
 use runyard_replication::Part;
 use runyard_state::entity::{Archive, GitInfo, TokenKind};
 use runyard_state::{
@@ -142,7 +142,7 @@ impl World {
         let mut archive = Archive::clone(&self.state.archives[&self.project]);
         let list = archive.manifest.expect("it has one");
         let list = self.store.get_blob(&self.project, &list).expect("it is there");
-        let mut list = Manifest::decode(&list).expect("a list");
+        let mut list = SegmentManifest::decode(&list).expect("a list");
         list.segments[0].digest = Digest::of(b"lost");
         archive.manifest =
             Some(self.store.put_blob(&self.project, list.encode()).expect("written"));

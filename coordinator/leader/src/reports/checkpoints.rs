@@ -61,7 +61,7 @@ pub(super) fn told(
                 tracing::debug!(worker = %key, step = saved.step, "not whole in the store")
             }
             Err(error) => {
-                let passes = error.is_passing();
+                let passes = error.is_transient();
                 let error = &error as &dyn std::error::Error;
                 tracing::warn!(worker = %key, step = saved.step, error, "it cannot be looked up");
                 if passes {
@@ -109,7 +109,7 @@ fn has_begin(ctx: &impl Leader, state: &State, key: &AttemptKey) -> Result<bool,
     for part in begin.parts.values() {
         match ctx.has_tree(&key.task.project, part.root) {
             Ok(true) => {}
-            Err(error) if error.is_passing() => return Err(error),
+            Err(error) if error.is_transient() => return Err(error),
             Ok(false) | Err(_) => return Ok(false),
         }
     }

@@ -109,7 +109,7 @@ fn merge(
 }
 
 fn refused(name: &str, which: &str, error: Arc<StoreError>) -> NotTaken {
-    match error.is_passing() {
+    match error.is_transient() {
         true => NotTaken::Later(error),
         false => ends(Cause::Error, format!("output {name} ({which}) is refused: {error}")),
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::statvfs;
 use runyard_blobs::pack::PACK_BYTES_MAX;
-use runyard_blobs::store::is_there;
+use runyard_blobs::store::store_exists;
 use runyard_consensus::DiskState;
 use runyard_history::read_model::store::ReadModel;
 use runyard_proto::v1::DiskRoom;
@@ -88,7 +88,7 @@ impl Disks {
             () = stop.cancelled() => {}
             _ = futures::future::join(
                 look(&self.log, log, |_| true),
-                look(&self.blobs, blobs, is_there),
+                look(&self.blobs, blobs, store_exists),
             ) => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use runyard_blobs::segment::{Manifest, SegmentRef};
+use runyard_blobs::segment::{SegmentManifest, SegmentRef};
 use runyard_leader::logs::sealed;
 use runyard_leader::reports::convert;
 use runyard_proto::agent::{Channel, SealRequest, SealResponse};
@@ -46,9 +46,9 @@ pub(super) async fn seal(
         let mut manifest = match sealed.manifest {
             Some(digest) => {
                 let bytes = ctx.store.get_blob(&project, &digest).map_err(grpc_status::store)?;
-                Manifest::decode(&bytes).map_err(|e| Status::data_loss(e.to_string()))?
+                SegmentManifest::decode(&bytes).map_err(|e| Status::data_loss(e.to_string()))?
             }
-            None => Manifest::default(),
+            None => SegmentManifest::default(),
         };
         let segment = SegmentRef {
             from: request.from,
@@ -94,7 +94,7 @@ pub(super) async fn seal(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use runyard_blobs::segment::{Record, SegmentWriter};
+    use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
     use runyard_state::STATE_VERSION;
     use runyard_test_state::Env;
     use runyard_types::WorkerKey;
@@ -127,7 +127,8 @@ mod tests {
             let from = number * LINE_BYTES;
             let mut writer = SegmentWriter::new(from).expect("a writer");
             let data = Bytes::from(line(number));
-            let record = Record { offset: from, at_ms: 7, stderr: false, data, cut_bytes: 0 };
+            let record =
+                SegmentRecord { offset: from, at_ms: 7, stderr: false, data, cut_bytes: 0 };
             writer.push(&record).expect("a record");
             let bytes = writer.finish().expect("a segment");
             let segment = ctx.store.put_blob(&project, bytes).expect("written");
@@ -149,7 +150,7 @@ mod tests {
         let view = ctx.replicated.local_view();
         let sealed = &view.state.worker(&worker).expect("it is there").1.log;
         let newest = ctx.store.get_blob(&project, &sealed.manifest.expect("a list"));
-        let newest = Manifest::decode(&newest.expect("it reads")).expect("a list");
+        let newest = SegmentManifest::decode(&newest.expect("it reads")).expect("a list");
         assert!(newest.before.is_some(), "one list has all {} segments", newest.segments.len());
         for first in [0, 30, LINES - 2] {
             let from = first * LINE_BYTES;

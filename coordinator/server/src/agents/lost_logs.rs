@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use runyard_blobs::segment::{Manifest, Record, SegmentWriter};
+use runyard_blobs::segment::{SegmentManifest, SegmentRecord, SegmentWriter};
 use runyard_leader::logs::{closable, open_logs};
 use runyard_leader::soft_state::ToSession;
 use runyard_proto::agent::{Channel, SealRequest};
@@ -126,7 +126,8 @@ async fn close(
 /// Whether the list of a log's parts has its last one.
 fn is_whole(ctx: &ReportContext, key: &WorkerKey, worker: &Worker) -> bool {
     let list = |digest| ctx.store.get_blob(&key.attempt.task.project, &digest).ok();
-    let list = worker.log.manifest.and_then(list).and_then(|bytes| Manifest::decode(&bytes).ok());
+    let list =
+        worker.log.manifest.and_then(list).and_then(|bytes| SegmentManifest::decode(&bytes).ok());
     list.is_some_and(|list| list.last)
 }
 
@@ -141,15 +142,15 @@ fn end(ctx: &ReportContext, key: &WorkerKey, attempt: &Attempt) -> Option<u64> {
 
 /// What stands for the lost part: a cut of its length where that is known, else a line that says so.
 /// `None`: nothing is lost.
-fn record(why: &str, from: u64, end: Option<u64>, at_ms: u64) -> Option<Record> {
-    let cut = Record { offset: from, at_ms, stderr: true, data: Bytes::new(), cut_bytes: 0 };
+fn record(why: &str, from: u64, end: Option<u64>, at_ms: u64) -> Option<SegmentRecord> {
+    let cut = SegmentRecord { offset: from, at_ms, stderr: true, data: Bytes::new(), cut_bytes: 0 };
     match end {
-        Some(end) if end > from => Some(Record { cut_bytes: end - from, ..cut }),
+        Some(end) if end > from => Some(SegmentRecord { cut_bytes: end - from, ..cut }),
         Some(_) => None,
         None => {
             let text =
                 format!("runyard: what this worker wrote from byte {from} on is lost; {why}\n");
-            Some(Record { data: Bytes::from(text), ..cut })
+            Some(SegmentRecord { data: Bytes::from(text), ..cut })
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Decides whether a user or an agent may read or write a project's blobs.
 
-use runyard_blobs::{Access, LocalStore};
+use runyard_blobs::{BlobAccess, LocalStore};
 use runyard_leader::soft_state::Live;
 use runyard_leader::upgrade::fetches_program;
 use runyard_proto::PROGRAMS_PROJECT;
@@ -22,7 +22,7 @@ pub(crate) fn blobs(
     metadata: &MetadataMap,
     extensions: &Extensions,
     project: &ProjectName,
-    access: Access,
+    access: BlobAccess,
 ) -> Result<(), Status> {
     let view = replicated.local_view();
     let info = extensions.get::<ConnectInfo>();
@@ -39,7 +39,7 @@ pub(crate) fn blobs(
         let works = known.workers.iter().any(|key| key.attempt.task.project == *project)
             || live.is_granted(node, project);
         let fetches = project.as_str() == PROGRAMS_PROJECT
-            && access == Access::Read
+            && access == BlobAccess::Read
             && fetches_program(&view.state, node);
         if works || fetches {
             return Ok(());
@@ -50,5 +50,5 @@ pub(crate) fn blobs(
     }
     user_of(&view.state, metadata)?;
     // What runs may always store its logs and results.
-    if access == Access::Write { check_stored(replicated, store, project) } else { Ok(()) }
+    if access == BlobAccess::Write { check_stored(replicated, store, project) } else { Ok(()) }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use runyard_blobs::store::{Copied, Copying};
+use runyard_blobs::store::{CopyProgress, StoreCopyOptions};
 use runyard_datadir::blob_dir::{is_same, prepare, remember};
 use runyard_datadir::shared_blob_dir::{Sharer, coming, moved};
 use runyard_proto::v1::MoveBlobsResponse;
@@ -44,7 +44,7 @@ pub(crate) struct Moving {
 #[derive(Debug, Clone)]
 struct Way {
     to: PathBuf,
-    copied: Copied,
+    copied: CopyProgress,
     /// Why it broke off; told once.
     failed: Option<String>,
 }
@@ -56,7 +56,8 @@ impl Moving {
 
     /// The same after a start that could not copy the rest to a folder, for a reason of which whoever asked for it is told.
     pub(crate) fn after(self, stayed: Option<(PathBuf, String)>) -> Self {
-        let way = stayed.map(|(to, why)| Way { to, copied: Copied::default(), failed: Some(why) });
+        let way =
+            stayed.map(|(to, why)| Way { to, copied: CopyProgress::default(), failed: Some(why) });
         Self { way: Mutex::new(way), ..self }
     }
 
@@ -73,13 +74,13 @@ impl Moving {
     fn begin(&self, to: &Path) -> bool {
         let mut way = self.way();
         let is_first = way.is_none();
-        let (to, copied) = (to.to_owned(), Copied::default());
+        let (to, copied) = (to.to_owned(), CopyProgress::default());
         way.get_or_insert(Way { to, copied, failed: None });
         is_first
     }
 
     /// Notes how far it is; whether it goes on.
-    fn note(&self, copied: Copied) -> bool {
+    fn note(&self, copied: CopyProgress) -> bool {
         if let Some(way) = self.way().as_mut() {
             way.copied = copied;
         }
@@ -88,7 +89,7 @@ impl Moving {
 
     /// Copies until little is left, and has the coordinator begin anew.
     fn carry(&self, from: &Path, to: &Path) -> Result<(), String> {
-        let copying = Copying { from, to, making: &coming(to), in_use: true };
+        let copying = StoreCopyOptions { from, to, making: &coming(to), in_use: true };
         for _ in 0..ROUNDS_MAX {
             let copied =
                 copying.run(|copied| self.note(copied)).map_err(|error| error_chain(&error))?;
@@ -169,7 +170,7 @@ async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Statu
                 way.to.display()
             )));
         }
-        Some(Way { copied: Copied { there, all }, .. }) => {
+        Some(Way { copied: CopyProgress { there, all }, .. }) => {
             return Ok(MoveBlobsResponse {
                 copied_bytes: there,
                 all_bytes: all,

@@ -75,7 +75,7 @@ async fn move_out(ctx: &ControllerContext, leaving: Leaving) -> Result<bool, Sta
 mod tests {
     use futures::StreamExt as _;
     use runyard_blobs::LocalStore;
-    use runyard_blobs::segment::{Manifest, Record, SegmentRef, SegmentWriter};
+    use runyard_blobs::segment::{SegmentManifest, SegmentRecord, SegmentRef, SegmentWriter};
     use runyard_history::archive::replicas::replica_at;
     use runyard_proto::v1::LogsRequest;
     use runyard_proto::v1::runs_server::Runs as _;
@@ -130,12 +130,12 @@ mod tests {
     fn seal(env: &mut Env, store: &LocalStore, attempt: &AttemptKey, text: &'static str) {
         let mut writer = SegmentWriter::new(0).expect("a writer");
         let data = text.as_bytes().into();
-        let record = Record { offset: 0, at_ms: 7, stderr: false, data, cut_bytes: 0 };
+        let record = SegmentRecord { offset: 0, at_ms: 7, stderr: false, data, cut_bytes: 0 };
         writer.push(&record).expect("a record");
         let (to, lines) = (writer.end(), writer.lines());
         let project = &attempt.task.project;
         let digest = store.put_blob(project, writer.finish().expect("a segment")).expect("written");
-        let mut manifest = Manifest::default();
+        let mut manifest = SegmentManifest::default();
         let segment = SegmentRef { from: 0, to, digest, lines, last_at_ms: 7 };
         manifest.push(segment, true).expect("it follows");
         env.ok(Command::Seal(Seal {

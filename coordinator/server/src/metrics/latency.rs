@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use runyard_blobs::Traffic;
+use runyard_blobs::BlobTraffic;
 use runyard_telemetry::{Histogram, PrometheusEncoder};
 use tonic::Code;
 
@@ -16,7 +16,7 @@ use tonic::Code;
 pub(crate) struct Timings {
     inner: Mutex<Inner>,
     /// Of chunks and packs.
-    pub(crate) traffic: Arc<Traffic>,
+    pub(crate) traffic: Arc<BlobTraffic>,
 }
 
 #[derive(Debug, Clone)]
@@ -94,7 +94,7 @@ impl Timings {
             family.durations(&[("service", service)], took);
         }
         let help = "Bytes of code, inputs, outputs and logs that came and went by calls.";
-        let Traffic { received, sent } = &*self.traffic;
+        let BlobTraffic { received, sent } = &*self.traffic;
         let mut family = all.counter("runyard_artifact_bytes_total", help);
         for (direction, bytes) in [("received", received), ("sent", sent)] {
             family.sample(&[("direction", direction)], bytes.load(Ordering::Relaxed) as f64);

@@ -1,7 +1,7 @@
 //! A15: an agent reaches what belongs to its own work, and nothing of others.
 
-use runyard_blobs::Remote;
-use runyard_blobs::segment::{Record, SegmentWriter};
+use runyard_blobs::RemoteStore;
+use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
 use runyard_proto::agent::{Channel, Phase, Result as WorkerResult, SealRequest, WorkerReport};
 use runyard_proto::v1::blobs_client::BlobsClient;
 use runyard_proto::v1::runs_client::RunsClient;
@@ -42,7 +42,8 @@ fn channel(group: &Group, identity: &AgentIdentity) -> tonic::transport::Channel
 
 fn segment() -> Vec<u8> {
     let mut writer = SegmentWriter::new(0).expect("a segment");
-    let record = Record { offset: 0, at_ms: 1, stderr: false, data: LOG.into(), cut_bytes: 0 };
+    let record =
+        SegmentRecord { offset: 0, at_ms: 1, stderr: false, data: LOG.into(), cut_bytes: 0 };
     writer.push(&record).expect("it follows");
     writer.finish().expect("a segment").into()
 }
@@ -97,7 +98,7 @@ async fn a15_an_agent_reaches_blobs_logs_and_workers_of_its_own_work_only() {
     };
     let mut owners = open(&owner, "node-1").await;
     begin(&group, &mut owners, "default").await;
-    let remote = Remote::new(channel(&group, &owner), ProjectName::default_project());
+    let remote = RemoteStore::new(channel(&group, &owner), ProjectName::default_project());
     let log = remote.put_blob(segment()).await.expect("stored");
     group.agent(&owner).seal(seal("default", &log)).await.expect("sealed");
 
@@ -134,7 +135,7 @@ async fn a15_an_agent_reaches_blobs_logs_and_workers_of_its_own_work_only() {
     strangers.report(ended("default")).await;
 
     // Its own is given to it.
-    let own = Remote::new(channel(&group, &stranger), "other".parse().expect("a name"));
+    let own = RemoteStore::new(channel(&group, &stranger), "other".parse().expect("a name"));
     let written = own.put_blob(segment()).await.expect("stored");
     assert_eq!(&own.get_blob(&written).await.expect("read")[..], &segment()[..]);
     group.agent(&stranger).seal(seal("other", &written)).await.expect("sealed");

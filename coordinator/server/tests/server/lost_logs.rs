@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use runyard_blobs::Remote;
-use runyard_blobs::segment::{Record, SegmentWriter};
+use runyard_blobs::RemoteStore;
+use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
 use runyard_proto::agent::{
     Channel, Exit, Phase, Result as WorkerResult, SealRequest, WorkerReport,
 };
@@ -54,11 +54,12 @@ async fn ended(group: &Group, identity: &AgentIdentity, exit: Option<Exit>) {
 
 async fn seal_head(group: &Group, identity: &AgentIdentity) {
     let mut writer = SegmentWriter::new(0).expect("a segment");
-    let record = Record { offset: 0, at_ms: 1, stderr: false, data: HEAD.into(), cut_bytes: 0 };
+    let record =
+        SegmentRecord { offset: 0, at_ms: 1, stderr: false, data: HEAD.into(), cut_bytes: 0 };
     writer.push(&record).expect("it follows");
     let segment = writer.finish().expect("a segment");
     let channel = ClusterTarget::agent(&group.addresses(), identity).expect("a target").lazy();
-    let remote = Remote::new(channel, ProjectName::default_project());
+    let remote = RemoteStore::new(channel, ProjectName::default_project());
     let digest = remote.put_blob(segment).await.expect("stored");
     let request = SealRequest {
         project: "default".into(),

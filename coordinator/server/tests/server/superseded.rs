@@ -1,7 +1,7 @@
 //! What an attempt measures after another one has its place counts for nothing.
 
-use runyard_blobs::Remote;
-use runyard_blobs::segment::{Record, SegmentWriter};
+use runyard_blobs::RemoteStore;
+use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
 use runyard_proto::agent::{Channel, Phase, Result as WorkerResult, SealRequest, WorkerReport};
 use runyard_proto::v1::{MetricsRequest, SubmitRequest};
 use runyard_transport::{AgentIdentity, ClusterTarget};
@@ -21,10 +21,10 @@ async fn measure(
 ) -> u64 {
     let mut writer = SegmentWriter::new(from).expect("a segment");
     let data = line.as_bytes().to_vec().into();
-    let record = Record { offset: from, at_ms: 1, stderr: false, data, cut_bytes: 0 };
+    let record = SegmentRecord { offset: from, at_ms: 1, stderr: false, data, cut_bytes: 0 };
     writer.push(&record).expect("it follows");
     let channel = ClusterTarget::agent(&group.addresses(), identity).expect("a target").lazy();
-    let remote = Remote::new(channel, ProjectName::default_project());
+    let remote = RemoteStore::new(channel, ProjectName::default_project());
     let segment = remote.put_blob(writer.finish().expect("a segment")).await.expect("stored");
     let to = from + line.len() as u64;
     let request = SealRequest {

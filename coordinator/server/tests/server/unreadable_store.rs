@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_blobs::{RelPath, Remote, Uploader};
+use runyard_blobs::{RelPath, RemoteStore, Uploader};
 use runyard_proto::agent::{Exit, Phase, Result as WorkerResult, WorkerReport};
 use runyard_proto::v1::{Output, SubmitRequest};
 use runyard_transport::ClusterTarget;
@@ -58,7 +58,7 @@ async fn f41_a_disk_that_fails_for_a_while_costs_neither_a_result_nor_an_upload(
     let files = tempfile::tempdir().expect("a folder");
     std::fs::write(files.path().join("f"), "the result").expect("writes");
     let channel = ClusterTarget::agent(&group.addresses(), &identity).expect("a target").lazy();
-    let uploader = Uploader::new(Remote::new(channel, ProjectName::default_project()));
+    let uploader = Uploader::new(RemoteStore::new(channel, ProjectName::default_project()));
     let tree = uploader.publish_dir(files.path(), &RelPath::default()).await.expect("published");
     let packs = group.dir().join("blobs/projects/default/packs");
     hide(&packs);

@@ -9,8 +9,8 @@
 mod object;
 mod state;
 
-pub use object::{ObjectWriter, Pinned};
-pub use state::Usage;
+pub use object::{ObjectWriter, PinnedObject};
+pub use state::CacheUsage;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,7 @@ use runyard_types::Digest;
 
 use crate::chunk::{Chunk, ChunkRef};
 use crate::tree::{decode_refs, encode_refs};
-use state::State;
+use state::BlobCacheState;
 
 /// Why the cache failed.
 #[derive(Debug, thiserror::Error)]
@@ -50,9 +50,9 @@ impl CacheError {
 
 /// The cache. Its calls block.
 #[derive(Debug)]
-pub struct Cache {
+pub struct BlobCache {
     dir: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<BlobCacheState>,
 }
 
 /// The name of the object with these chunks.
@@ -64,7 +64,7 @@ pub fn object_id(chunks: &[ChunkRef]) -> Digest {
     }
 }
 
-impl Cache {
+impl BlobCache {
     /// Opens or creates the cache in `dir`, with at most `limit_bytes` in it.
     pub fn open(dir: &Path, limit_bytes: u64) -> Result<Arc<Self>, CacheError> {
         let temp = dir.join("tmp");
@@ -79,7 +79,8 @@ impl Cache {
         for dir in [&temp, &objects] {
             fs::create_dir_all(dir).map_err(CacheError::io("create", dir))?;
         }
-        let this = Self { dir: dir.to_owned(), state: Mutex::new(State::new(limit_bytes)) };
+        let this =
+            Self { dir: dir.to_owned(), state: Mutex::new(BlobCacheState::new(limit_bytes)) };
         this.load(&objects)?;
         let mut state = this.lock();
         let gone = state.shrink(0);
@@ -107,7 +108,7 @@ impl Cache {
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, BlobCacheState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -117,25 +118,25 @@ impl Cache {
     }
 
     /// Holds the object with these chunks, if it is here, against being dropped.
-    pub fn pin(self: &Arc<Self>, chunks: &[ChunkRef]) -> Option<Pinned> {
+    pub fn pin(self: &Arc<Self>, chunks: &[ChunkRef]) -> Option<PinnedObject> {
         let id = object_id(chunks);
         self.lock().pin(&id)?;
-        Some(Pinned::new(self.clone(), id))
+        Some(PinnedObject::new(self.clone(), id))
     }
 
     /// Holds the object that contains a chunk; answers where in it the chunk lies as well.
-    pub fn pin_chunk(self: &Arc<Self>, chunk: &ChunkRef) -> Option<(Pinned, u64)> {
+    pub fn pin_chunk(self: &Arc<Self>, chunk: &ChunkRef) -> Option<(PinnedObject, u64)> {
         let mut state = self.lock();
         let (id, offset) = state.find_chunk(chunk)?;
         state.pin(&id)?;
         drop(state);
-        Some((Pinned::new(self.clone(), id), offset))
+        Some((PinnedObject::new(self.clone(), id), offset))
     }
 
     /// A single chunk's verified bytes, if they are an object of their own.
     pub fn get(self: &Arc<Self>, id: &Digest) -> Option<Bytes> {
         self.lock().pin(id)?;
-        let pinned = Pinned::new(self.clone(), *id);
+        let pinned = PinnedObject::new(self.clone(), *id);
         let data = pinned.read_whole().ok().filter(|data| Digest::of(data) == *id);
         if data.is_none() {
             self.drop_object(id);
@@ -163,7 +164,7 @@ impl Cache {
 
     /// Drops idle objects that nobody has used since `before` (UTC ms), the least recently used first, until `keep` bytes
     /// are left; with `dry_run`, none. Answers with what was here, and the bytes that went, or would go.
-    pub fn prune(&self, before: u64, keep: u64, dry_run: bool) -> (Usage, u64) {
+    pub fn prune(&self, before: u64, keep: u64, dry_run: bool) -> (CacheUsage, u64) {
         let mut state = self.lock();
         let (usage, gone) = state.unused(before, keep);
         let bytes = state.bytes_of(&gone);
@@ -190,7 +191,11 @@ impl Cache {
     /// Takes the names from files of objects that `_state` no longer has. It is held meanwhile: another may
     /// write the same object at once, and must not lose its file to this. To unlink a large file takes long, so
     /// that is left for later.
-    fn take_away(&self, _state: &MutexGuard<'_, State>, gone: Vec<Digest>) -> Vec<PathBuf> {
+    fn take_away(
+        &self,
+        _state: &MutexGuard<'_, BlobCacheState>,
+        gone: Vec<Digest>,
+    ) -> Vec<PathBuf> {
         let mut aside = Vec::with_capacity(gone.len());
         for id in gone {
             let (path, temp) = (self.object_path(&id), self.temp_path());
@@ -232,7 +237,7 @@ mod tests {
     use crate::chunk::cut_bytes;
     use crate::testing::noise;
 
-    fn store(cache: &Arc<Cache>, seed: u64, len: usize) -> Vec<ChunkRef> {
+    fn store(cache: &Arc<BlobCache>, seed: u64, len: usize) -> Vec<ChunkRef> {
         let chunks = cut_bytes(noise(seed, len).into());
         let refs: Vec<ChunkRef> = chunks.iter().map(Chunk::reference).collect();
         if let Some(mut writer) = cache.writer(len as u64).expect("writes") {
@@ -245,7 +250,7 @@ mod tests {
     #[test]
     fn the_least_recently_used_go_and_the_pinned_stay() {
         let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::open(dir.path(), 1_000_000).expect("opens");
+        let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let first = store(&cache, 1, 300_000);
         let second = store(&cache, 2, 300_000);
         let third = store(&cache, 3, 300_000);
@@ -267,7 +272,7 @@ mod tests {
     #[test]
     fn what_is_old_goes_until_enough_is_left_and_what_is_held_stays() {
         let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::open(dir.path(), 2_000_000).expect("opens");
+        let cache = BlobCache::open(dir.path(), 2_000_000).expect("opens");
         let all: Vec<_> = (1..=4).map(|seed| store(&cache, seed, 300_000)).collect();
         let held = cache.pin(&all[0]).expect("it is here");
         let (usage, would) = cache.prune(u64::MAX, 700_000, true);
@@ -285,7 +290,7 @@ mod tests {
     #[test]
     fn a_cache_is_found_again_with_its_order_and_without_rubbish() {
         let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::open(dir.path(), 1_000_000).expect("opens");
+        let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let (old, new) = (store(&cache, 1, 300_000), store(&cache, 2, 300_000));
         let mut unfinished = cache.writer(1_000).expect("writes").expect("room");
         unfinished.write(b"half").expect("writes");
@@ -295,21 +300,21 @@ mod tests {
         file.expect("opens").file().set_modified(past).expect("sets");
         let bytes = cache.bytes();
         drop(cache);
-        let cache = Cache::open(dir.path(), 1_000_000).expect("opens");
+        let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         assert_eq!(cache.bytes(), bytes);
         assert_eq!(fs::read_dir(dir.path().join("tmp")).expect("lists").count(), 0);
         let (pinned, offset) = cache.pin_chunk(&new[1]).expect("its chunks are known");
         assert_eq!(offset, u64::from(new[0].len));
         assert_eq!(Digest::of(&pinned.read(offset, new[1].len).expect("reads")), new[1].id);
         drop((pinned, cache));
-        let smaller = Cache::open(dir.path(), 400_000).expect("opens");
+        let smaller = BlobCache::open(dir.path(), 400_000).expect("opens");
         assert!(smaller.pin(&old).is_none() && smaller.pin(&new).is_some());
     }
 
     #[test]
     fn f41_a_flipped_bit_in_the_cache_is_never_answered() {
         let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::open(dir.path(), 1_000_000).expect("opens");
+        let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let chunk = Chunk::new(noise(1, 4_000).into());
         cache.put(&chunk).expect("puts");
         assert_eq!(cache.get(&chunk.id), Some(chunk.data.clone()));
@@ -324,9 +329,9 @@ mod tests {
     #[test]
     fn an_object_whose_file_is_gone_is_dropped_and_can_be_kept_anew() {
         let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::open(dir.path(), 1_000_000).expect("opens");
+        let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let chunks = store(&cache, 1, 300_000);
-        let place = |pinned: &Pinned| {
+        let place = |pinned: &PinnedObject| {
             let to = tempfile::tempfile().expect("a file");
             pinned.place(&chunks, &to, false)
         };
@@ -346,7 +351,7 @@ mod tests {
     #[test]
     fn a_destination_that_is_full_costs_no_object() {
         let dir = tempfile::tempdir().expect("a directory");
-        let cache = Cache::open(dir.path(), 1_000_000).expect("opens");
+        let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let chunks = store(&cache, 1, 300_000);
         let full = fs::File::options().write(true).open("/dev/full").expect("opens");
         let pinned = cache.pin(&chunks).expect("here");
@@ -358,7 +363,7 @@ mod tests {
     fn what_is_dropped_and_written_at_once_keeps_its_file() {
         let dir = tempfile::tempdir().expect("a directory");
         // Room for three of the eight: each is dropped and written all the time.
-        let cache = Cache::open(dir.path(), 31_000).expect("opens");
+        let cache = BlobCache::open(dir.path(), 31_000).expect("opens");
         let chunks: Vec<Chunk> = (0..8).map(|n| Chunk::new(noise(n, 10_000).into())).collect();
         std::thread::scope(|scope| {
             for thread in 0..4 {

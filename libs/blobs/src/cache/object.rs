@@ -10,19 +10,19 @@ use bytes::Bytes;
 use fs_err::{self as fs, File};
 use runyard_types::Digest;
 
-use super::{Cache, CacheError, object_id};
+use super::{BlobCache, CacheError, object_id};
 use crate::chunk::ChunkRef;
 use crate::tree::encode_refs;
 
 /// An object that stays as long as this is held.
 #[derive(Debug)]
-pub struct Pinned {
-    cache: Arc<Cache>,
+pub struct PinnedObject {
+    cache: Arc<BlobCache>,
     id: Digest,
 }
 
-impl Pinned {
-    pub(super) fn new(cache: Arc<Cache>, id: Digest) -> Self {
+impl PinnedObject {
+    pub(super) fn new(cache: Arc<BlobCache>, id: Digest) -> Self {
         Self { cache, id }
     }
 
@@ -93,7 +93,7 @@ impl Pinned {
     }
 }
 
-impl Drop for Pinned {
+impl Drop for PinnedObject {
     fn drop(&mut self) {
         self.cache.lock().unpin(&self.id);
     }
@@ -102,14 +102,14 @@ impl Drop for Pinned {
 /// An object being written; dropped without a commit, it leaves nothing.
 #[derive(Debug)]
 pub struct ObjectWriter {
-    cache: Arc<Cache>,
+    cache: Arc<BlobCache>,
     temp: PathBuf,
     file: Option<File>,
     size: u64,
 }
 
 impl ObjectWriter {
-    pub(super) fn new(cache: Arc<Cache>, size: u64) -> Result<Self, CacheError> {
+    pub(super) fn new(cache: Arc<BlobCache>, size: u64) -> Result<Self, CacheError> {
         let temp = cache.temp_path();
         // Made first, so that the room it has reserved is given back if the file cannot be made.
         let mut this = Self { cache, temp, file: None, size };

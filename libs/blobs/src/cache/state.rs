@@ -9,7 +9,7 @@ use crate::chunk::ChunkRef;
 
 /// What a cache holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct CacheUsage {
     /// Objects.
     pub count: u64,
     /// Bytes of all of them.
@@ -21,7 +21,7 @@ pub struct Usage {
 }
 
 #[derive(Debug)]
-struct Object {
+struct CachedObject {
     bytes: u64,
     used: u64,
     pins: u32,
@@ -30,7 +30,7 @@ struct Object {
 }
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct BlobCacheState {
     limit: u64,
     bytes: u64,
     /// Bytes of objects that are held.
@@ -38,14 +38,14 @@ pub(super) struct State {
     /// Bytes of objects that are being written.
     reserved: u64,
     clock: u64,
-    objects: HashMap<Digest, Object>,
+    objects: HashMap<Digest, CachedObject>,
     /// Objects that are not pinned, by last use.
     idle: BTreeSet<(u64, Digest)>,
     /// Chunks inside longer objects.
     inside: HashMap<Digest, (Digest, u64, u32)>,
 }
 
-impl State {
+impl BlobCacheState {
     pub(super) fn new(limit: u64) -> Self {
         Self {
             limit,
@@ -79,7 +79,7 @@ impl State {
             offset += u64::from(chunk.len);
         }
         let chunks = list.iter().map(|chunk| chunk.id).collect();
-        self.objects.insert(id, Object { bytes, used, pins: 0, chunks });
+        self.objects.insert(id, CachedObject { bytes, used, pins: 0, chunks });
         self.idle.insert((used, id));
         self.bytes += bytes;
     }
@@ -153,10 +153,10 @@ impl State {
     }
 
     /// How much there is, and of what nobody holds what has not been used since `before`, until `keep` bytes are left.
-    pub(super) fn unused(&self, before: u64, keep: u64) -> (Usage, Vec<Digest>) {
+    pub(super) fn unused(&self, before: u64, keep: u64) -> (CacheUsage, Vec<Digest>) {
         let used_ms = self.objects.values().map(|object| object.used).max().unwrap_or(0);
         let count = self.objects.len() as u64;
-        let usage = Usage { count, bytes: self.bytes, held_bytes: self.pinned, used_ms };
+        let usage = CacheUsage { count, bytes: self.bytes, held_bytes: self.pinned, used_ms };
         let mut left = self.bytes;
         let old = self.idle.iter().take_while(|(used, _)| *used < before);
         let gone = old.map_while(|(_, id)| {

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use runyard_types::Digest;
 use tokio::sync::mpsc;
 
-use super::lane::{Failed, Job, Plan, Site};
-use super::{Meter, OnProgress, Remote, TransferError, blocking};
-use crate::cache::{Cache, object_id};
+use super::download_lane::{DownloadContext, DownloadJob, FailedDownload, LanePlan};
+use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError, blocking};
+use crate::cache::{BlobCache, object_id};
 use crate::chunk::Chunk;
-use crate::files::{Root, clone_file};
+use crate::files::{RootDir, clone_file};
 use crate::tree::{RelPath, Tree, TreeLimits, TreeWalk};
 
 /// Files written at the same time.
@@ -20,13 +20,13 @@ const LANES: usize = 2;
 /// Chunks that wait for their writer, per lane: at most 4 MiB of file chunks.
 const WAITING_CHUNKS: usize = 16;
 /// Less than this comes over the wire before anybody has asked where it lies.
-const BESIDE_BYTES_MIN: u64 = 1 << 20;
+const LOCAL_READ_BYTES_MIN: u64 = 1 << 20;
 /// A single blob or node that is read into memory is never larger than one chunk.
 const NODE_TRIES: u32 = 2;
 
 /// A fetched tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fetched {
+pub struct FetchedTree {
     pub files: u64,
     /// Bytes of all files.
     pub bytes: u64,
@@ -37,10 +37,10 @@ pub struct Fetched {
 /// Fetches trees of a project.
 #[derive(Clone)]
 pub struct Downloader {
-    remote: Remote,
-    cache: Option<Arc<Cache>>,
+    remote: RemoteStore,
+    cache: Option<Arc<BlobCache>>,
     limits: TreeLimits,
-    told: Option<OnProgress>,
+    told: Option<ProgressCallback>,
 }
 
 impl std::fmt::Debug for Downloader {
@@ -51,14 +51,14 @@ impl std::fmt::Debug for Downloader {
 
 impl Downloader {
     /// Fetches through `remote`, without a cache.
-    pub fn new(remote: Remote) -> Self {
+    pub fn new(remote: RemoteStore) -> Self {
         Self { remote, cache: None, limits: TreeLimits::default(), told: None }
     }
 
     /// Takes from `cache` what it has, and keeps in it what came. Only where the store's own files can be read, and
     /// blocks not be shared, it keeps no files: they would cost a second copy, and coming from there no less.
     #[must_use]
-    pub fn with_cache(mut self, cache: Arc<Cache>) -> Self {
+    pub fn with_cache(mut self, cache: Arc<BlobCache>) -> Self {
         self.cache = Some(cache);
         self
     }
@@ -72,7 +72,7 @@ impl Downloader {
 
     /// Tells `told` how far it is.
     #[must_use]
-    pub fn with_progress(mut self, told: OnProgress) -> Self {
+    pub fn with_progress(mut self, told: ProgressCallback) -> Self {
         self.told = Some(told);
         self
     }
@@ -92,7 +92,7 @@ impl Downloader {
     /// Writes the tree at `root` into the directory `dest`, which is made if it is not there. A file that
     /// is there already is an error. Whatever was written before an error stays for the caller to remove;
     /// none of it is wrong.
-    pub async fn fetch(&self, root: Digest, dest: &Path) -> Result<Fetched, TransferError> {
+    pub async fn fetch(&self, root: Digest, dest: &Path) -> Result<FetchedTree, TransferError> {
         let tree = self.tree(root).await?;
         self.fetch_tree(&tree, &RelPath::default(), dest).await
     }
@@ -103,24 +103,24 @@ impl Downloader {
         tree: &Tree,
         path: &RelPath,
         dest: &Path,
-    ) -> Result<Fetched, TransferError> {
-        let (mut jobs, mut files, mut bytes) = (HashMap::<Digest, Job>::new(), 0, 0);
+    ) -> Result<FetchedTree, TransferError> {
+        let (mut jobs, mut files, mut bytes) = (HashMap::<Digest, DownloadJob>::new(), 0, 0);
         let mut order = Vec::new();
         for file in tree.list(path) {
             let id = object_id(&file.chunks);
             let job = jobs.entry(id).or_insert_with(|| {
                 order.push(id);
-                Job { chunks: file.chunks.clone(), size: file.size, places: Vec::new() }
+                DownloadJob { chunks: file.chunks.clone(), size: file.size, places: Vec::new() }
             });
             job.places.push((file.path.clone(), file.executable));
             files += 1;
             bytes += file.size;
         }
-        let jobs: Vec<Job> = order.iter().filter_map(|id| jobs.remove(id)).collect();
+        let jobs: Vec<DownloadJob> = order.iter().filter_map(|id| jobs.remove(id)).collect();
         let dirs = parents(tree, path);
-        let meter = Meter::new(files, bytes, self.told.clone());
+        let meter = ProgressMeter::new(files, bytes, self.told.clone());
         let first = jobs.iter().find_map(|job| job.chunks.first());
-        let remote = match first.filter(|_| bytes >= BESIDE_BYTES_MIN) {
+        let remote = match first.filter(|_| bytes >= LOCAL_READ_BYTES_MIN) {
             Some(chunk) if self.remote.is_beside(&chunk.id).await => self.remote.clone(),
             _ => self.remote.clone().over_wire(),
         };
@@ -129,13 +129,13 @@ impl Downloader {
         // Once more, and all of it by the store's own reading, which notices damage and may have another copy.
         let again = failed.into_iter().map(|failed| failed.job).collect();
         let remote = remote.over_wire();
-        if let Some(Failed { job, chunk }) =
+        if let Some(FailedDownload { job, chunk }) =
             round(&remote, again, &site, None).await?.into_iter().next()
         {
             let path = job.places[0].0.to_string();
             return Err(TransferError::Corrupt { chunk, path });
         }
-        Ok(Fetched { files, bytes, fetched_bytes: meter.now().wire_bytes })
+        Ok(FetchedTree { files, bytes, fetched_bytes: meter.now().wire_bytes })
     }
 
     async fn site(
@@ -143,16 +143,16 @@ impl Downloader {
         dest: &Path,
         dirs: Vec<RelPath>,
         beside: bool,
-        meter: Arc<Meter>,
-    ) -> Result<Arc<Site>, TransferError> {
+        meter: Arc<ProgressMeter>,
+    ) -> Result<Arc<DownloadContext>, TransferError> {
         let (dest, cache) = (dest.to_owned(), self.cache.clone());
         blocking(move || {
-            let dest = Root::create(&dest)?;
+            let dest = RootDir::create(&dest)?;
             for dir in &dirs {
                 dest.create_dir(dir)?;
             }
             let share = cache.as_ref().is_some_and(|cache| can_share(cache, &dest));
-            Ok(Arc::new(Site { dest, cache, share, keeps: share || !beside, meter }))
+            Ok(Arc::new(DownloadContext { dest, cache, share, keeps: share || !beside, meter }))
         })
         .await
     }
@@ -215,14 +215,14 @@ impl Downloader {
 
 /// Does the jobs in lanes; `cache` is where chunks may be taken from.
 async fn round(
-    remote: &Remote,
-    jobs: Vec<Job>,
-    site: &Arc<Site>,
-    cache: Option<&Arc<Cache>>,
-) -> Result<Vec<Failed>, TransferError> {
+    remote: &RemoteStore,
+    jobs: Vec<DownloadJob>,
+    site: &Arc<DownloadContext>,
+    cache: Option<&Arc<BlobCache>>,
+) -> Result<Vec<FailedDownload>, TransferError> {
     let lanes = share_out(jobs).into_iter().map(|jobs| async {
         let cache = cache.cloned();
-        let plan = blocking(move || Ok(Plan::new(jobs, cache.as_ref()))).await?;
+        let plan = blocking(move || Ok(LanePlan::new(jobs, cache.as_ref()))).await?;
         let (chunks, stream) = mpsc::channel(WAITING_CHUNKS);
         let reading = remote.read_files(plan.stream.clone(), chunks);
         let site = site.clone();
@@ -248,10 +248,10 @@ fn parents(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
 }
 
 /// Deals the jobs out to lanes, the largest first, so that the lanes end together.
-fn share_out(jobs: Vec<Job>) -> Vec<Vec<Job>> {
+fn share_out(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
     /// What a file costs beside its bytes, in bytes.
     const PER_FILE: u64 = 32 << 10;
-    let mut lanes: Vec<(u64, Vec<Job>)> = (0..LANES).map(|_| (0, Vec::new())).collect();
+    let mut lanes: Vec<(u64, Vec<DownloadJob>)> = (0..LANES).map(|_| (0, Vec::new())).collect();
     let mut jobs = jobs;
     jobs.sort_by_key(|job| std::cmp::Reverse(job.size));
     for job in jobs {
@@ -263,7 +263,7 @@ fn share_out(jobs: Vec<Job>) -> Vec<Vec<Job>> {
 }
 
 /// Tries whether blocks can be shared between the cache and the destination.
-fn can_share(cache: &Arc<Cache>, dest: &Root) -> bool {
+fn can_share(cache: &Arc<BlobCache>, dest: &RootDir) -> bool {
     let probe = || -> Option<()> {
         let mut from = cache.writer(4096).ok()??;
         from.write(&[1; 4096]).ok()?;

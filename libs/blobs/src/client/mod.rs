@@ -1,19 +1,19 @@
 //! The client's side: publishing files and fetching trees.
 
-mod beside;
 mod download;
-mod lane;
+mod download_lane;
+mod local_fast_path;
+mod pack_codec;
 mod packer;
 mod publish;
 mod reader;
 mod remote;
 mod retry;
-mod send;
 
-pub use download::{Downloader, Fetched};
-pub use publish::{Measured, MeasuredFile, Published, Uploader};
-pub use remote::Remote;
-pub use retry::Retry;
+pub use download::{Downloader, FetchedTree};
+pub use publish::{MeasuredFile, MeasuredTree, PublishedTree, Uploader};
+pub use remote::RemoteStore;
+pub use retry::TransferRetryPolicy;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -66,7 +66,7 @@ pub enum TransferError {
 
 /// How far a transfer is; counts only grow.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct TransferProgress {
     pub files: u64,
     pub files_total: u64,
     pub bytes: u64,
@@ -76,26 +76,30 @@ pub struct Progress {
 }
 
 /// Is told how far a transfer is, from any thread, often: it must return at once.
-pub type OnProgress = Arc<dyn Fn(Progress) + Send + Sync>;
+pub type ProgressCallback = Arc<dyn Fn(TransferProgress) + Send + Sync>;
 
-/// The counts behind [`Progress`].
+/// The counts behind [`TransferProgress`].
 #[derive(Default)]
-pub(crate) struct Meter {
+pub(crate) struct ProgressMeter {
     files: AtomicU64,
     bytes: AtomicU64,
     wire: AtomicU64,
     totals: (u64, u64),
-    told: Option<OnProgress>,
+    told: Option<ProgressCallback>,
 }
 
-impl std::fmt::Debug for Meter {
+impl std::fmt::Debug for ProgressMeter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.now().fmt(f)
     }
 }
 
-impl Meter {
-    pub(crate) fn new(files_total: u64, bytes_total: u64, told: Option<OnProgress>) -> Arc<Self> {
+impl ProgressMeter {
+    pub(crate) fn new(
+        files_total: u64,
+        bytes_total: u64,
+        told: Option<ProgressCallback>,
+    ) -> Arc<Self> {
         Arc::new(Self { totals: (files_total, bytes_total), told, ..Self::default() })
     }
 
@@ -108,8 +112,8 @@ impl Meter {
         }
     }
 
-    pub(crate) fn now(&self) -> Progress {
-        Progress {
+    pub(crate) fn now(&self) -> TransferProgress {
+        TransferProgress {
             files: self.files.load(Ordering::Relaxed),
             files_total: self.totals.0,
             bytes: self.bytes.load(Ordering::Relaxed),

@@ -11,7 +11,7 @@ const LOOSE_BYTES: usize = 1 << 20;
 
 /// What is to be sent.
 #[derive(Debug)]
-pub(super) enum Parcel {
+pub(super) enum UploadUnit {
     Pack(Pack),
     Loose(Vec<Chunk>),
 }
@@ -19,7 +19,7 @@ pub(super) enum Parcel {
 /// Packs what comes until nothing more does.
 pub(super) fn pack(
     mut chunks: mpsc::Receiver<Vec<Chunk>>,
-    out: &mpsc::Sender<Parcel>,
+    out: &mpsc::Sender<UploadUnit>,
 ) -> Result<(), TransferError> {
     let io = |source| TransferError::Io { what: "make a pack", source };
     let send = |parcel| out.blocking_send(parcel).map_err(|_| TransferError::Stopped);
@@ -28,7 +28,7 @@ pub(super) fn pack(
     while let Some(batch) = chunks.blocking_recv() {
         for chunk in batch {
             if !builder.push(&chunk) {
-                send(Parcel::Pack(builder.finish()))?;
+                send(UploadUnit::Pack(builder.finish()))?;
                 builder.push(&chunk);
             }
             loose_bytes += chunk.data.len();
@@ -38,13 +38,13 @@ pub(super) fn pack(
                 loose = Vec::new();
             }
             if builder.stored_bytes() >= PACK_BYTES_TARGET {
-                send(Parcel::Pack(builder.finish()))?;
+                send(UploadUnit::Pack(builder.finish()))?;
             }
         }
     }
     match () {
         () if builder.is_empty() => Ok(()),
-        () if loose_bytes <= LOOSE_BYTES => send(Parcel::Loose(loose)),
-        () => send(Parcel::Pack(builder.finish())),
+        () if loose_bytes <= LOOSE_BYTES => send(UploadUnit::Loose(loose)),
+        () => send(UploadUnit::Pack(builder.finish())),
     }
 }

@@ -15,29 +15,29 @@ use runyard_types::Digest;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::packer::{Parcel, pack};
-use super::reader::{ReadFile, ReadQueue};
-use super::{Meter, OnProgress, Remote, TransferError, blocking};
+use super::packer::{UploadUnit, pack};
+use super::reader::{ChunkedFile, ReadQueue};
+use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError, blocking};
 use crate::chunk::Chunk;
 use crate::files::{
-    FileError, Found, Listing, Root, ScanLimits, Skipped, StatCache, scan_code, scan_dir,
-    scan_named, scan_paths,
+    FileError, FileListing, RootDir, ScanLimits, ScannedFile, SkippedEntry, StatCache, scan_code,
+    scan_dir, scan_named, scan_paths,
 };
 use crate::tree::{BuiltTree, RelPath, TreeBuilder};
 
-pub use measure::{Measured, MeasuredFile};
+pub use measure::{MeasuredFile, MeasuredTree};
 
 /// Threads that read and hash files.
 const READERS: usize = 2;
 /// Questions for what is missing that are on their way at once, each about some 4 MiB: they wait behind packs
 /// that move on the same connection.
-const ASKED: usize = 8;
+const FIND_MISSING_CONCURRENCY: usize = 8;
 /// Packs that are on their way at once: one arrives while another one is synced.
 const UPLOADS: usize = 6;
 
 /// A published tree.
 #[derive(Debug, Clone)]
-pub struct Published {
+pub struct PublishedTree {
     pub root: Digest,
     /// Bytes of all files.
     pub bytes: u64,
@@ -47,16 +47,16 @@ pub struct Published {
     /// Files whose bytes were not read, because nothing about them had changed.
     pub unread_files: u64,
     /// What a code snapshot left out because it is no file.
-    pub skipped: Vec<Skipped>,
+    pub skipped: Vec<SkippedEntry>,
 }
 
 /// Publishes files into a project.
 #[derive(Clone)]
 pub struct Uploader {
-    remote: Remote,
+    remote: RemoteStore,
     limits: ScanLimits,
     stat_cache: Option<PathBuf>,
-    told: Option<OnProgress>,
+    told: Option<ProgressCallback>,
 }
 
 impl std::fmt::Debug for Uploader {
@@ -67,7 +67,7 @@ impl std::fmt::Debug for Uploader {
 
 impl Uploader {
     /// Publishes through `remote`.
-    pub fn new(remote: Remote) -> Self {
+    pub fn new(remote: RemoteStore) -> Self {
         Self { remote, limits: ScanLimits::default(), stat_cache: None, told: None }
     }
 
@@ -87,7 +87,7 @@ impl Uploader {
 
     /// Tells `told` how far it is.
     #[must_use]
-    pub fn with_progress(mut self, told: OnProgress) -> Self {
+    pub fn with_progress(mut self, told: ProgressCallback) -> Self {
         self.told = Some(told);
         self
     }
@@ -98,15 +98,15 @@ impl Uploader {
         &self,
         root: &Path,
         path: &RelPath,
-    ) -> Result<Published, TransferError> {
+    ) -> Result<PublishedTree, TransferError> {
         let (root, path, limits) = (root.to_owned(), path.clone(), self.limits);
-        let scan = move || Ok(scan_dir(Root::open(&root)?, &path, limits)?);
+        let scan = move || Ok(scan_dir(RootDir::open(&root)?, &path, limits)?);
         self.publish(blocking(scan).await?).await
     }
 
     /// Publishes what a person names on the own host: a link there is followed, those below it stand
     /// for what they lead to within it, and others are refused by name.
-    pub async fn publish_named(&self, path: &Path) -> Result<Published, TransferError> {
+    pub async fn publish_named(&self, path: &Path) -> Result<PublishedTree, TransferError> {
         let (path, limits) = (path.to_owned(), self.limits);
         let scan = move || Ok(scan_named(&path, limits)?);
         self.publish(blocking(scan).await?).await
@@ -117,14 +117,14 @@ impl Uploader {
         &self,
         root: &Path,
         paths: &[RelPath],
-    ) -> Result<Published, TransferError> {
+    ) -> Result<PublishedTree, TransferError> {
         let (root, paths, limits) = (root.to_owned(), paths.to_owned(), self.limits);
-        let scan = move || Ok(scan_paths(Root::open(&root)?, &paths, limits)?);
+        let scan = move || Ok(scan_paths(RootDir::open(&root)?, &paths, limits)?);
         self.publish(blocking(scan).await?).await
     }
 
     /// Publishes the code in `dir`: what neither `.gitignore` nor `.runyardignore` excludes.
-    pub async fn snapshot_code(&self, dir: &Path) -> Result<Published, TransferError> {
+    pub async fn snapshot_code(&self, dir: &Path) -> Result<PublishedTree, TransferError> {
         let (dir, limits) = (dir.to_owned(), self.limits);
         let scan = move || Ok(scan_code(&dir, limits)?);
         self.publish(blocking(scan).await?).await
@@ -134,8 +134,9 @@ impl Uploader {
     ///
     /// # Cancel safety
     /// Dropping the future leaves at most unfinished packs behind, which nobody sees.
-    pub async fn publish(&self, listing: Listing) -> Result<Published, TransferError> {
-        let meter = Meter::new(listing.files.len() as u64, listing.bytes(), self.told.clone());
+    pub async fn publish(&self, listing: FileListing) -> Result<PublishedTree, TransferError> {
+        let meter =
+            ProgressMeter::new(listing.files.len() as u64, listing.bytes(), self.told.clone());
         let (mut cache, known, unread) = self.split(&listing, &meter).await?;
         let unread_files = known.len() as u64;
         let (chunks, to_filter) = mpsc::channel(8);
@@ -153,15 +154,15 @@ impl Uploader {
         }
         let uploaded_bytes = meter.now().wire_bytes;
         let skipped = listing.skipped;
-        Ok(Published { root: tree.root, bytes, files, uploaded_bytes, unread_files, skipped })
+        Ok(PublishedTree { root: tree.root, bytes, files, uploaded_bytes, unread_files, skipped })
     }
 
     /// Tells the files whose chunks are known and present from those that must be read.
     async fn split(
         &self,
-        listing: &Listing,
-        meter: &Meter,
-    ) -> Result<(StatCache, Vec<ReadFile>, Vec<Found>), TransferError> {
+        listing: &FileListing,
+        meter: &ProgressMeter,
+    ) -> Result<(StatCache, Vec<ChunkedFile>, Vec<ScannedFile>), TransferError> {
         let Some(file) = self.stat_cache.clone() else {
             return Ok((StatCache::default(), Vec::new(), listing.files.clone()));
         };
@@ -172,7 +173,7 @@ impl Uploader {
             match cache.get(&found.path, &found.stat) {
                 Some(chunks) => {
                     ids.extend(chunks.iter().map(|chunk| chunk.id));
-                    known.push(ReadFile { found, chunks, steady: None });
+                    known.push(ChunkedFile { found, chunks, steady: None });
                 }
                 None => unread.push(found),
             }
@@ -190,12 +191,12 @@ impl Uploader {
     /// Reads what must be read, then makes the tree; all chunks go to `chunks`.
     async fn read(
         &self,
-        listing: &Listing,
-        known: Vec<ReadFile>,
-        unread: Vec<Found>,
-        meter: &Arc<Meter>,
+        listing: &FileListing,
+        known: Vec<ChunkedFile>,
+        unread: Vec<ScannedFile>,
+        meter: &Arc<ProgressMeter>,
         chunks: mpsc::Sender<Vec<Chunk>>,
-    ) -> Result<(Vec<ReadFile>, BuiltTree), TransferError> {
+    ) -> Result<(Vec<ChunkedFile>, BuiltTree), TransferError> {
         let readers = READERS.min(unread.len());
         let queue = ReadQueue::new(listing.root.clone(), unread, meter.clone());
         let reading = (0..readers).map(|_| {
@@ -240,7 +241,7 @@ impl Uploader {
                 Ok::<Vec<Chunk>, TransferError>(fresh)
             }
         });
-        let mut asked = std::pin::pin!(asked.buffered(ASKED));
+        let mut asked = std::pin::pin!(asked.buffered(FIND_MISSING_CONCURRENCY));
         while let Some(fresh) = asked.next().await {
             missing.send(fresh?).await.map_err(|_| TransferError::Stopped)?;
         }
@@ -249,13 +250,13 @@ impl Uploader {
 
     async fn send(
         &self,
-        parcels: mpsc::Receiver<Parcel>,
-        meter: &Arc<Meter>,
+        parcels: mpsc::Receiver<UploadUnit>,
+        meter: &Arc<ProgressMeter>,
     ) -> Result<(), TransferError> {
         let sent = ReceiverStream::new(parcels).map(|parcel| async move {
             match parcel {
-                Parcel::Pack(pack) => self.remote.upload(&pack, meter).await,
-                Parcel::Loose(chunks) => {
+                UploadUnit::Pack(pack) => self.remote.upload(&pack, meter).await,
+                UploadUnit::Loose(chunks) => {
                     self.remote.put_chunks(&chunks).await?;
                     meter.add(0, 0, chunks.iter().map(|chunk| chunk.data.len() as u64).sum());
                     Ok(())
@@ -266,11 +267,11 @@ impl Uploader {
     }
 
     /// Notes what was read. Failing to is no failure of the publication: the next one reads again.
-    fn remember(&self, file: &Path, cache: &mut StatCache, read: &[ReadFile]) {
+    fn remember(&self, file: &Path, cache: &mut StatCache, read: &[ChunkedFile]) {
         let here: HashSet<&str> = read.iter().map(|file| file.found.path.as_str()).collect();
         cache.retain(|path| here.contains(path));
         let mut noted = false;
-        for ReadFile { found, chunks, steady } in read {
+        for ChunkedFile { found, chunks, steady } in read {
             if let Some((stat, seen)) = steady {
                 cache.note(&found.path, *stat, *seen, chunks);
                 noted = true;
@@ -284,9 +285,9 @@ impl Uploader {
 
 /// The files of the tree: copies stand in it with the bytes of their originals, read once.
 fn in_tree<'r>(
-    listing: &Listing,
-    read: &'r [ReadFile],
-) -> Result<Vec<(RelPath, &'r ReadFile)>, FileError> {
+    listing: &FileListing,
+    read: &'r [ChunkedFile],
+) -> Result<Vec<(RelPath, &'r ChunkedFile)>, FileError> {
     let mut files = Vec::with_capacity(read.len() + listing.copies.len());
     for file in read {
         files.push((listing.in_tree(&file.found.path)?, file));

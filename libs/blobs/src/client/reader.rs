@@ -6,10 +6,10 @@ use std::time::SystemTime;
 
 use tokio::sync::mpsc;
 
-use super::{Meter, TransferError};
+use super::{ProgressMeter, TransferError};
 use crate::blocks::BlockPool;
 use crate::chunk::{BLOCK_BYTES, Chunk, ChunkRef, Chunker};
-use crate::files::{FileError, FileStat, Found, Root};
+use crate::files::{FileError, FileStat, RootDir, ScannedFile};
 
 /// Chunks go on in batches of about this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
@@ -21,8 +21,8 @@ const GROWTH_BYTES: u64 = 64 << 20;
 
 /// A file that was read.
 #[derive(Debug)]
-pub(super) struct ReadFile {
-    pub(super) found: Found,
+pub(super) struct ChunkedFile {
+    pub(super) found: ScannedFile,
     pub(super) chunks: Vec<ChunkRef>,
     /// Its state and the time, if it did not change while it was read.
     pub(super) steady: Option<(FileStat, SystemTime)>,
@@ -31,15 +31,19 @@ pub(super) struct ReadFile {
 /// Files to read, taken by several readers.
 #[derive(Debug)]
 pub(super) struct ReadQueue {
-    root: Arc<Root>,
-    files: Vec<Found>,
+    root: Arc<RootDir>,
+    files: Vec<ScannedFile>,
     next: AtomicUsize,
-    meter: Arc<Meter>,
+    meter: Arc<ProgressMeter>,
     blocks: BlockPool,
 }
 
 impl ReadQueue {
-    pub(super) fn new(root: Arc<Root>, files: Vec<Found>, meter: Arc<Meter>) -> Arc<Self> {
+    pub(super) fn new(
+        root: Arc<RootDir>,
+        files: Vec<ScannedFile>,
+        meter: Arc<ProgressMeter>,
+    ) -> Arc<Self> {
         let blocks = BlockPool::new(BLOCK_BYTES, FREE_BLOCKS);
         Arc::new(Self { root, files, next: AtomicUsize::new(0), meter, blocks })
     }
@@ -48,8 +52,8 @@ impl ReadQueue {
     pub(super) fn run(
         &self,
         out: &mpsc::Sender<Vec<Chunk>>,
-    ) -> Result<Vec<ReadFile>, TransferError> {
-        let mut batch = Batch { out, chunks: Vec::new(), bytes: 0 };
+    ) -> Result<Vec<ChunkedFile>, TransferError> {
+        let mut batch = ChunkBatch { out, chunks: Vec::new(), bytes: 0 };
         let mut read = Vec::new();
         while let Some(found) = self.files.get(self.next.fetch_add(1, Ordering::Relaxed)) {
             let file = self.read(found, &mut batch)?;
@@ -60,7 +64,11 @@ impl ReadQueue {
         Ok(read)
     }
 
-    fn read(&self, found: &Found, batch: &mut Batch<'_>) -> Result<ReadFile, TransferError> {
+    fn read(
+        &self,
+        found: &ScannedFile,
+        batch: &mut ChunkBatch<'_>,
+    ) -> Result<ChunkedFile, TransferError> {
         let failed = |source| {
             let path = self.root.path().join(found.path.as_str());
             TransferError::File(FileError::Io { what: "read", path, source })
@@ -85,17 +93,17 @@ impl ReadQueue {
         }
         let after = FileStat::of_file(&file).map_err(failed)?;
         let steady = (before == after).then_some((before, seen));
-        Ok(ReadFile { found: found.clone(), chunks, steady })
+        Ok(ChunkedFile { found: found.clone(), chunks, steady })
     }
 }
 
-struct Batch<'a> {
+struct ChunkBatch<'a> {
     out: &'a mpsc::Sender<Vec<Chunk>>,
     chunks: Vec<Chunk>,
     bytes: usize,
 }
 
-impl Batch<'_> {
+impl ChunkBatch<'_> {
     fn push(&mut self, chunk: Chunk) -> Result<(), TransferError> {
         self.bytes += chunk.data.len();
         self.chunks.push(chunk);

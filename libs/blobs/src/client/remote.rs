@@ -16,10 +16,10 @@ use tonic::metadata::{KeyAndValueRef, MetadataMap};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::beside::{Places, write_pack};
-use super::retry::Failures;
-use super::send::{PackCodec, PackMessage, Slices};
-use super::{Meter, Retry, TransferError};
+use super::local_fast_path::{ChunkLocations, write_pack};
+use super::pack_codec::{PackCodec, PackMessage, PackSlicer};
+use super::retry::FailureCounts;
+use super::{ProgressMeter, TransferError, TransferRetryPolicy};
 use crate::chunk::{CHUNK_BYTES_MAX, Chunk};
 use crate::pack::{Pack, PackBuilder};
 
@@ -30,12 +30,12 @@ const PUT_BYTES_MAX: usize = 3 << 20;
 
 /// A project's blobs at a coordinator.
 #[derive(Debug, Clone)]
-pub struct Remote {
+pub struct RemoteStore {
     client: BlobsClient<Channel>,
     channel: Channel,
     project: ProjectName,
     metadata: MetadataMap,
-    retry: Retry,
+    retry: TransferRetryPolicy,
     /// Held by a pack while its bytes move, not while the other side makes it durable.
     moving: Arc<Semaphore>,
     /// Whether the store's files can be read from here, once that was tried. `None`: they are not to be used.
@@ -44,14 +44,15 @@ pub struct Remote {
 
 /// Packs that move at once: if more did, they would all arrive together, and then the connection would wait for
 /// all their syncs.
-const MOVING: usize = 2;
+const PACK_UPLOAD_CONCURRENCY: usize = 2;
 
-impl Remote {
+impl RemoteStore {
     /// The blobs of `project` behind `channel`.
     pub fn new(channel: Channel, project: ProjectName) -> Self {
         let client = BlobsClient::new(channel.clone());
-        let (metadata, moving) = (MetadataMap::new(), Arc::new(Semaphore::new(MOVING)));
-        let (retry, beside) = (Retry::default(), Some(Arc::default()));
+        let (metadata, moving) =
+            (MetadataMap::new(), Arc::new(Semaphore::new(PACK_UPLOAD_CONCURRENCY)));
+        let (retry, beside) = (TransferRetryPolicy::default(), Some(Arc::default()));
         Self { client, channel, project, metadata, retry, moving, beside }
     }
 
@@ -77,10 +78,10 @@ impl Remote {
     }
 
     /// Where the first of `ids` lie; `None` if that cannot be had, and the wire will tell why.
-    async fn locate(&self, ids: &[Digest]) -> Option<Places> {
+    async fn locate(&self, ids: &[Digest]) -> Option<ChunkLocations> {
         let message = LocateChunksRequest { project: self.project(), chunks: wire_ids(ids) };
         let answer = self.client.clone().locate_chunks(self.request(message)).await.ok()?;
-        Places::of(answer.into_inner(), ids)
+        ChunkLocations::of(answer.into_inner(), ids)
     }
 
     /// Sends `metadata` with each call (a token, an attempt).
@@ -92,7 +93,7 @@ impl Remote {
 
     /// Repeats failed calls otherwise.
     #[must_use]
-    pub fn with_retry(mut self, retry: Retry) -> Self {
+    pub fn with_retry(mut self, retry: TransferRetryPolicy) -> Self {
         self.retry = retry;
         self
     }
@@ -169,7 +170,7 @@ impl Remote {
             builder.push(&chunk);
             Ok(builder.finish())
         });
-        self.upload(&pack.await?, &Meter::new(0, 0, None)).await?;
+        self.upload(&pack.await?, &ProgressMeter::new(0, 0, None)).await?;
         Ok(id)
     }
 
@@ -192,10 +193,10 @@ impl Remote {
     pub(crate) async fn upload(
         &self,
         pack: &Pack,
-        meter: &Arc<Meter>,
+        meter: &Arc<ProgressMeter>,
     ) -> Result<(), TransferError> {
         let what = "upload a pack";
-        let (mut failures, mut farthest) = (Failures::default(), 0);
+        let (mut failures, mut farthest) = (FailureCounts::default(), 0);
         let mut beside = self.may_be_beside();
         loop {
             let name = Bytes::copy_from_slice(pack.id.as_bytes());
@@ -206,7 +207,7 @@ impl Remote {
                 })
                 .await?;
             if there.received_bytes > farthest {
-                (failures, farthest) = (Failures::default(), there.received_bytes);
+                (failures, farthest) = (FailureCounts::default(), there.received_bytes);
             }
             let permit = self.moving.clone().acquire_owned().await;
             let permit = permit.map_err(|_| TransferError::Stopped)?;
@@ -248,10 +249,10 @@ impl Remote {
         &self,
         pack: &Pack,
         offset: u64,
-        meter: Arc<Meter>,
+        meter: Arc<ProgressMeter>,
         permit: OwnedSemaphorePermit,
     ) -> impl Iterator<Item = PackMessage> + Send + 'static {
-        let mut slices = Slices::from_offset(pack.parts.clone(), offset);
+        let mut slices = PackSlicer::from_offset(pack.parts.clone(), offset);
         let mut head = UploadPackRequest {
             project: self.project(),
             pack: Bytes::copy_from_slice(pack.id.as_bytes()),
@@ -306,16 +307,16 @@ impl Remote {
         answers: mpsc::Sender<Bytes>,
     ) -> Result<(), TransferError> {
         let what = "read chunks";
-        let (mut done, mut failures) = (0, Failures::default());
+        let (mut done, mut failures) = (0, FailureCounts::default());
         while done < ids.len() {
             let batch = &ids[done..(done + IDS_MAX).min(ids.len())];
             let before = done;
             match self.read_batch(batch, &answers, &mut done).await {
-                Ok(true) => failures = Failures::default(),
+                Ok(true) => failures = FailureCounts::default(),
                 Ok(false) => return Ok(()),
                 Err(status) => {
                     if done > before {
-                        failures = Failures::default();
+                        failures = FailureCounts::default();
                     }
                     let waited = self.retry.wait(&mut failures, status).await;
                     waited.map_err(|source| TransferError::Remote { what, source })?;
@@ -365,7 +366,7 @@ impl Remote {
         what: &'static str,
         call: impl AsyncFn(BlobsClient<Channel>) -> Result<tonic::Response<T>, Status>,
     ) -> Result<T, TransferError> {
-        let mut failures = Failures::default();
+        let mut failures = FailureCounts::default();
         loop {
             match call(self.client.clone()).await {
                 Ok(answer) => return Ok(answer.into_inner()),
@@ -384,7 +385,11 @@ impl Remote {
 
 /// Writes a pack into the store's own file for it; answers with where its upload goes on: at its end, or at its
 /// beginning if it could not be written.
-async fn write_beside(file: &str, pack: &Pack, meter: &Meter) -> Result<u64, TransferError> {
+async fn write_beside(
+    file: &str,
+    pack: &Pack,
+    meter: &ProgressMeter,
+) -> Result<u64, TransferError> {
     let (file, size) = (PathBuf::from(file), pack.size);
     let pack = pack.clone();
     if !super::blocking(move || Ok(write_pack(&file, &pack).is_ok())).await? {

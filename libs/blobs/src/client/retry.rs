@@ -6,18 +6,18 @@ use runyard_transport::retry::{RetryDecision, classify};
 use tonic::{Code, Status};
 
 /// Whoever is told that others are served first comes back so many times as often: it works, and takes its time.
-const BUSY: u32 = 12;
+const BUSY_RETRY_FACTOR: u32 = 12;
 
 /// Failures in a row without progress.
 #[derive(Debug, Default)]
-pub(crate) struct Failures {
+pub(crate) struct FailureCounts {
     busy: u32,
     others: u32,
 }
 
 /// How often and how fast a failed call is repeated. Progress starts the count anew.
 #[derive(Debug, Clone, Copy)]
-pub struct Retry {
+pub struct TransferRetryPolicy {
     /// Tries in a row without progress.
     pub tries: u32,
     /// The first pause; each further one is twice as long.
@@ -25,7 +25,7 @@ pub struct Retry {
     pub pause_max: Duration,
 }
 
-impl Default for Retry {
+impl Default for TransferRetryPolicy {
     fn default() -> Self {
         // About half a minute: a coordinator's restart is bridged.
         let pause = Duration::from_millis(100);
@@ -33,12 +33,18 @@ impl Default for Retry {
     }
 }
 
-impl Retry {
+impl TransferRetryPolicy {
     /// Counts a failure and waits before the next try, or gives the error back when there were enough tries or trying
     /// again cannot help.
-    pub(crate) async fn wait(&self, failures: &mut Failures, status: Status) -> Result<(), Status> {
+    pub(crate) async fn wait(
+        &self,
+        failures: &mut FailureCounts,
+        status: Status,
+    ) -> Result<(), Status> {
         let (count, tries) = match status.code() {
-            Code::ResourceExhausted => (&mut failures.busy, self.tries.saturating_mul(BUSY)),
+            Code::ResourceExhausted => {
+                (&mut failures.busy, self.tries.saturating_mul(BUSY_RETRY_FACTOR))
+            }
             _ => (&mut failures.others, self.tries),
         };
         *count += 1;

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::scan::Copied;
-use super::{FileError, Listing, ScanLimits};
+use super::scan::SymlinkCopy;
+use super::{FileError, FileListing, ScanLimits};
 use crate::tree::RelPath;
 
 /// Makes copies of what the `links` of a listing lead to, all below `dir`; the others are named in
-/// [`Listing::skipped`]. The listing's files are sorted.
+/// [`FileListing::skipped`]. The listing's files are sorted.
 pub(super) fn resolve(
-    listing: &mut Listing,
+    listing: &mut FileListing,
     dir: &Path,
     links: &[RelPath],
     limits: &ScanLimits,
@@ -31,7 +31,8 @@ pub(super) fn resolve(
             Err(why) => listing.skip(link, why),
         }
     }
-    let mut copier = Copier { listing, targets: &targets, limits, through: Vec::new(), steps: 0 };
+    let mut copier =
+        SymlinkResolver { listing, targets: &targets, limits, through: Vec::new(), steps: 0 };
     for (link, target) in &targets {
         let before = copier.listing.copies.len();
         copier.copy(link, target)?;
@@ -56,8 +57,8 @@ fn target(whole: &Path, link: &RelPath) -> Result<String, &'static str> {
     }
 }
 
-struct Copier<'a> {
-    listing: &'a mut Listing,
+struct SymlinkResolver<'a> {
+    listing: &'a mut FileListing,
     targets: &'a BTreeMap<&'a str, String>,
     limits: &'a ScanLimits,
     /// The folders that are being copied: links may lead in circles.
@@ -66,7 +67,7 @@ struct Copier<'a> {
     steps: u64,
 }
 
-impl<'a> Copier<'a> {
+impl<'a> SymlinkResolver<'a> {
     /// Copies what is at `target` to `at`, with what links in there lead to.
     fn copy(&mut self, at: &str, target: &'a str) -> Result<(), FileError> {
         if self.through.contains(&target) {
@@ -83,7 +84,7 @@ impl<'a> Copier<'a> {
         for file in there {
             if let Some(rest) = below(file.path.as_str(), target) {
                 let at = RelPath::parse(&format!("{at}{rest}"))?;
-                copies.push(Copied { at, of: file.path.clone() });
+                copies.push(SymlinkCopy { at, of: file.path.clone() });
             }
         }
         self.listing.copies.extend(copies);
@@ -125,11 +126,11 @@ mod tests {
         dir
     }
 
-    fn copies(listing: &Listing) -> Vec<(&str, &str)> {
+    fn copies(listing: &FileListing) -> Vec<(&str, &str)> {
         listing.copies.iter().map(|copy| (copy.at.as_str(), copy.of.as_str())).collect()
     }
 
-    fn skipped(listing: &Listing) -> Vec<(&str, &str)> {
+    fn skipped(listing: &FileListing) -> Vec<(&str, &str)> {
         listing.skipped.iter().map(|skipped| (skipped.path.as_str(), skipped.why)).collect()
     }
 

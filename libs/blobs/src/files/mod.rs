@@ -1,21 +1,24 @@
 //! Files on disk as sources and destinations: walked and created relative to an open directory, never
 //! through a link.
 
-mod beneath;
-mod ignored;
+mod code_snapshot;
 mod links;
-mod raw;
+mod root_dir;
 mod scan;
-mod slices;
 mod stat_cache;
+mod syscalls;
+mod vectored_write;
 
-pub use beneath::Root;
-pub use ignored::scan_code;
-pub use scan::{Copied, Found, Listing, ScanLimits, Skipped, scan_dir, scan_named, scan_paths};
+pub use code_snapshot::scan_code;
+pub use root_dir::RootDir;
+pub use scan::{
+    FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir, scan_named,
+    scan_paths,
+};
 pub use stat_cache::{FileStat, StatCache};
 
-pub(crate) use raw::{clone_file, start_writeback};
-pub(crate) use slices::{WRITE_BYTES, write_slices};
+pub(crate) use syscalls::{clone_file, start_writeback};
+pub(crate) use vectored_write::{WRITE_BYTES, write_slices};
 
 use std::path::PathBuf;
 

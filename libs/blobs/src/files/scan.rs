@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use nix::sys::stat::{FileStat as RawStat, SFlag};
 
-use super::beneath::io;
-use super::{FileError, FileStat, Root, links};
+use super::root_dir::io;
+use super::{FileError, FileStat, RootDir, links};
 use crate::tree::{RelPath, check_name};
 
 /// What a listing may hold.
@@ -29,7 +29,7 @@ impl Default for ScanLimits {
 
 /// A file that was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct ScannedFile {
     /// Relative to the listing's root.
     pub path: RelPath,
     pub executable: bool,
@@ -38,14 +38,14 @@ pub struct Found {
 
 /// Something that was left out, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Skipped {
+pub struct SkippedEntry {
     pub path: String,
     pub why: &'static str,
 }
 
 /// A file that stands in the tree once more, because a link leads to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Copied {
+pub struct SymlinkCopy {
     /// The link's place, relative to the listing's root.
     pub at: RelPath,
     /// One of the listing's files.
@@ -54,22 +54,22 @@ pub struct Copied {
 
 /// Files and directories below a root, sorted.
 #[derive(Debug, Clone)]
-pub struct Listing {
-    pub root: Arc<Root>,
+pub struct FileListing {
+    pub root: Arc<RootDir>,
     pub dirs: Vec<RelPath>,
-    pub files: Vec<Found>,
+    pub files: Vec<ScannedFile>,
     /// For links, where they are allowed.
-    pub copies: Vec<Copied>,
+    pub copies: Vec<SymlinkCopy>,
     /// Left out because it is no file; only a code snapshot leaves anything out.
-    pub skipped: Vec<Skipped>,
+    pub skipped: Vec<SkippedEntry>,
     /// The part of each path that is dropped in the tree.
     pub(crate) strip: RelPath,
     /// What a single file is called in the tree, if not by its own name.
     pub(crate) name: Option<RelPath>,
 }
 
-impl Listing {
-    pub(super) fn new(root: Root) -> Self {
+impl FileListing {
+    pub(super) fn new(root: RootDir) -> Self {
         let root = Arc::new(root);
         Self {
             root,
@@ -97,7 +97,7 @@ impl Listing {
     }
 
     pub(super) fn skip(&mut self, path: &(impl ToString + ?Sized), why: &'static str) {
-        self.skipped.push(Skipped { path: path.to_string(), why });
+        self.skipped.push(SkippedEntry { path: path.to_string(), why });
     }
 
     /// Holds what was found, and `more` that was looked at for it, against the limits.
@@ -115,8 +115,12 @@ impl Listing {
 
 /// Lists `path` below `root`: a directory's content becomes the tree; a single file stands in it by its
 /// name. Links, pipes, sockets and devices are refused by name.
-pub fn scan_dir(root: Root, path: &RelPath, limits: ScanLimits) -> Result<Listing, FileError> {
-    let mut scan = Scan::new(root, limits)?;
+pub fn scan_dir(
+    root: RootDir,
+    path: &RelPath,
+    limits: ScanLimits,
+) -> Result<FileListing, FileError> {
+    let mut scan = FileScanner::new(root, limits)?;
     let stat = scan.listing.root.stat(path)?;
     if kind(&stat) == SFlag::S_IFDIR {
         scan.listing.strip = path.clone();
@@ -132,7 +136,7 @@ pub fn scan_dir(root: Root, path: &RelPath, limits: ScanLimits) -> Result<Listin
 
 /// Lists what a person names on the own host, a directory's content or a single file: a link there is
 /// followed. Links in a directory stand for what they lead to in it; others are refused by name.
-pub fn scan_named(path: &Path, limits: ScanLimits) -> Result<Listing, FileError> {
+pub fn scan_named(path: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
     let real = path.canonicalize().map_err(|source| FileError::Io {
         what: "open",
         path: path.to_owned(),
@@ -141,26 +145,30 @@ pub fn scan_named(path: &Path, limits: ScanLimits) -> Result<Listing, FileError>
     let name =
         |path: &Path| utf8(&RelPath::default(), path.file_name().unwrap_or_default().as_bytes());
     if !real.is_dir() {
-        let root = Root::open(real.parent().unwrap_or(Path::new("/")))?;
+        let root = RootDir::open(real.parent().unwrap_or(Path::new("/")))?;
         let mut listing = scan_dir(root, &RelPath::parse(&name(&real)?)?, limits)?;
         listing.name = Some(RelPath::parse(&name(path)?)?);
         return Ok(listing);
     }
-    let mut scan = Scan::new(Root::open(&real)?, limits)?;
+    let mut scan = FileScanner::new(RootDir::open(&real)?, limits)?;
     scan.links = Some(Vec::new());
     scan.directory(RelPath::default())?;
     let links = scan.links.take().unwrap_or_default();
     let mut listing = scan.finish();
     links::resolve(&mut listing, &real, &links, &limits)?;
     match listing.skipped.pop() {
-        Some(Skipped { path, why }) => Err(FileError::Kind { path, kind: why }),
+        Some(SkippedEntry { path, why }) => Err(FileError::Kind { path, kind: why }),
         None => Ok(listing),
     }
 }
 
 /// Lists the named files and directories below `root`; each keeps its path in the tree.
-pub fn scan_paths(root: Root, paths: &[RelPath], limits: ScanLimits) -> Result<Listing, FileError> {
-    let mut scan = Scan::new(root, limits)?;
+pub fn scan_paths(
+    root: RootDir,
+    paths: &[RelPath],
+    limits: ScanLimits,
+) -> Result<FileListing, FileError> {
+    let mut scan = FileScanner::new(root, limits)?;
     for path in paths {
         let stat = scan.listing.root.stat(path)?;
         if kind(&stat) == SFlag::S_IFDIR {
@@ -175,8 +183,8 @@ pub fn scan_paths(root: Root, paths: &[RelPath], limits: ScanLimits) -> Result<L
     Ok(scan.finish())
 }
 
-struct Scan {
-    listing: Listing,
+struct FileScanner {
+    listing: FileListing,
     limits: ScanLimits,
     bytes: u64,
     owner: u32,
@@ -184,10 +192,10 @@ struct Scan {
     links: Option<Vec<RelPath>>,
 }
 
-impl Scan {
-    fn new(root: Root, limits: ScanLimits) -> Result<Self, FileError> {
+impl FileScanner {
+    fn new(root: RootDir, limits: ScanLimits) -> Result<Self, FileError> {
         let owner = root.stat(&RelPath::default())?.st_uid;
-        Ok(Self { listing: Listing::new(root), limits, bytes: 0, owner, links: None })
+        Ok(Self { listing: FileListing::new(root), limits, bytes: 0, owner, links: None })
     }
 
     /// Lists a directory and all below it; the stack is ours, not the thread's.
@@ -244,7 +252,7 @@ impl Scan {
         if stat.st_nlink > 1 && stat.st_uid != self.owner {
             return Err(FileError::HardLink(path.to_string()));
         }
-        let found = Found::new(path, stat);
+        let found = ScannedFile::new(path, stat);
         self.bytes = self.bytes.saturating_add(found.stat.size);
         if self.bytes > self.limits.bytes {
             let path = self.listing.root.path().to_owned();
@@ -254,7 +262,7 @@ impl Scan {
         Ok(())
     }
 
-    fn finish(mut self) -> Listing {
+    fn finish(mut self) -> FileListing {
         self.listing.files.sort_by(|a, b| a.path.cmp(&b.path));
         self.listing.files.dedup_by(|a, b| a.path == b.path);
         self.listing.dirs.sort();
@@ -263,7 +271,7 @@ impl Scan {
     }
 }
 
-impl Found {
+impl ScannedFile {
     pub(super) fn new(path: RelPath, stat: &RawStat) -> Self {
         Self { path, executable: stat.st_mode & 0o100 != 0, stat: FileStat::of(stat) }
     }
@@ -305,8 +313,8 @@ mod tests {
         RelPath::parse(text).expect(text)
     }
 
-    fn scan(dir: &std::path::Path, at: &str) -> Result<Listing, FileError> {
-        scan_dir(Root::open(dir).expect("opens"), &path(at), ScanLimits::default())
+    fn scan(dir: &std::path::Path, at: &str) -> Result<FileListing, FileError> {
+        scan_dir(RootDir::open(dir).expect("opens"), &path(at), ScanLimits::default())
     }
 
     #[test]
@@ -405,7 +413,7 @@ mod tests {
         assert_eq!(all.dirs, [path("b"), path("empty")]);
         let one = scan(dir.path(), "b/1").expect("lists");
         assert_eq!(one.in_tree(&one.files[0].path).expect("a name").as_str(), "1");
-        let root = || Root::open(dir.path()).expect("opens");
+        let root = || RootDir::open(dir.path()).expect("opens");
         let few = ScanLimits { entries: 3, ..ScanLimits::default() };
         assert!(matches!(scan_dir(root(), &path(""), few), Err(FileError::TooLarge { .. })));
         let small = ScanLimits { bytes: 3, ..ScanLimits::default() };

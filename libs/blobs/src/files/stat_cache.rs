@@ -54,7 +54,7 @@ impl FileStat {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Known {
+struct StatCacheEntry {
     stat: FileStat,
     /// `digest:32 len:u32` for each chunk.
     chunks: Bytes,
@@ -63,7 +63,7 @@ struct Known {
 /// The files of one root that were read before.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct StatCache {
-    files: BTreeMap<String, Known>,
+    files: BTreeMap<String, StatCacheEntry>,
 }
 
 const MAGIC: &[u8; 8] = b"RYSTAT\x01\x00";
@@ -110,7 +110,7 @@ impl StatCache {
     pub fn note(&mut self, path: &RelPath, stat: FileStat, seen: SystemTime, chunks: &[ChunkRef]) {
         if stat.settled(seen) {
             let chunks = crate::tree::encode_refs(chunks);
-            self.files.insert(path.as_str().to_owned(), Known { stat, chunks });
+            self.files.insert(path.as_str().to_owned(), StatCacheEntry { stat, chunks });
         }
     }
 }

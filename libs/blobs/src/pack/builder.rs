@@ -5,8 +5,8 @@ use std::io;
 use bytes::Bytes;
 
 use super::{
-    END, ENTRY_BYTES, Encoding, Entry, FOOTER_BYTES, HEADER_BYTES, MAGIC, PACK_BYTES_MAX,
-    PACK_CHUNKS_MAX, PackId, Squeezer, VERSION,
+    ChunkCompressor, ChunkEncoding, END, ENTRY_BYTES, FOOTER_BYTES, HEADER_BYTES, MAGIC,
+    PACK_BYTES_MAX, PACK_CHUNKS_MAX, PackEntry, PackId, VERSION,
 };
 use crate::chunk::Chunk;
 
@@ -19,22 +19,22 @@ pub struct Pack {
     pub parts: Vec<Bytes>,
     /// Bytes of all parts.
     pub size: u64,
-    pub entries: Vec<Entry>,
+    pub entries: Vec<PackEntry>,
 }
 
 /// Collects chunks into a pack; it holds on to the buffers that they lie in.
 #[derive(Debug)]
 pub struct PackBuilder {
-    squeezer: Squeezer,
+    squeezer: ChunkCompressor,
     parts: Vec<Bytes>,
     end: usize,
-    entries: Vec<Entry>,
+    entries: Vec<PackEntry>,
 }
 
 impl PackBuilder {
     /// An empty pack; fails only where zstd has no memory.
     pub fn new() -> io::Result<Self> {
-        let squeezer = Squeezer::new()?;
+        let squeezer = ChunkCompressor::new()?;
         Ok(Self { squeezer, parts: vec![header().into()], end: HEADER_BYTES, entries: Vec::new() })
     }
 
@@ -50,10 +50,10 @@ impl PackBuilder {
             return false;
         }
         let stored = match encoding {
-            Encoding::Raw => chunk.data.clone(),
-            Encoding::Zstd => Bytes::from(stored.into_owned()),
+            ChunkEncoding::Raw => chunk.data.clone(),
+            ChunkEncoding::Zstd => Bytes::from(stored.into_owned()),
         };
-        self.entries.push(Entry {
+        self.entries.push(PackEntry {
             id: chunk.id,
             offset: small(self.end),
             stored: small(stored.len()),
@@ -89,7 +89,7 @@ impl PackBuilder {
 }
 
 /// The entries as they stand in a pack's index.
-pub(crate) fn encode_index(entries: &[Entry]) -> Vec<u8> {
+pub(crate) fn encode_index(entries: &[PackEntry]) -> Vec<u8> {
     let mut index = Vec::with_capacity(entries.len() * ENTRY_BYTES);
     for entry in entries {
         entry.write(&mut index);

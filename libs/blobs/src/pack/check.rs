@@ -5,12 +5,14 @@ use runyard_types::Digest;
 
 use super::builder::{encode_footer, header};
 use super::index::parse_entries;
-use super::{Encoding, Entry, FOOTER_BYTES, HEADER_BYTES, PACK_BYTES_MAX, PackError, open_stored};
+use super::{
+    ChunkEncoding, FOOTER_BYTES, HEADER_BYTES, PACK_BYTES_MAX, PackEntry, PackError, open_stored,
+};
 
 /// What is checked so far. Every byte of a pack is covered: header, each chunk by its digest, index, footer.
 #[derive(Debug)]
-pub struct PackCheck {
-    entries: Vec<Entry>,
+pub struct PackVerifier {
+    entries: Vec<PackEntry>,
     /// Index and footer, as they must come.
     tail: Vec<u8>,
     /// Bytes seen.
@@ -23,7 +25,7 @@ pub struct PackCheck {
     held: Vec<u8>,
 }
 
-impl PackCheck {
+impl PackVerifier {
     /// Expects a pack of `size` bytes with this index.
     pub fn new(index: &[u8], size: u64) -> Result<Self, PackError> {
         let size = usize::try_from(size).ok().filter(|&size| size as u64 <= PACK_BYTES_MAX);
@@ -47,7 +49,7 @@ impl PackCheck {
     }
 
     /// As if nothing had been seen.
-    pub fn begin_anew(&mut self) {
+    pub fn reset(&mut self) {
         (self.at, self.next) = (0, 0);
         self.hasher.reset();
         self.held.clear();
@@ -84,7 +86,7 @@ impl PackCheck {
     }
 
     /// The entries, once all bytes were seen.
-    pub fn finish(&self) -> Option<&[Entry]> {
+    pub fn finish(&self) -> Option<&[PackEntry]> {
         (self.seen() == self.size()).then_some(self.entries.as_slice())
     }
 
@@ -93,12 +95,12 @@ impl PackCheck {
     }
 
     /// Takes what of `data` belongs to the chunk.
-    fn chunk(&mut self, entry: &Entry, data: &[u8]) -> Result<usize, PackError> {
+    fn chunk(&mut self, entry: &PackEntry, data: &[u8]) -> Result<usize, PackError> {
         let before = self.at - entry.offset as usize;
         let taken = data.len().min(entry.stored as usize - before);
         let (data, whole) = (&data[..taken], before + taken == entry.stored as usize);
         match entry.encoding {
-            Encoding::Raw => {
+            ChunkEncoding::Raw => {
                 let id = if whole && before == 0 {
                     Some(Digest::of(data))
                 } else {
@@ -110,7 +112,7 @@ impl PackCheck {
                     return Err(PackError::Corrupt { chunk: entry.id, why });
                 }
             }
-            Encoding::Zstd => {
+            ChunkEncoding::Zstd => {
                 self.held.extend_from_slice(data);
                 if whole {
                     open_stored(entry, Bytes::from(std::mem::take(&mut self.held)))?;
@@ -163,17 +165,17 @@ mod tests {
     }
 
     fn check(index: &[u8], bytes: &[u8], piece: usize) -> Result<Option<usize>, PackError> {
-        let mut check = PackCheck::new(index, bytes.len() as u64)?;
+        let mut check = PackVerifier::new(index, bytes.len() as u64)?;
         for data in bytes.chunks(piece) {
             check.push(data)?;
         }
-        Ok(check.finish().map(<[Entry]>::len))
+        Ok(check.finish().map(<[PackEntry]>::len))
     }
 
     #[test]
     fn a_pack_passes_in_pieces_of_any_size() {
         let (pack, bytes) = pack(&chunks());
-        assert_eq!(pack.entries[1].encoding, Encoding::Zstd);
+        assert_eq!(pack.entries[1].encoding, ChunkEncoding::Zstd);
         for piece in [1, 7, 300, 4_096, 1 << 20] {
             assert_eq!(check(&pack.index, &bytes, piece).expect("passes"), Some(3), "{piece}");
         }
@@ -189,11 +191,11 @@ mod tests {
             let stored = pack.entries[1];
             let inside = (stored.offset..stored.offset + stored.stored).contains(&(at as u32));
             assert!(inside || check(&pack.index, &bad, 64).is_err(), "byte {at}");
-            let mut cut = PackCheck::new(&pack.index, pack.size).expect("a good index");
+            let mut cut = PackVerifier::new(&pack.index, pack.size).expect("a good index");
             cut.push(&bytes[..at]).expect("good so far");
             assert!(cut.finish().is_none(), "cut at {at}");
         }
-        let mut long = PackCheck::new(&pack.index, pack.size).expect("a good index");
+        let mut long = PackVerifier::new(&pack.index, pack.size).expect("a good index");
         long.push(&bytes).expect("good");
         assert!(long.push(b"x").is_err());
     }
@@ -201,12 +203,12 @@ mod tests {
     #[test]
     fn a37_an_index_that_does_not_fit_is_refused_at_once() {
         let (pack, bytes) = pack(&chunks());
-        assert!(PackCheck::new(&pack.index[1..], pack.size).is_err());
-        assert!(PackCheck::new(&pack.index, pack.size + 1).is_err());
-        assert!(PackCheck::new(&pack.index, 3).is_err());
-        assert!(PackCheck::new(&pack.index, u64::MAX).is_err());
+        assert!(PackVerifier::new(&pack.index[1..], pack.size).is_err());
+        assert!(PackVerifier::new(&pack.index, pack.size + 1).is_err());
+        assert!(PackVerifier::new(&pack.index, 3).is_err());
+        assert!(PackVerifier::new(&pack.index, u64::MAX).is_err());
         // Chunks in another order than they lie.
         let (first, rest) = pack.index.split_at(super::super::ENTRY_BYTES);
-        assert!(PackCheck::new(&[rest, first].concat(), bytes.len() as u64).is_err());
+        assert!(PackVerifier::new(&[rest, first].concat(), bytes.len() as u64).is_err());
     }
 }

@@ -11,14 +11,14 @@ use crate::chunk::CHUNK_BYTES_MAX;
 
 /// How a chunk's bytes are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Encoding {
+pub enum ChunkEncoding {
     Raw,
     Zstd,
 }
 
 /// The index entry of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Entry {
+pub struct PackEntry {
     pub id: Digest,
     /// Where the stored bytes begin in the file.
     pub offset: u32,
@@ -26,18 +26,18 @@ pub struct Entry {
     pub stored: u32,
     /// Bytes of the chunk itself.
     pub raw: u32,
-    pub encoding: Encoding,
+    pub encoding: ChunkEncoding,
 }
 
-impl Entry {
+impl PackEntry {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.id.as_bytes());
         for number in [self.offset, self.stored, self.raw] {
             out.extend_from_slice(&number.to_le_bytes());
         }
         out.push(match self.encoding {
-            Encoding::Raw => 0,
-            Encoding::Zstd => 1,
+            ChunkEncoding::Raw => 0,
+            ChunkEncoding::Zstd => 1,
         });
     }
 
@@ -48,8 +48,8 @@ impl Entry {
         let id = Digest::from_slice(&bytes[..32]).expect("32 bytes were taken");
         let (offset, stored, raw) = (number(32), number(36), number(40));
         let encoding = match bytes[44] {
-            0 if stored == raw => Encoding::Raw,
-            1 => Encoding::Zstd,
+            0 if stored == raw => ChunkEncoding::Raw,
+            1 => ChunkEncoding::Zstd,
             _ => return Err(PackError::Malformed("an entry has an unknown encoding")),
         };
         if raw == 0 || stored == 0 || raw as usize > CHUNK_BYTES_MAX {
@@ -60,7 +60,7 @@ impl Entry {
 }
 
 /// Turns stored bytes into the chunk and checks its digest.
-pub fn open_stored(entry: &Entry, stored: Bytes) -> Result<Bytes, PackError> {
+pub fn open_stored(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
     let data = unpack(entry, stored)?;
     if Digest::of(&data) != entry.id {
         let why = "its bytes do not have its digest";
@@ -70,14 +70,14 @@ pub fn open_stored(entry: &Entry, stored: Bytes) -> Result<Bytes, PackError> {
 }
 
 /// Turns stored bytes into as many as the chunk has; whether they are the chunk's is not looked at.
-pub(crate) fn unpack(entry: &Entry, stored: Bytes) -> Result<Bytes, PackError> {
+pub(crate) fn unpack(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
     let corrupt = |why| PackError::Corrupt { chunk: entry.id, why };
     if stored.len() != entry.stored as usize {
         return Err(corrupt("its stored bytes are cut short"));
     }
     let data = match entry.encoding {
-        Encoding::Raw => stored,
-        Encoding::Zstd => zstd::bulk::decompress(&stored, entry.raw as usize)
+        ChunkEncoding::Raw => stored,
+        ChunkEncoding::Zstd => zstd::bulk::decompress(&stored, entry.raw as usize)
             .map_err(|_| corrupt("it does not decompress"))?
             .into(),
     };
@@ -91,8 +91,8 @@ pub(crate) fn unpack(entry: &Entry, stored: Bytes) -> Result<Bytes, PackError> {
 pub(crate) const RUN_BYTES: u32 = 1 << 20;
 
 /// Whether `next` is read together with `run`: it lies right behind it in the same file, and they are not too much.
-pub(crate) fn joins<H: PartialEq>(run: &[(H, Entry)], next: &(H, Entry)) -> bool {
-    let end = |entry: &Entry| u64::from(entry.offset) + u64::from(entry.stored);
+pub(crate) fn joins<H: PartialEq>(run: &[(H, PackEntry)], next: &(H, PackEntry)) -> bool {
+    let end = |entry: &PackEntry| u64::from(entry.offset) + u64::from(entry.stored);
     let (Some((home, first)), Some((_, last))) = (run.first(), run.last()) else { return true };
     next.0 == *home
         && u64::from(next.1.offset) == end(last)
@@ -100,15 +100,15 @@ pub(crate) fn joins<H: PartialEq>(run: &[(H, Entry)], next: &(H, Entry)) -> bool
 }
 
 /// Compresses where that pays.
-pub(crate) struct Squeezer(zstd::bulk::Compressor<'static>);
+pub(crate) struct ChunkCompressor(zstd::bulk::Compressor<'static>);
 
-impl std::fmt::Debug for Squeezer {
+impl std::fmt::Debug for ChunkCompressor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Squeezer")
     }
 }
 
-impl Squeezer {
+impl ChunkCompressor {
     const LEVEL: i32 = 1;
     /// A chunk from this size on is judged by a sample of its middle first.
     const PROBED_BYTES: usize = 32 << 10;
@@ -119,8 +119,8 @@ impl Squeezer {
     }
 
     /// The bytes to store: compressed if that saves at least a sixteenth.
-    pub(crate) fn squeeze<'a>(&mut self, data: &'a [u8]) -> (Encoding, Cow<'a, [u8]>) {
-        let raw = (Encoding::Raw, Cow::Borrowed(data));
+    pub(crate) fn squeeze<'a>(&mut self, data: &'a [u8]) -> (ChunkEncoding, Cow<'a, [u8]>) {
+        let raw = (ChunkEncoding::Raw, Cow::Borrowed(data));
         if data.len() < 128 {
             return raw;
         }
@@ -131,7 +131,7 @@ impl Squeezer {
             }
         }
         match self.gain(data) {
-            Some(smaller) => (Encoding::Zstd, Cow::Owned(smaller)),
+            Some(smaller) => (ChunkEncoding::Zstd, Cow::Owned(smaller)),
             None => raw,
         }
     }

@@ -4,17 +4,18 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
 use super::{
-    END, ENTRY_BYTES, Entry, FOOTER_BYTES, HEADER_BYTES, MAGIC, PACK_BYTES_MAX, PackError, VERSION,
+    END, ENTRY_BYTES, FOOTER_BYTES, HEADER_BYTES, MAGIC, PACK_BYTES_MAX, PackEntry, PackError,
+    VERSION,
 };
 
-struct Footer {
+struct PackFooter {
     index_at: usize,
     count: usize,
     crc: u32,
 }
 
 /// Reads the index from the footer of a file of `len` bytes. Chunks are verified when they are read.
-pub fn read_index(file: &File, len: u64) -> Result<Vec<Entry>, PackError> {
+pub fn read_index(file: &File, len: u64) -> Result<Vec<PackEntry>, PackError> {
     let len = usize::try_from(len).ok().filter(|&len| len as u64 <= PACK_BYTES_MAX);
     let len = len.ok_or(PackError::Malformed("it is larger than any pack"))?;
     if len < HEADER_BYTES + FOOTER_BYTES {
@@ -32,12 +33,12 @@ pub fn read_index(file: &File, len: u64) -> Result<Vec<Entry>, PackError> {
 }
 
 /// Reads what [`super::encode_index`] wrote, of files of any size.
-pub(crate) fn decode_index(index: &[u8]) -> Result<Vec<Entry>, PackError> {
+pub(crate) fn decode_index(index: &[u8]) -> Result<Vec<PackEntry>, PackError> {
     parse_entries(index, usize::MAX)
 }
 
 /// Parses the bytes of an index that is not yet part of a pack.
-pub(super) fn parse_entries(index: &[u8], index_at: usize) -> Result<Vec<Entry>, PackError> {
+pub(super) fn parse_entries(index: &[u8], index_at: usize) -> Result<Vec<PackEntry>, PackError> {
     let (entries, rest) = index.as_chunks::<ENTRY_BYTES>();
     if !rest.is_empty() {
         return Err(PackError::Malformed("its index is cut short"));
@@ -45,7 +46,7 @@ pub(super) fn parse_entries(index: &[u8], index_at: usize) -> Result<Vec<Entry>,
     entries
         .iter()
         .map(|bytes| {
-            let entry = Entry::read(bytes)?;
+            let entry = PackEntry::read(bytes)?;
             let end = entry.offset as usize + entry.stored as usize;
             if (entry.offset as usize) < HEADER_BYTES || end > index_at {
                 return Err(PackError::Malformed("an entry lies outside it"));
@@ -76,7 +77,7 @@ fn check_versions(
     }
 }
 
-fn parse_footer(bytes: &[u8; FOOTER_BYTES], len: usize) -> Result<Footer, PackError> {
+fn parse_footer(bytes: &[u8; FOOTER_BYTES], len: usize) -> Result<PackFooter, PackError> {
     let number = |at: usize| {
         u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes were taken"))
     };
@@ -88,10 +89,10 @@ fn parse_footer(bytes: &[u8; FOOTER_BYTES], len: usize) -> Result<Footer, PackEr
     if index_at < HEADER_BYTES || end != Some(len - FOOTER_BYTES) {
         return Err(PackError::Malformed("its index lies outside it"));
     }
-    Ok(Footer { index_at, count, crc })
+    Ok(PackFooter { index_at, count, crc })
 }
 
-fn parse_index(footer: &Footer, index: &[u8]) -> Result<Vec<Entry>, PackError> {
+fn parse_index(footer: &PackFooter, index: &[u8]) -> Result<Vec<PackEntry>, PackError> {
     if crc32c::crc32c(index) != footer.crc {
         return Err(PackError::Malformed("its index is damaged"));
     }
@@ -107,7 +108,7 @@ mod tests {
 
     use super::*;
     use crate::chunk::Chunk;
-    use crate::pack::{Encoding, Pack, PackBuilder, PackId, open_stored};
+    use crate::pack::{ChunkEncoding, Pack, PackBuilder, PackId, open_stored};
     use crate::testing::noise;
 
     fn pack_of(chunks: &[Chunk]) -> Pack {
@@ -152,7 +153,7 @@ mod tests {
     fn f41_every_flipped_bit_is_noticed() {
         let chunks = [Chunk::new(noise(1, 300).into()), Chunk::new(vec![b'a'; 400].into())];
         let pack = pack_of(&chunks);
-        assert_eq!(pack.entries[1].encoding, Encoding::Zstd);
+        assert_eq!(pack.entries[1].encoding, ChunkEncoding::Zstd);
         let bytes = pack.parts.concat();
         let mut harmless = 0;
         for bit in 0..bytes.len() * 8 {

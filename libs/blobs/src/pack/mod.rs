@@ -15,13 +15,13 @@ mod id;
 mod index;
 
 pub use builder::{Pack, PackBuilder};
-pub use check::PackCheck;
-pub use entry::{Encoding, Entry, open_stored};
+pub use check::PackVerifier;
+pub use entry::{ChunkEncoding, PackEntry, open_stored};
 pub use id::PackId;
 pub use index::read_index;
 
 pub(crate) use builder::encode_index;
-pub(crate) use entry::{RUN_BYTES, Squeezer, joins, unpack};
+pub(crate) use entry::{ChunkCompressor, RUN_BYTES, joins, unpack};
 pub(crate) use index::decode_index;
 
 /// The largest pack that is accepted, in bytes.

@@ -23,7 +23,7 @@ const SEGMENTS_MAX: usize = 64;
 
 /// A log's newest segments without gap, in order. [`segments_from`](super::segments_from) reads on in the lists before.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct SegmentManifest {
     pub segments: Vec<SegmentRef>,
     /// Nothing follows: the worker's log is complete.
     #[serde(default)]
@@ -42,7 +42,7 @@ pub enum ManifestError {
     Complete(u64),
 }
 
-impl Manifest {
+impl SegmentManifest {
     /// The offset up to which the log is sealed.
     pub fn sealed_to(&self) -> u64 {
         self.segments.last().map_or(0, |segment| segment.to)
@@ -102,7 +102,7 @@ mod tests {
             let digest = Digest::of(&[from as u8]);
             SegmentRef { from, to, digest, lines: 1, last_at_ms: 0 }
         };
-        let mut manifest = Manifest::default();
+        let mut manifest = SegmentManifest::default();
         manifest.push(part(0, 10), false).expect("the first");
         manifest.push(part(0, 10), false).expect("the same again");
         assert!(matches!(manifest.push(part(11, 12), false), Err(ManifestError::Gap { .. })));
@@ -111,6 +111,6 @@ mod tests {
         manifest.push(part(10, 30), true).expect("the last again");
         assert_eq!(manifest.push(part(30, 31), false), Err(ManifestError::Complete(30)));
         assert_eq!((manifest.sealed_to(), manifest.segments.len()), (30, 2));
-        assert_eq!(Manifest::decode(&manifest.encode()).expect("decodes"), manifest);
+        assert_eq!(SegmentManifest::decode(&manifest.encode()).expect("decodes"), manifest);
     }
 }

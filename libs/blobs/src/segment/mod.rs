@@ -12,14 +12,14 @@
 //!
 //! Offsets are bytes of the worker's log. A record covers `data.len() + cut_bytes` of them.
 
-mod lists;
 mod manifest;
+mod manifest_chain;
 mod reader;
 mod writer;
 
-pub use lists::{ListError, newest_first, segments_from};
-pub use manifest::{Manifest, ManifestError, SegmentRef};
-pub use reader::{Records, Segment};
+pub use manifest::{ManifestError, SegmentManifest, SegmentRef};
+pub use manifest_chain::{ManifestChainError, newest_first, segments_from};
+pub use reader::{Segment, SegmentRecords};
 pub use writer::SegmentWriter;
 
 use bytes::Bytes;
@@ -37,7 +37,7 @@ const BLOCK_BYTES_MAX: usize = 8 << 20;
 
 /// A part of a worker's log, as the shim received it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct SegmentRecord {
     /// Of the first byte of `data` in the worker's log.
     pub offset: u64,
     /// When it arrived, in milliseconds since 1970 UTC.
@@ -48,7 +48,7 @@ pub struct Record {
     pub cut_bytes: u64,
 }
 
-impl Record {
+impl SegmentRecord {
     /// The offset behind the record.
     pub fn end(&self) -> u64 {
         self.offset.saturating_add(self.data.len() as u64).saturating_add(self.cut_bytes)

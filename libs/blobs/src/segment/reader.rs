@@ -3,20 +3,20 @@
 use bytes::{Buf as _, Bytes};
 
 use super::{
-    BLOCK_BYTES_MAX, BLOCK_ENTRY_BYTES, END, FOOTER_BYTES, HEADER_BYTES, MAGIC, Record,
-    SegmentError, VERSION,
+    BLOCK_BYTES_MAX, BLOCK_ENTRY_BYTES, END, FOOTER_BYTES, HEADER_BYTES, MAGIC, SegmentError,
+    SegmentRecord, VERSION,
 };
 
 /// A segment whose index was checked; its blocks are checked as they are read.
 #[derive(Debug, Clone)]
 pub struct Segment {
     bytes: Bytes,
-    blocks: Vec<Block>,
+    blocks: Vec<SegmentBlock>,
     end: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Block {
+struct SegmentBlock {
     first: u64,
     at_ms: u64,
     pos: usize,
@@ -73,14 +73,14 @@ impl Segment {
     }
 
     /// The records from `offset` on. A record that `offset` cuts is answered from there.
-    pub fn records_from(&self, offset: u64) -> Records<'_> {
+    pub fn records_from(&self, offset: u64) -> SegmentRecords<'_> {
         let block = self.blocks.partition_point(|block| block.first <= offset).saturating_sub(1);
         self.records(block, offset)
     }
 
     /// The records from the block on in which the first record at or after `at_ms` can lie; some may be
     /// older.
-    pub fn records_since(&self, at_ms: u64) -> Records<'_> {
+    pub fn records_since(&self, at_ms: u64) -> SegmentRecords<'_> {
         let block = self.blocks.partition_point(|block| block.at_ms < at_ms).saturating_sub(1);
         self.records(block, 0)
     }
@@ -97,12 +97,12 @@ impl Segment {
         self.from()
     }
 
-    fn records(&self, block: usize, from: u64) -> Records<'_> {
+    fn records(&self, block: usize, from: u64) -> SegmentRecords<'_> {
         let at = self.blocks.get(block).map_or(self.end, |block| block.first);
-        Records { segment: self, block, open: Bytes::new(), base_ms: 0, at, from }
+        SegmentRecords { segment: self, block, open: Bytes::new(), base_ms: 0, at, from }
     }
 
-    fn open_block(&self, block: &Block) -> Result<Bytes, SegmentError> {
+    fn open_block(&self, block: &SegmentBlock) -> Result<Bytes, SegmentError> {
         let stored = &self.bytes[block.pos..block.pos + block.stored];
         if crc32c::crc32c(stored) != block.crc {
             return Err(SegmentError::Malformed("a block is damaged"));
@@ -124,8 +124,8 @@ fn check_version(bytes: &[u8]) -> Result<(), SegmentError> {
     }
 }
 
-fn parse_blocks(mut index: Bytes, data_end: usize) -> Result<Vec<Block>, SegmentError> {
-    let mut blocks: Vec<Block> = Vec::new();
+fn parse_blocks(mut index: Bytes, data_end: usize) -> Result<Vec<SegmentBlock>, SegmentError> {
+    let mut blocks: Vec<SegmentBlock> = Vec::new();
     while !index.is_empty() {
         let (first, at_ms) = (index.get_u64_le(), index.get_u64_le());
         let (pos, stored) = (index.get_u32_le() as usize, index.get_u32_le() as usize);
@@ -137,14 +137,14 @@ fn parse_blocks(mut index: Bytes, data_end: usize) -> Result<Vec<Block>, Segment
         if blocks.last().is_some_and(|last| last.first > first) {
             return Err(SegmentError::Malformed("its offsets go back"));
         }
-        blocks.push(Block { first, at_ms, pos, stored, raw, lines, crc });
+        blocks.push(SegmentBlock { first, at_ms, pos, stored, raw, lines, crc });
     }
     Ok(blocks)
 }
 
 /// The records of a segment, in order; ends after an error.
 #[derive(Debug)]
-pub struct Records<'a> {
+pub struct SegmentRecords<'a> {
     segment: &'a Segment,
     /// The block to open next.
     block: usize,
@@ -154,8 +154,8 @@ pub struct Records<'a> {
     from: u64,
 }
 
-impl Iterator for Records<'_> {
-    type Item = Result<Record, SegmentError>;
+impl Iterator for SegmentRecords<'_> {
+    type Item = Result<SegmentRecord, SegmentError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -171,8 +171,8 @@ impl Iterator for Records<'_> {
     }
 }
 
-impl Records<'_> {
-    fn step(&mut self) -> Result<Option<Record>, SegmentError> {
+impl SegmentRecords<'_> {
+    fn step(&mut self) -> Result<Option<SegmentRecord>, SegmentError> {
         while self.open.is_empty() {
             let Some(block) = self.segment.blocks.get(self.block) else {
                 let whole = self.block == usize::MAX || self.at == self.segment.end;
@@ -192,7 +192,8 @@ impl Records<'_> {
             return Err(SHORT);
         }
         let data = self.open.split_to(len);
-        let record = Record { offset: self.at, at_ms, stderr: flags & 1 == 1, data, cut_bytes };
+        let record =
+            SegmentRecord { offset: self.at, at_ms, stderr: flags & 1 == 1, data, cut_bytes };
         self.at = record.end();
         Ok(Some(record))
     }
@@ -202,7 +203,7 @@ const SHORT: SegmentError = SegmentError::Malformed("a record is cut short");
 const ENDS: &str = "its records do not reach its end";
 
 /// Drops what of a record lies before `from`.
-fn trim(mut record: Record, from: u64) -> Record {
+fn trim(mut record: SegmentRecord, from: u64) -> SegmentRecord {
     if record.offset >= from {
         return record;
     }
@@ -238,20 +239,20 @@ mod tests {
     use super::*;
     use crate::segment::SegmentWriter;
 
-    fn segment(from: u64, records: &[Record]) -> Bytes {
+    fn segment(from: u64, records: &[SegmentRecord]) -> Bytes {
         let mut writer = SegmentWriter::new(from).expect("zstd has memory");
         records.iter().for_each(|record| writer.push(record).expect("in order"));
         writer.finish().expect("compresses")
     }
 
-    fn records(from: u64, parts: &[(Vec<u8>, u64, bool, u64)]) -> Vec<Record> {
+    fn records(from: u64, parts: &[(Vec<u8>, u64, bool, u64)]) -> Vec<SegmentRecord> {
         let mut offset = from;
         parts
             .iter()
             .map(|(data, at_ms, stderr, cut_bytes)| {
                 let data = Bytes::copy_from_slice(data);
                 let (at_ms, stderr, cut_bytes) = (*at_ms, *stderr, *cut_bytes);
-                let record = Record { offset, at_ms, stderr, data, cut_bytes };
+                let record = SegmentRecord { offset, at_ms, stderr, data, cut_bytes };
                 offset = record.end();
                 record
             })
@@ -270,7 +271,7 @@ mod tests {
         ) {
             let all = records(from, &parts);
             let sealed = Segment::open(segment(from, &all)).expect("opens");
-            let read: Result<Vec<Record>, _> = sealed.records_from(0).collect();
+            let read: Result<Vec<SegmentRecord>, _> = sealed.records_from(0).collect();
             prop_assert_eq!(read.expect("reads"), all.iter().filter(|r| r.end() > r.offset).cloned().collect::<Vec<_>>());
             let at = from + ((sealed.end() - from) as f64 * cut) as u64;
             let mut next = at.min(sealed.end());
@@ -309,7 +310,7 @@ mod tests {
     #[test]
     fn a_gap_is_refused_and_a_tail_is_found() {
         let mut writer = SegmentWriter::new(3).expect("zstd has memory");
-        let record = |offset, data: &'static [u8]| Record {
+        let record = |offset, data: &'static [u8]| SegmentRecord {
             offset,
             at_ms: 1,
             stderr: false,

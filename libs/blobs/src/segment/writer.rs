@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{
-    BLOCK_BYTES, BLOCK_BYTES_MAX, BLOCK_ENTRY_BYTES, END, FOOTER_BYTES, MAGIC, Record,
-    SegmentError, VERSION,
+    BLOCK_BYTES, BLOCK_BYTES_MAX, BLOCK_ENTRY_BYTES, END, FOOTER_BYTES, MAGIC, SegmentError,
+    SegmentRecord, VERSION,
 };
 
 /// The compression level: logs shrink several-fold, at far more than their production rate.
@@ -12,7 +12,7 @@ const LEVEL: i32 = 3;
 /// A segment that outgrows the first of these gets room for the second at once, which is more than the 8 MiB of output that one
 /// is made of: were its room doubled again and again, it would be in memory twice each time. Unused room takes no memory.
 const SMALL_BYTES: usize = 1 << 20;
-const ROOM_BYTES: usize = 9 << 20;
+const LARGE_CAPACITY_BYTES: usize = 9 << 20;
 
 /// Collects records into a segment, in the order of their offsets.
 pub struct SegmentWriter {
@@ -62,7 +62,7 @@ impl SegmentWriter {
     }
 
     /// Appends the record that follows; one that covers nothing is passed over.
-    pub fn push(&mut self, record: &Record) -> Result<(), SegmentError> {
+    pub fn push(&mut self, record: &SegmentRecord) -> Result<(), SegmentError> {
         if record.offset != self.end {
             return Err(SegmentError::Gap { expected: self.end, got: record.offset });
         }
@@ -135,8 +135,8 @@ impl SegmentWriter {
         for number in [pos, len, raw, self.block_lines, crc32c::crc32c(&stored)] {
             self.index.extend_from_slice(&number.to_le_bytes());
         }
-        if (SMALL_BYTES..ROOM_BYTES).contains(&(self.out.len() + stored.len())) {
-            self.out.reserve_exact(ROOM_BYTES - self.out.len());
+        if (SMALL_BYTES..LARGE_CAPACITY_BYTES).contains(&(self.out.len() + stored.len())) {
+            self.out.reserve_exact(LARGE_CAPACITY_BYTES - self.out.len());
         }
         self.out.extend_from_slice(&stored);
         self.blocks += 1;

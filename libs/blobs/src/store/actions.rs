@@ -29,24 +29,24 @@ const FILES: u64 = 64;
 
 /// One project's action objects.
 #[derive(Debug)]
-pub(super) struct Actions {
+pub(super) struct ActionCache {
     dir: PathBuf,
     /// Of all files together, in bytes.
     limit: u64,
     /// What is there; `None` until somebody asks.
-    known: Option<Known>,
+    known: Option<ActionIndex>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    places: HashMap<Digest, Place>,
+struct ActionIndex {
+    places: HashMap<Digest, ActionLocation>,
     /// Each file's length, by its number; a later one has the higher.
     files: BTreeMap<u64, u64>,
     /// The file that this process appends to.
     open: Option<(u64, File)>,
 }
 
-impl Known {
+impl ActionIndex {
     /// Of all files.
     fn bytes(&self) -> u64 {
         self.files.values().sum()
@@ -57,7 +57,7 @@ impl Known {
         self.files.first_key_value().filter(|_| self.files.len() > 1).map(|(file, _)| *file)
     }
 
-    fn lying_in(&self, file: u64) -> Vec<(Digest, Place)> {
+    fn lying_in(&self, file: u64) -> Vec<(Digest, ActionLocation)> {
         let there = self.places.iter().filter(|(_, place)| place.file == file);
         there.map(|(key, place)| (*key, *place)).collect()
     }
@@ -65,14 +65,14 @@ impl Known {
 
 /// Where a record lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place {
+struct ActionLocation {
     file: u64,
     at: u64,
     /// Of the record, in bytes.
     length: usize,
 }
 
-impl Actions {
+impl ActionCache {
     pub(super) fn new(dir: PathBuf, limit: u64) -> Self {
         Self { dir, limit, known: None }
     }
@@ -115,20 +115,20 @@ impl Actions {
         self.dir.join(format!("{file:016}.log"))
     }
 
-    fn known(&mut self) -> &mut Known {
+    fn known(&mut self) -> &mut ActionIndex {
         if self.known.is_none() {
             let found = self.find().unwrap_or_else(|error| {
                 let error = &error as &dyn std::error::Error;
                 tracing::warn!(error, "the stage cache can't be read, and begins anew");
-                Known::default()
+                ActionIndex::default()
             });
             self.known = Some(found);
         }
         self.known.as_mut().expect("it was just looked for")
     }
 
-    fn find(&self) -> Result<Known, StoreError> {
-        let mut known = Known::default();
+    fn find(&self) -> Result<ActionIndex, StoreError> {
+        let mut known = ActionIndex::default();
         let names = list(&self.dir)?;
         let number = |name: &str| name.strip_suffix(".log").and_then(|stem| stem.parse().ok());
         let mut files: Vec<u64> = names.iter().filter_map(|(name, _)| number(name)).collect();
@@ -151,17 +151,17 @@ impl Actions {
         Ok(known)
     }
 
-    fn read(&self, key: &Digest, place: Place) -> Option<Vec<u8>> {
+    fn read(&self, key: &Digest, place: ActionLocation) -> Option<Vec<u8>> {
         let mut record = vec![0; place.length];
         let file = File::open(self.path(place.file)).ok()?;
         file.file().read_exact_at(&mut record, place.at).ok()?;
-        let head = Head::parse(&record).filter(|head| head.key == *key)?;
+        let head = ActionHeader::parse(&record).filter(|head| head.key == *key)?;
         let value = record.split_off(HEAD_BYTES);
         (crc32c::crc32c(&value) == head.value_crc).then_some(value)
     }
 
     /// Whether something lies in the older half of the files.
-    fn is_old(&mut self, place: Place) -> bool {
+    fn is_old(&mut self, place: ActionLocation) -> bool {
         let files = &self.known().files;
         let newer = files.range(place.file + 1..).count();
         newer > files.len() / 2
@@ -180,7 +180,7 @@ impl Actions {
             return Err(StoreError::io("append to", path)(source));
         }
         known.files.insert(file, at + record.len() as u64);
-        known.places.insert(*key, Place { file, at, length: record.len() });
+        known.places.insert(*key, ActionLocation { file, at, length: record.len() });
         Ok(())
     }
 
@@ -244,13 +244,13 @@ impl Actions {
 }
 
 /// What stands before a value.
-struct Head {
+struct ActionHeader {
     value_crc: u32,
     length: usize,
     key: Digest,
 }
 
-impl Head {
+impl ActionHeader {
     fn parse(bytes: &[u8]) -> Option<Self> {
         let head = bytes.get(..HEAD_BYTES)?;
         let number = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four"));
@@ -276,12 +276,12 @@ fn record(key: &Digest, value: &[u8]) -> Vec<u8> {
 
 /// Where the records of a file lie, as far as it can be understood: a later version's says nothing to this one, and behind a
 /// torn record there is none.
-fn records(file: u64, bytes: &[u8]) -> impl Iterator<Item = (Digest, Place)> {
+fn records(file: u64, bytes: &[u8]) -> impl Iterator<Item = (Digest, ActionLocation)> {
     let mut at = if bytes.starts_with(MAGIC) { MAGIC.len() } else { bytes.len() };
     std::iter::from_fn(move || {
-        let head = Head::parse(&bytes[at..])?;
+        let head = ActionHeader::parse(&bytes[at..])?;
         let length = HEAD_BYTES + head.length;
-        let place = Place { file, at: at as u64, length };
+        let place = ActionLocation { file, at: at as u64, length };
         at = at.checked_add(length).filter(|end| *end <= bytes.len())?;
         Some((head.key, place))
     })
@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn what_is_replaced_often_does_not_drive_out_what_is_kept() {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut actions = Actions::new(dir.path().join("ac"), 64_000);
+        let mut actions = ActionCache::new(dir.path().join("ac"), 64_000);
         for n in 0..20 {
             actions.put(&key(n), &[7; 1_000]).expect("puts");
         }
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn what_is_used_stays_and_the_rest_goes() {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut actions = Actions::new(dir.path().join("ac"), 64_000);
+        let mut actions = ActionCache::new(dir.path().join("ac"), 64_000);
         for n in 0..1_000 {
             actions.put(&key(n), &[1; 500]).expect("puts");
             assert!(actions.get(&key(0), true).is_some(), "it was used a moment ago");
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn a_file_that_cannot_be_read_costs_what_is_in_it() {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut actions = Actions::new(dir.path().join("ac"), 64 * 100);
+        let mut actions = ActionCache::new(dir.path().join("ac"), 64 * 100);
         for n in 0..3 {
             actions.put(&key(n), &[1; 100]).expect("puts");
         }
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn a_torn_tail_costs_what_was_torn() {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut actions = Actions::new(dir.path().join("ac"), 1 << 20);
+        let mut actions = ActionCache::new(dir.path().join("ac"), 1 << 20);
         for n in 0..3 {
             actions.put(&key(n), &[1; 100]).expect("puts");
         }

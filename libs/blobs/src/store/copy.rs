@@ -16,7 +16,7 @@ use super::durable::{TEMP_PREFIX, create, list, make_dir, remove, rename, sync_d
 
 /// How a store is copied.
 #[derive(Debug, Clone, Copy)]
-pub struct Copying<'a> {
+pub struct StoreCopyOptions<'a> {
     /// The store's folder.
     pub from: &'a Path,
     pub to: &'a Path,
@@ -28,20 +28,20 @@ pub struct Copying<'a> {
 
 /// How far a round is, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Copied {
+pub struct CopyProgress {
     /// What is there, with what was there before.
     pub there: u64,
     pub all: u64,
 }
 
-impl Copying<'_> {
+impl StoreCopyOptions<'_> {
     /// Copies what `to` lacks; durable when this returns, with the bytes that were copied. `goes_on` is told how far it is after
     /// each file, and ends it there with `false`.
     ///
     /// # Errors
     ///
     /// If a file can't be read or written. What is there then is whole; the next round goes on from it.
-    pub fn run(&self, goes_on: impl Fn(Copied) -> bool) -> Result<u64, StoreError> {
+    pub fn run(&self, goes_on: impl Fn(CopyProgress) -> bool) -> Result<u64, StoreError> {
         // Whoever was cut off may have had this process's number, and so the names that it gives.
         let left = list(self.making)?;
         for (_, path) in left.iter().filter(|(name, _)| name.starts_with(TEMP_PREFIX)) {
@@ -50,7 +50,7 @@ impl Copying<'_> {
         let mut files = Vec::new();
         self.find(Path::new(""), &mut files)?;
         let all = files.iter().map(|(_, bytes)| bytes).sum();
-        let (mut copied, mut progress) = (0, Copied { there: 0, all });
+        let (mut copied, mut progress) = (0, CopyProgress { there: 0, all });
         for (file, bytes) in &files {
             copied += self.copy(file, *bytes)?;
             progress.there += bytes;
@@ -143,7 +143,7 @@ mod tests {
         let (from, to, making) = (at("from"), at("to"), at("making"));
         fs::create_dir(&making).expect("made");
         fs::write(making.join(format!("{TEMP_PREFIX}7-0")), "cut off").expect("written");
-        let in_use = Copying { from: &from, to: &to, making: &making, in_use: true };
+        let in_use = StoreCopyOptions { from: &from, to: &to, making: &making, in_use: true };
         // As odd as names may be.
         let projects = ["default", "uploads", "writers"].map(|n| ProjectName::new(n).expect("ok"));
         let store = LocalStore::open(&from).expect("opens");
@@ -170,7 +170,7 @@ mod tests {
         fs::write(from.join("backups/one.backup"), "a backup").expect("written");
         drop(store);
 
-        let rest = Copying { in_use: false, ..in_use };
+        let rest = StoreCopyOptions { in_use: false, ..in_use };
         let seen = std::cell::Cell::default();
         rest.run(|progress| {
             seen.set(progress);

@@ -26,7 +26,7 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
 }
 
 /// Writes `parts` to `path` by way of a temporary file in `making`; durable, name and all, if `durable`.
-pub(super) fn write_whole(
+pub(super) fn write_atomic(
     path: &Path,
     making: &Path,
     parts: &[Bytes],
@@ -85,11 +85,11 @@ pub(super) fn remove_all(dir: &Path) -> io::Result<()> {
 }
 
 /// Names in a folder, with their paths.
-pub(super) type Names = Vec<(String, PathBuf)>;
+pub(super) type DirListing = Vec<(String, PathBuf)>;
 
 /// What `dir` holds; nothing, if it is not there.
-pub(super) fn list(dir: &Path) -> Result<Names, StoreError> {
-    let read = || -> io::Result<Names> {
+pub(super) fn list(dir: &Path) -> Result<DirListing, StoreError> {
+    let read = || -> io::Result<DirListing> {
         let entries = match fs::read_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,

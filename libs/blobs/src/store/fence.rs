@@ -34,13 +34,13 @@ use super::durable::{list, make_dir, make_name, remove_all, sync_dir};
 
 /// A peer that leads, or led.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Owner {
+pub(super) struct FenceOwner {
     /// Raft's, which has one leader in each; from 1 on.
     pub(super) term: u64,
     pub(super) peer: u64,
 }
 
-impl Owner {
+impl FenceOwner {
     fn parse(name: &str) -> Option<Self> {
         let (term, peer) = name.split_once('-')?;
         let owner = Self { term: term.parse().ok()?, peer: u64::from_str_radix(peer, 16).ok()? };
@@ -48,7 +48,7 @@ impl Owner {
     }
 }
 
-impl fmt::Display for Owner {
+impl fmt::Display for FenceOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{:016x}", self.term, self.peer)
     }
@@ -59,13 +59,13 @@ pub(super) fn folder(store: &Path) -> PathBuf {
     store.join("writers")
 }
 
-fn owners(store: &Path) -> Result<Vec<Owner>, StoreError> {
+fn owners(store: &Path) -> Result<Vec<FenceOwner>, StoreError> {
     let all = list(&folder(store))?;
-    Ok(all.iter().filter_map(|(name, _)| Owner::parse(name)).collect())
+    Ok(all.iter().filter_map(|(name, _)| FenceOwner::parse(name)).collect())
 }
 
 /// The one that writes, if several share the store.
-pub(super) fn highest(store: &Path) -> Result<Option<Owner>, StoreError> {
+pub(super) fn highest(store: &Path) -> Result<Option<FenceOwner>, StoreError> {
     Ok(owners(store)?.into_iter().max())
 }
 
@@ -88,21 +88,21 @@ pub(super) fn fenced(store: &Path) -> StoreError {
 
 /// By what right a store is written to. Whatever is begun under it is acknowledged under it, or not at all.
 #[derive(Debug)]
-pub(super) struct Claim {
+pub(super) struct WriteClaim {
     store: PathBuf,
     /// `None`: the store's lock is held.
-    owner: Option<Owner>,
+    owner: Option<FenceOwner>,
     resigned: AtomicBool,
 }
 
-impl Claim {
+impl WriteClaim {
     /// That of a coordinator alone.
     pub(super) fn alone(store: &Path) -> Self {
         Self { store: store.to_owned(), owner: None, resigned: AtomicBool::new(false) }
     }
 
     /// Raises the fence; fails if it is higher already.
-    pub(super) fn raise(store: &Path, owner: Owner) -> Result<Self, StoreError> {
+    pub(super) fn raise(store: &Path, owner: FenceOwner) -> Result<Self, StoreError> {
         let claim = Self { owner: Some(owner), ..Self::alone(store) };
         let all = folder(store);
         make_dir(&all)?;
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn the_fence_only_rises() {
         let dir = tempfile::tempdir().expect("a folder");
-        let raise = |term, peer| Claim::raise(dir.path(), Owner { term, peer });
+        let raise = |term, peer| WriteClaim::raise(dir.path(), FenceOwner { term, peer });
         let five = raise(5, 1).expect("the first");
         five.confirm().expect("nobody else");
         let ten = raise(10, 2).expect("higher, though it sorts lower as text");

@@ -5,11 +5,11 @@ use std::collections::{HashMap, HashSet};
 
 use runyard_types::Digest;
 
-use crate::pack::{Encoding, Entry, PackId};
+use crate::pack::{ChunkEncoding, PackEntry, PackId};
 
 /// A file that holds chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Home {
+pub(super) enum ChunkFile {
     Pack(PackId),
     /// One of this process: in which term it was begun (0 alone), and its number there.
     Journal {
@@ -18,7 +18,7 @@ pub(super) enum Home {
     },
 }
 
-impl Home {
+impl ChunkFile {
     fn is_journal(self) -> bool {
         matches!(self, Self::Journal { .. })
     }
@@ -26,7 +26,7 @@ impl Home {
 
 /// A chunk's place: 16 bytes, of which there is one per chunk of the project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ChunkLocation {
     home: u32,
     offset: u32,
     stored: u32,
@@ -34,24 +34,24 @@ pub(super) struct Place {
     raw: u32,
 }
 
-const SQUEEZED: u32 = 1 << 31;
+const COMPRESSED_FLAG: u32 = 1 << 31;
 
 /// The index of a project.
 #[derive(Debug, Default)]
-pub(super) struct Index {
-    chunks: HashMap<Digest, Place>,
+pub(super) struct ChunkIndex {
+    chunks: HashMap<Digest, ChunkLocation>,
     /// What they take on disk, each counted once.
     bytes: u64,
-    homes: Vec<Home>,
-    numbers: HashMap<Home, u32>,
+    homes: Vec<ChunkFile>,
+    numbers: HashMap<ChunkFile, u32>,
     /// Files of which a chunk was found damaged. What else they hold is still read from them.
-    damaged: HashSet<Home>,
+    damaged: HashSet<ChunkFile>,
 }
 
-impl Index {
+impl ChunkIndex {
     /// Adds a file's chunks. A chunk that is known already keeps its place, but moves from a journal to a pack, for
     /// journals go.
-    pub(super) fn add(&mut self, home: Home, entries: &[Entry]) {
+    pub(super) fn add(&mut self, home: ChunkFile, entries: &[PackEntry]) {
         let number = self.number(home);
         for entry in entries {
             match self.chunks.entry(entry.id) {
@@ -72,15 +72,15 @@ impl Index {
     }
 
     /// Adds the chunks of a file that was just written whole, perhaps in the place of a damaged one.
-    pub(super) fn renew(&mut self, home: Home, entries: &[Entry]) {
+    pub(super) fn renew(&mut self, home: ChunkFile, entries: &[PackEntry]) {
         self.damaged.remove(&home);
         self.add(home, entries);
     }
 
     /// Notes a pack that can't be read, so that it isn't looked at again and again.
     pub(super) fn add_damaged(&mut self, pack: PackId) {
-        self.number(Home::Pack(pack));
-        self.damaged.insert(Home::Pack(pack));
+        self.number(ChunkFile::Pack(pack));
+        self.damaged.insert(ChunkFile::Pack(pack));
     }
 
     /// Forgets what is in journals only: all of them have become packs, and what did not is lost.
@@ -92,14 +92,15 @@ impl Index {
     }
 
     /// Where a chunk lies.
-    pub(super) fn find(&self, id: &Digest) -> Option<(Home, Entry)> {
+    pub(super) fn find(&self, id: &Digest) -> Option<(ChunkFile, PackEntry)> {
         let place = self.chunks.get(id)?;
-        let encoding = if place.raw & SQUEEZED == 0 { Encoding::Raw } else { Encoding::Zstd };
-        let entry = Entry {
+        let encoding =
+            if place.raw & COMPRESSED_FLAG == 0 { ChunkEncoding::Raw } else { ChunkEncoding::Zstd };
+        let entry = PackEntry {
             id: *id,
             offset: place.offset,
             stored: place.stored,
-            raw: place.raw & !SQUEEZED,
+            raw: place.raw & !COMPRESSED_FLAG,
             encoding,
         };
         Some((self.homes[place.home as usize], entry))
@@ -111,7 +112,7 @@ impl Index {
 
     /// Forgets a chunk that was found damaged at `home`, unless it has moved meanwhile; the file is no longer
     /// said to be there, so that it can be sent anew.
-    pub(super) fn forget(&mut self, id: &Digest, home: Home) {
+    pub(super) fn forget(&mut self, id: &Digest, home: ChunkFile) {
         if self.find(id).is_some_and(|(at, _)| at == home) {
             let gone = self.chunks.remove(id);
             self.bytes -= gone.map_or(0, |place| u64::from(place.stored));
@@ -121,19 +122,19 @@ impl Index {
 
     /// Whether a pack's index was read, or found damaged.
     pub(super) fn knows_pack(&self, pack: PackId) -> bool {
-        self.numbers.contains_key(&Home::Pack(pack))
+        self.numbers.contains_key(&ChunkFile::Pack(pack))
     }
 
     /// Whether a pack is there, and nothing of it was found damaged.
     pub(super) fn has_pack(&self, pack: PackId) -> bool {
-        let home = Home::Pack(pack);
+        let home = ChunkFile::Pack(pack);
         self.numbers.contains_key(&home) && !self.damaged.contains(&home)
     }
 
     pub(super) fn packs(&self) -> impl Iterator<Item = PackId> {
         self.homes.iter().filter_map(|home| match home {
-            Home::Pack(id) => Some(*id),
-            Home::Journal { .. } => None,
+            ChunkFile::Pack(id) => Some(*id),
+            ChunkFile::Journal { .. } => None,
         })
     }
 
@@ -146,7 +147,7 @@ impl Index {
         self.bytes
     }
 
-    fn number(&mut self, home: Home) -> u32 {
+    fn number(&mut self, home: ChunkFile) -> u32 {
         *self.numbers.entry(home).or_insert_with(|| {
             self.homes.push(home);
             u32::try_from(self.homes.len() - 1).expect("a store has far fewer than 2^32 packs")
@@ -154,9 +155,9 @@ impl Index {
     }
 }
 
-fn place(home: u32, entry: &Entry) -> Place {
-    let squeezed = if entry.encoding == Encoding::Zstd { SQUEEZED } else { 0 };
-    Place { home, offset: entry.offset, stored: entry.stored, raw: entry.raw | squeezed }
+fn place(home: u32, entry: &PackEntry) -> ChunkLocation {
+    let squeezed = if entry.encoding == ChunkEncoding::Zstd { COMPRESSED_FLAG } else { 0 };
+    ChunkLocation { home, offset: entry.offset, stored: entry.stored, raw: entry.raw | squeezed }
 }
 
 #[cfg(test)]
@@ -165,19 +166,19 @@ mod tests {
 
     #[test]
     fn the_bytes_are_those_of_the_chunks_that_are_known_each_once() {
-        let entry = |name: &[u8], stored| Entry {
+        let entry = |name: &[u8], stored| PackEntry {
             id: Digest::of(name),
             offset: 0,
             stored,
             raw: stored,
-            encoding: Encoding::Raw,
+            encoding: ChunkEncoding::Raw,
         };
-        let journal = |number| Home::Journal { term: 0, number };
-        let mut index = Index::default();
+        let journal = |number| ChunkFile::Journal { term: 0, number };
+        let mut index = ChunkIndex::default();
         index.add(journal(1), &[entry(b"a", 10), entry(b"b", 20), entry(b"a", 10)]);
         assert_eq!(index.bytes(), 30);
         // Packed better than it was.
-        let pack = Home::Pack(PackId::from_slice(&[7; 32]).expect("an id"));
+        let pack = ChunkFile::Pack(PackId::from_slice(&[7; 32]).expect("an id"));
         index.add(pack, &[entry(b"a", 4), entry(b"c", 5)]);
         assert_eq!(index.bytes(), 29);
         index.leave_journals();

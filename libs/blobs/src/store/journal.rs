@@ -17,7 +17,7 @@ use runyard_types::Digest;
 use super::StoreError;
 use super::durable::sync_dir;
 use crate::chunk::{CHUNK_BYTES_MAX, Chunk};
-use crate::pack::{Encoding, Entry, Squeezer};
+use crate::pack::{ChunkCompressor, ChunkEncoding, PackEntry};
 
 const HEAD_BYTES: usize = 4 + 32 + 4 + 4 + 1 + 4;
 const VERSION: u8 = 1;
@@ -25,30 +25,30 @@ const MAGIC: &[u8; 8] = b"RYJRNL\x01\x00";
 
 /// Puts that wait, and the turn to write.
 #[derive(Debug, Default)]
-pub(super) struct Group {
-    state: Mutex<GroupState>,
+pub(super) struct GroupCommit {
+    state: Mutex<GroupCommitState>,
     turn: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct GroupState {
-    waiting: Vec<(Vec<Chunk>, Ticket)>,
+struct GroupCommitState {
+    waiting: Vec<(Vec<Chunk>, CommitResultSlot)>,
     writing: bool,
 }
 
-type Ticket = Arc<Mutex<Option<Result<(), Arc<StoreError>>>>>;
+type CommitResultSlot = Arc<Mutex<Option<Result<(), Arc<StoreError>>>>>;
 
 /// A group writes at most about this much at once.
 const GROUP_BYTES: usize = 16 << 20;
 
-impl Group {
+impl GroupCommit {
     /// Hands `chunks` to the next group and waits until `write` has made that group durable.
     pub(super) fn commit(
         &self,
         chunks: Vec<Chunk>,
         write: impl Fn(&[Chunk]) -> Result<(), StoreError>,
     ) -> Result<(), Arc<StoreError>> {
-        let ticket = Ticket::default();
+        let ticket = CommitResultSlot::default();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.waiting.push((chunks, ticket.clone()));
         loop {
@@ -74,7 +74,9 @@ impl Group {
     }
 }
 
-fn take_group(waiting: &mut Vec<(Vec<Chunk>, Ticket)>) -> (Vec<Chunk>, Vec<Ticket>) {
+fn take_group(
+    waiting: &mut Vec<(Vec<Chunk>, CommitResultSlot)>,
+) -> (Vec<Chunk>, Vec<CommitResultSlot>) {
     let mut bytes = 0;
     let count = waiting
         .iter()
@@ -98,9 +100,9 @@ pub(super) struct Journal {
     pub(super) number: u64,
     pub(super) path: PathBuf,
     file: File,
-    squeezer: Squeezer,
+    squeezer: ChunkCompressor,
     pub(super) len: u64,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<PackEntry>,
 }
 
 pub(super) fn journal_path(making: &Path, number: u64) -> PathBuf {
@@ -115,7 +117,7 @@ impl Journal {
         let file = (|| {
             let file = File::create_new(&path)?;
             file.file().write_all_at(MAGIC, 0)?;
-            let squeezer = Squeezer::new()?;
+            let squeezer = ChunkCompressor::new()?;
             Ok((file, squeezer))
         })();
         let (file, squeezer) = file.map_err(io)?;
@@ -125,7 +127,7 @@ impl Journal {
     }
 
     /// Appends chunks and makes them durable. After an error the journal must not be written again.
-    pub(super) fn append(&mut self, chunks: &[Chunk]) -> Result<Vec<Entry>, StoreError> {
+    pub(super) fn append(&mut self, chunks: &[Chunk]) -> Result<Vec<PackEntry>, StoreError> {
         let mut out = Vec::new();
         let mut entries = Vec::with_capacity(chunks.len());
         for chunk in chunks {
@@ -133,7 +135,7 @@ impl Journal {
             let number = |n: usize| u32::try_from(n).expect("chunks are far below 4 GiB");
             let offset = number(self.len as usize + out.len() + HEAD_BYTES);
             let (stored_len, raw) = (number(stored.len()), number(chunk.data.len()));
-            let entry = Entry { id: chunk.id, offset, stored: stored_len, raw, encoding };
+            let entry = PackEntry { id: chunk.id, offset, stored: stored_len, raw, encoding };
             out.extend_from_slice(&head(&entry, &stored));
             out.extend_from_slice(&stored);
             entries.push(entry);
@@ -148,12 +150,12 @@ impl Journal {
     }
 }
 
-fn head(entry: &Entry, stored: &[u8]) -> [u8; HEAD_BYTES] {
+fn head(entry: &PackEntry, stored: &[u8]) -> [u8; HEAD_BYTES] {
     let mut head = [0; HEAD_BYTES];
     head[4..36].copy_from_slice(entry.id.as_bytes());
     head[36..40].copy_from_slice(&entry.stored.to_le_bytes());
     head[40..44].copy_from_slice(&entry.raw.to_le_bytes());
-    head[44] = u8::from(entry.encoding == Encoding::Zstd);
+    head[44] = u8::from(entry.encoding == ChunkEncoding::Zstd);
     head[45..49].copy_from_slice(&crc32c::crc32c(stored).to_le_bytes());
     let crc = crc32c::crc32c(&head[4..]);
     head[..4].copy_from_slice(&crc.to_le_bytes());
@@ -161,10 +163,10 @@ fn head(entry: &Entry, stored: &[u8]) -> [u8; HEAD_BYTES] {
 }
 
 /// What a journal left behind by an earlier process holds.
-pub(super) struct Recovered {
+pub(super) struct RecoveredJournal {
     pub(super) chunks: Vec<Chunk>,
     /// Where these lie, in their order.
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<PackEntry>,
     /// Bytes behind the last whole record, that could not be understood: a crash tore a put that was never
     /// acknowledged.
     pub(super) torn_bytes: u64,
@@ -173,7 +175,7 @@ pub(super) struct Recovered {
     pub(super) damaged_bytes: u64,
 }
 
-impl Recovered {
+impl RecoveredJournal {
     pub(super) fn is_hurt(&self) -> bool {
         self.torn_bytes > 0 || self.damaged_bytes > 0
     }
@@ -181,11 +183,11 @@ impl Recovered {
 
 /// Reads a journal; chunks are verified. Behind a place that cannot be understood, it goes on with the next
 /// record that can.
-pub(super) fn recover(path: &Path) -> Result<Recovered, StoreError> {
+pub(super) fn recover(path: &Path) -> Result<RecoveredJournal, StoreError> {
     let bytes = Bytes::from(fs::read(path).map_err(StoreError::io("read", path))?);
     check_version(path, &bytes)?;
     let (chunks, entries) = (Vec::new(), Vec::new());
-    let mut recovered = Recovered { chunks, entries, torn_bytes: 0, damaged_bytes: 0 };
+    let mut recovered = RecoveredJournal { chunks, entries, torn_bytes: 0, damaged_bytes: 0 };
     let mut at = MAGIC.len().min(bytes.len());
     // Bytes not understood since the last whole record.
     let mut odd = if bytes.starts_with(MAGIC) { 0 } else { at };
@@ -235,7 +237,7 @@ fn check_version(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
 }
 
 /// The length of the record at `at`, if there is one, and its chunk, if that is what it should be.
-fn record(bytes: &Bytes, at: usize) -> Option<(usize, Option<(Entry, Chunk)>)> {
+fn record(bytes: &Bytes, at: usize) -> Option<(usize, Option<(PackEntry, Chunk)>)> {
     let entry = parse_head(&bytes[at..], at)?;
     let begin = entry.offset as usize;
     let end = begin + entry.stored as usize;
@@ -246,14 +248,14 @@ fn record(bytes: &Bytes, at: usize) -> Option<(usize, Option<(Entry, Chunk)>)> {
     Some((end - at, data.map(|data| (entry, Chunk { id: entry.id, data }))))
 }
 
-fn parse_head(bytes: &[u8], at: usize) -> Option<Entry> {
+fn parse_head(bytes: &[u8], at: usize) -> Option<PackEntry> {
     let head: &[u8; HEAD_BYTES] = bytes.get(..HEAD_BYTES)?.try_into().ok()?;
     let number = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
     let (stored, raw) = (number(36), number(40));
     // First what is cheap: behind damage, this is asked at every byte.
     let encoding = match head[44] {
-        0 => Encoding::Raw,
-        1 => Encoding::Zstd,
+        0 => ChunkEncoding::Raw,
+        1 => ChunkEncoding::Zstd,
         _ => return None,
     };
     if raw == 0 || raw as usize > CHUNK_BYTES_MAX || number(0) != crc32c::crc32c(&head[4..]) {
@@ -261,5 +263,5 @@ fn parse_head(bytes: &[u8], at: usize) -> Option<Entry> {
     }
     let offset = u32::try_from(at + HEAD_BYTES).ok()?;
     let id = Digest::from_slice(&head[4..36]).ok()?;
-    Some(Entry { id, offset, stored, raw, encoding })
+    Some(PackEntry { id, offset, stored, raw, encoding })
 }

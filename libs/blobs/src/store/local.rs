@@ -12,16 +12,16 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use runyard_types::{Digest, ProjectName};
 
-use super::aside::aside;
-use super::durable::{list, make_dir, write_whole};
-use super::fence::{self, Claim, Owner, fenced};
-use super::index::Home;
-use super::project::{Project, Writer};
+use super::blocking::run_blocking;
+use super::durable::{list, make_dir, write_atomic};
+use super::fence::{self, FenceOwner, WriteClaim, fenced};
+use super::index::ChunkFile;
+use super::project::{ProjectStore, ProjectWriter};
 use super::upload::check;
-use super::{Located, Locator, PackStatus, PackUpload, StoreError};
+use super::{ChunkLocator, LocatedChunk, PackStatus, PackUpload, StoreError};
 use crate::chunk::Chunk;
-use crate::pack::{Entry, PackId};
-use crate::tree::{ChunkSource, Tree, TreeLimits, is_whole, merge};
+use crate::pack::{PackEntry, PackId};
+use crate::tree::{ChunkSource, Tree, TreeLimits, is_tree_complete, merge};
 
 const FORMAT: &str = "runyard blobs 1\n";
 /// A store that was written by one of several. What they leave in their folders, an older version would not see.
@@ -55,8 +55,8 @@ pub struct LocalStore {
     options: StoreOptions,
     /// Who this process is among those that share the store; `None`: it has it alone.
     peer: Option<u64>,
-    projects: RwLock<HashMap<ProjectName, Arc<Project>>>,
-    right: RwLock<Right>,
+    projects: RwLock<HashMap<ProjectName, Arc<ProjectStore>>>,
+    right: RwLock<ClaimState>,
     /// Whoever looks for what others wrote.
     looking: Mutex<()>,
     /// Whether this process has ever seen the store's files.
@@ -67,9 +67,9 @@ pub struct LocalStore {
 }
 
 #[derive(Debug, Default)]
-struct Right {
+struct ClaimState {
     /// By what this process writes; none as long as another one does.
-    claim: Option<Arc<Claim>>,
+    claim: Option<Arc<WriteClaim>>,
     /// The last term in which this process led and does no more.
     over: u64,
 }
@@ -84,7 +84,7 @@ impl LocalStore {
     pub fn open_with(dir: &Path, options: StoreOptions) -> Result<Self, StoreError> {
         let store = Self::over(dir, options, None)?;
         store.lock()?;
-        store.begin(Claim::alone(&store.dir))?;
+        store.begin(WriteClaim::alone(&store.dir))?;
         Ok(store)
     }
 
@@ -168,7 +168,7 @@ impl LocalStore {
                 self.reach()?;
                 // Before the fence: who has the store alone may take that down.
                 self.lock()?;
-                self.begin(Claim::raise(&self.dir, Owner { term, peer })?)
+                self.begin(WriteClaim::raise(&self.dir, FenceOwner { term, peer })?)
             }
             None => Ok(()),
         }
@@ -193,11 +193,11 @@ impl LocalStore {
         }
     }
 
-    fn claim(&self) -> Option<Arc<Claim>> {
+    fn claim(&self) -> Option<Arc<WriteClaim>> {
         self.right.read().unwrap_or_else(PoisonError::into_inner).claim.clone()
     }
 
-    fn begin(&self, claim: Claim) -> Result<(), StoreError> {
+    fn begin(&self, claim: WriteClaim) -> Result<(), StoreError> {
         let _looking = self.looking.lock().unwrap_or_else(PoisonError::into_inner);
         let claim = Arc::new(claim);
         let begun = self.take_up(&claim);
@@ -208,7 +208,7 @@ impl LocalStore {
         begun
     }
 
-    fn take_up(&self, claim: &Arc<Claim>) -> Result<(), StoreError> {
+    fn take_up(&self, claim: &Arc<WriteClaim>) -> Result<(), StoreError> {
         let before = claim.before()?;
         write_format(&self.dir, claim)?;
         let projects = self.all_projects(&before)?;
@@ -230,7 +230,7 @@ impl LocalStore {
 
     /// Those whose folders are there, and those in which writers `before` left something, in order: when the power fails,
     /// either may be all that stays of a new one.
-    fn all_projects(&self, before: &[PathBuf]) -> Result<Vec<Arc<Project>>, StoreError> {
+    fn all_projects(&self, before: &[PathBuf]) -> Result<Vec<Arc<ProjectStore>>, StoreError> {
         let mut names = BTreeSet::new();
         for folder in before.iter().chain([&self.dir.join("projects")]) {
             let found = list(folder)?;
@@ -242,16 +242,19 @@ impl LocalStore {
         Ok(names.into_iter().map(known).collect())
     }
 
-    fn unseen(&self, name: &ProjectName) -> Arc<Project> {
-        Arc::new(Project::new(&self.dir, name, self.peer.unwrap_or(0), &self.options))
+    fn unseen(&self, name: &ProjectName) -> Arc<ProjectStore> {
+        Arc::new(ProjectStore::new(&self.dir, name, self.peer.unwrap_or(0), &self.options))
     }
 
-    fn existing(&self, project: &ProjectName) -> Option<Arc<Project>> {
+    fn existing(&self, project: &ProjectName) -> Option<Arc<ProjectStore>> {
         self.projects.read().unwrap_or_else(PoisonError::into_inner).get(project).cloned()
     }
 
     /// The project, made if it is not there, and what to write by.
-    fn writer(&self, name: &ProjectName) -> Result<(Arc<Project>, Arc<Writer>), StoreError> {
+    fn writer(
+        &self,
+        name: &ProjectName,
+    ) -> Result<(Arc<ProjectStore>, Arc<ProjectWriter>), StoreError> {
         let claim = self.claim().ok_or_else(|| fenced(&self.dir))?;
         let project = self.existing(name).unwrap_or_else(|| {
             let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
@@ -355,7 +358,7 @@ impl LocalStore {
     /// A chunk's verified bytes.
     pub fn read_chunk(&self, project: &ProjectName, id: &Digest) -> Result<Bytes, StoreError> {
         let project = self.existing(project).ok_or(StoreError::NotFound(*id))?;
-        aside(|| project.read(id))
+        run_blocking(|| project.read(id))
     }
 
     /// The first of `ids`, and those that lie behind it on disk in the same order, verified: at least one
@@ -366,13 +369,13 @@ impl LocalStore {
         ids: &[Digest],
     ) -> Vec<Result<Bytes, StoreError>> {
         match self.existing(project) {
-            Some(project) => aside(|| project.read_run(ids)),
+            Some(project) => run_blocking(|| project.read_run(ids)),
             None => ids.first().map(|id| Err(StoreError::NotFound(*id))).into_iter().collect(),
         }
     }
 
     /// The file that a chunk lies in, and where in it.
-    pub fn place(&self, project: &ProjectName, id: &Digest) -> Option<(PathBuf, Entry)> {
+    pub fn place(&self, project: &ProjectName, id: &Digest) -> Option<(PathBuf, PackEntry)> {
         let project = self.existing(project)?;
         let (home, entry) = project.locate(id)?;
         Some((project.path(home), entry))
@@ -385,18 +388,20 @@ impl LocalStore {
 
     /// Reads the tree at `root`, without its files' bytes.
     pub fn tree(&self, project: &ProjectName, root: Digest) -> Result<Tree, StoreError> {
-        aside(|| Tree::walk(&self.source(project), root, TreeLimits::default()))
+        run_blocking(|| Tree::walk(&self.source(project), root, TreeLimits::default()))
     }
 
     /// Whether every chunk of the tree at `root` is in the store: nodes, lists and bytes.
     ///
     /// Nodes are read and verified, each once, bytes are looked up. Damage counts as absence. A tree that is
     /// evil, or unfolds to more than a walk takes, is an error; so is a node that cannot be read now
-    /// ([`StoreError::is_passing`]), which is no absence: nobody needs to send anything again.
+    /// ([`StoreError::is_transient`]), which is no absence: nobody needs to send anything again.
     pub fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
         let Some(known) = self.existing(project) else { return Ok(false) };
         let has = |id: &Digest| known.contains(id);
-        match aside(|| is_whole(&self.source(project), root, TreeLimits::default(), has)) {
+        match run_blocking(|| {
+            is_tree_complete(&self.source(project), root, TreeLimits::default(), has)
+        }) {
             Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(false),
             answer => answer,
         }
@@ -414,19 +419,19 @@ impl LocalStore {
         let trees: Result<Vec<Tree>, StoreError> =
             roots.iter().map(|root| self.tree(project, *root)).collect();
         let merged = merge(&trees?).map_err(StoreError::from)?;
-        aside(|| self.put_chunks(project, merged.chunks))?;
+        run_blocking(|| self.put_chunks(project, merged.chunks))?;
         Ok(merged.root)
     }
 
     /// Where the chunks of the tree at `root` lie. Chunks still in a journal have no pack yet: not listed.
-    pub fn locate(&self, project: &ProjectName, root: Digest) -> Result<Locator, StoreError> {
+    pub fn locate(&self, project: &ProjectName, root: Digest) -> Result<ChunkLocator, StoreError> {
         let tree = self.tree(project, root)?;
-        let mut locator = Locator { version: 1, ..Locator::default() };
+        let mut locator = ChunkLocator { version: 1, ..ChunkLocator::default() };
         let Some(project) = self.existing(project) else { return Ok(locator) };
         for chunk in tree.all_chunks() {
             let (home, entry) = project.locate(&chunk).ok_or(StoreError::NotFound(chunk))?;
-            if let Home::Pack(pack) = home {
-                let located = Located { chunk, offset: entry.offset, length: entry.stored };
+            if let ChunkFile::Pack(pack) = home {
+                let located = LocatedChunk { chunk, offset: entry.offset, length: entry.stored };
                 locator.packs.entry(pack.to_string()).or_default().push(located);
             }
         }
@@ -438,7 +443,9 @@ impl LocalStore {
     pub fn ac_get(&self, project: &ProjectName, key: &Digest) -> Option<Vec<u8>> {
         let project = self.existing(project)?;
         let may_write = project.writer().is_some();
-        aside(|| project.actions.lock().unwrap_or_else(PoisonError::into_inner).get(key, may_write))
+        run_blocking(|| {
+            project.actions.lock().unwrap_or_else(PoisonError::into_inner).get(key, may_write)
+        })
     }
 
     /// Stores the action object `ac/KEY`; the least recently used go when there are too many bytes.
@@ -483,18 +490,18 @@ fn format(dir: &Path) -> Result<Option<String>, StoreError> {
 }
 
 /// Whether there is a store in `dir`. In the place of one that was there, an empty folder says that nothing is mounted.
-pub fn is_there(dir: &Path) -> bool {
+pub fn store_exists(dir: &Path) -> bool {
     matches!(format(dir), Ok(Some(_)))
 }
 
 /// Says the format before anything is written that needs it.
-fn write_format(dir: &Path, claim: &Claim) -> Result<(), StoreError> {
+fn write_format(dir: &Path, claim: &WriteClaim) -> Result<(), StoreError> {
     let known = format(dir)?;
     let needed = if claim.is_shared() { SHARED_FORMAT } else { FORMAT };
     if known.is_none() || (claim.is_shared() && known.as_deref() != Some(SHARED_FORMAT)) {
         // Several may do so at once, and in their containers they may all have the same process id.
         let making = claim.own_folder().unwrap_or_else(|| dir.to_owned());
-        write_whole(&dir.join("format"), &making, &[needed.into()], true)?;
+        write_atomic(&dir.join("format"), &making, &[needed.into()], true)?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// A chunk's place in a pack.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Located {
+pub struct LocatedChunk {
     pub chunk: Digest,
     /// Bytes from the beginning of the pack.
     pub offset: u32,
@@ -17,12 +17,12 @@ pub struct Located {
 
 /// The places of all chunks of a root, by pack (in hexadecimal), in the order in which they lie there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Locator {
+pub struct ChunkLocator {
     pub version: u32,
-    pub packs: BTreeMap<String, Vec<Located>>,
+    pub packs: BTreeMap<String, Vec<LocatedChunk>>,
 }
 
-impl Locator {
+impl ChunkLocator {
     /// Its bytes, for [`crate::LocalStore::put_blob`].
     pub fn encode(&self) -> Vec<u8> {
         runyard_types::encode(self)

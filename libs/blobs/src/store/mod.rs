@@ -17,7 +17,7 @@
 //! which one writes: `fence` says why nothing is lost when another takes over.
 
 mod actions;
-mod aside;
+mod blocking;
 mod copy;
 mod durable;
 mod fence;
@@ -25,19 +25,19 @@ mod index;
 mod journal;
 mod local;
 mod locator;
-mod parts;
+mod partial_uploads;
 mod project;
 #[cfg(test)]
 mod tests;
 mod upload;
 
-pub use copy::{Copied, Copying};
+pub use copy::{CopyProgress, StoreCopyOptions};
 pub use fence::last_term;
-pub use local::{LocalStore, StoreOptions, StoreSource, is_there};
-pub use locator::{Located, Locator};
+pub use local::{LocalStore, StoreOptions, StoreSource, store_exists};
+pub use locator::{ChunkLocator, LocatedChunk};
 pub use upload::{PackStatus, PackUpload};
 
-pub(crate) use parts::part_path;
+pub(crate) use partial_uploads::part_path;
 
 use std::path::PathBuf;
 
@@ -135,7 +135,7 @@ impl StoreError {
         move |source| Self::Io { what, path, source }
     }
     /// Whether the store could not answer, which says nothing about what it holds: to be asked again later.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Io { .. } | Self::Fenced { .. })
     }
     /// Whether the disk or a quota is full.

@@ -12,21 +12,21 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use fs_err::{self as fs, File};
 use runyard_types::{Digest, ProjectName};
 
-use super::actions::Actions;
-use super::fence::{self, Owner};
-use super::index::{Home, Index};
-use super::parts::part_path;
+use super::actions::ActionCache;
+use super::fence::{self, FenceOwner};
+use super::index::{ChunkFile, ChunkIndex};
+use super::partial_uploads::part_path;
 use super::{PackStatus, StoreError, StoreOptions};
 use crate::blocks::BlockPool;
-use crate::pack::{Entry, PackId, RUN_BYTES};
+use crate::pack::{PackEntry, PackId, RUN_BYTES};
 use opening::read_footer;
-pub(super) use writing::Writer;
+pub(super) use writing::ProjectWriter;
 
 /// Buffers of that size kept for the next reading; a coordinator that rests must stay small.
 const FREE_RUNS: usize = 3;
 
 #[derive(Debug)]
-pub(super) struct Project {
+pub(super) struct ProjectStore {
     store: PathBuf,
     pub(super) name: ProjectName,
     /// Who this process is among those that share the store.
@@ -34,18 +34,18 @@ pub(super) struct Project {
     pub(super) packs: PathBuf,
     uploads: PathBuf,
     options: StoreOptions,
-    index: RwLock<Index>,
+    index: RwLock<ChunkIndex>,
     /// Whether packs were found whose names may not be durable yet: another writer may be about to see to it.
     is_loose: AtomicBool,
     /// Of the last term in which this process wrote; none before the first.
-    writer: RwLock<Option<Arc<Writer>>>,
-    files: Mutex<VecDeque<(Home, Arc<File>)>>,
+    writer: RwLock<Option<Arc<ProjectWriter>>>,
+    files: Mutex<VecDeque<(ChunkFile, Arc<File>)>>,
     /// What runs of chunks are read into.
     runs: BlockPool,
-    pub(super) actions: Mutex<Actions>,
+    pub(super) actions: Mutex<ActionCache>,
 }
 
-impl Project {
+impl ProjectStore {
     /// The project as nobody has looked at it yet.
     pub(super) fn new(store: &Path, name: &ProjectName, peer: u64, options: &StoreOptions) -> Self {
         let dir = store.join("projects").join(name.as_str());
@@ -61,7 +61,7 @@ impl Project {
             writer: RwLock::default(),
             files: Mutex::default(),
             runs: BlockPool::new(RUN_BYTES as usize, FREE_RUNS),
-            actions: Mutex::new(Actions::new(dir.join("actions"), options.action_bytes_max)),
+            actions: Mutex::new(ActionCache::new(dir.join("actions"), options.action_bytes_max)),
         }
     }
 
@@ -71,14 +71,14 @@ impl Project {
             // A coordinator alone has them among the packs.
             0 => self.packs.clone(),
             _ => {
-                let owner = Owner { term, peer: self.peer };
+                let owner = FenceOwner { term, peer: self.peer };
                 fence::folder(&self.store).join(owner.to_string()).join(self.name.as_str())
             }
         }
     }
 
     /// What may be written by; none before this process wrote for the first time.
-    pub(super) fn writer(&self) -> Option<Arc<Writer>> {
+    pub(super) fn writer(&self) -> Option<Arc<ProjectWriter>> {
         self.writer.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -94,13 +94,13 @@ impl Project {
         self.index.read().unwrap_or_else(PoisonError::into_inner).knows_pack(pack)
     }
 
-    fn add(&self, home: Home, entries: &[Entry]) {
+    fn add(&self, home: ChunkFile, entries: &[PackEntry]) {
         self.index.write().unwrap_or_else(PoisonError::into_inner).add(home, entries);
     }
 
     /// Adds a pack that was just written, perhaps in the place of a damaged one.
-    pub(super) fn renew_pack(&self, pack: PackId, entries: &[Entry]) {
-        let home = Home::Pack(pack);
+    pub(super) fn renew_pack(&self, pack: PackId, entries: &[PackEntry]) {
+        let home = ChunkFile::Pack(pack);
         self.close(home);
         self.index.write().unwrap_or_else(PoisonError::into_inner).renew(home, entries);
     }
@@ -122,7 +122,7 @@ impl Project {
         self.index.read().unwrap_or_else(PoisonError::into_inner).bytes()
     }
 
-    pub(super) fn locate(&self, id: &Digest) -> Option<(Home, Entry)> {
+    pub(super) fn locate(&self, id: &Digest) -> Option<(ChunkFile, PackEntry)> {
         self.index.read().unwrap_or_else(PoisonError::into_inner).find(id)
     }
 

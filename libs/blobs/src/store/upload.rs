@@ -10,13 +10,13 @@ use fs_err::{self as fs, File};
 
 use super::StoreError;
 use super::durable::{rename, sync_dir};
-use super::project::{Project, Writer};
-use crate::pack::{Entry, PACK_BYTES_MAX, PackCheck, PackError, PackId};
+use super::project::{ProjectStore, ProjectWriter};
+use crate::pack::{PACK_BYTES_MAX, PackEntry, PackError, PackId, PackVerifier};
 
 /// Writing back is started whenever so many bytes have arrived.
 const WRITEBACK_BYTES: u64 = 4 << 20;
 /// What is there already is read again in pieces of this size.
-const TAKE_UP_BYTES: usize = 256 << 10;
+const RESUME_READ_BYTES: usize = 256 << 10;
 
 /// How much of a pack is there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,10 +29,10 @@ pub struct PackStatus {
 
 /// The arriving bytes, shared by all who send the same pack.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct PartialPack {
     path: PathBuf,
     file: Option<File>,
-    check: PackCheck,
+    check: PackVerifier,
     /// Its number of chunks, once it is a pack.
     done: Option<u64>,
 }
@@ -40,14 +40,14 @@ pub(super) struct Part {
 /// One sender's hold on an arriving pack. Several may send the same one: each byte is taken once.
 #[derive(Debug)]
 pub struct PackUpload {
-    project: Arc<Project>,
-    writer: Arc<Writer>,
+    project: Arc<ProjectStore>,
+    writer: Arc<ProjectWriter>,
     pack: PackId,
-    part: Arc<Mutex<Part>>,
+    part: Arc<Mutex<PartialPack>>,
 }
 
 /// The check of a pack of `size` bytes, by the index that it is named for.
-pub(super) fn check(pack: PackId, index: &[u8], size: u64) -> Result<PackCheck, StoreError> {
+pub(super) fn check(pack: PackId, index: &[u8], size: u64) -> Result<PackVerifier, StoreError> {
     let refused = |why: String, source| StoreError::BadPack { pack, why, source };
     if size > PACK_BYTES_MAX {
         let why = format!("{size} bytes; a pack has at most {PACK_BYTES_MAX}");
@@ -56,12 +56,12 @@ pub(super) fn check(pack: PackId, index: &[u8], size: u64) -> Result<PackCheck, 
     if PackId::of_index(index) != pack {
         return Err(refused("its index does not have its BLAKE3 digest".into(), None));
     }
-    PackCheck::new(index, size)
+    PackVerifier::new(index, size)
         .map_err(|source| refused("nothing of it was taken".into(), Some(source)))
 }
 
-impl Part {
-    pub(super) fn new(path: PathBuf, check: PackCheck) -> Self {
+impl PartialPack {
+    pub(super) fn new(path: PathBuf, check: PackVerifier) -> Self {
         Self { path, file: None, check, done: None }
     }
 
@@ -72,7 +72,7 @@ impl Part {
                 File::options().read(true).write(true).create(true).truncate(false).open(&self.path)
             };
             let mut file = open().map_err(StoreError::io("open", &self.path))?;
-            let mut buffer = vec![0; TAKE_UP_BYTES];
+            let mut buffer = vec![0; RESUME_READ_BYTES];
             loop {
                 let got = file.read(&mut buffer).map_err(StoreError::io("read", &self.path))?;
                 if got == 0 {
@@ -81,7 +81,7 @@ impl Part {
                 if self.check.push(&buffer[..got]).is_err() {
                     // Damaged while it lay: it is sent anew.
                     file.set_len(0).map_err(StoreError::io("empty", &self.path))?;
-                    self.check.begin_anew();
+                    self.check.reset();
                     break;
                 }
             }
@@ -116,7 +116,7 @@ impl Part {
 
     /// Throws the bytes away, so that the next sender begins anew.
     fn discard(&mut self) {
-        self.check.begin_anew();
+        self.check.reset();
         self.file = None;
         let _ = fs::remove_file(&self.path);
     }
@@ -124,20 +124,20 @@ impl Part {
 
 impl PackUpload {
     pub(super) fn new(
-        project: Arc<Project>,
-        writer: Arc<Writer>,
+        project: Arc<ProjectStore>,
+        writer: Arc<ProjectWriter>,
         pack: PackId,
-        part: Arc<Mutex<Part>>,
+        part: Arc<Mutex<PartialPack>>,
     ) -> Self {
         Self { project, writer, pack, part }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Part> {
+    fn lock(&self) -> MutexGuard<'_, PartialPack> {
         self.part.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Its number of chunks, if it is a pack by now.
-    fn complete(&self, part: &Part) -> Result<Option<u64>, StoreError> {
+    fn complete(&self, part: &PartialPack) -> Result<Option<u64>, StoreError> {
         match part.done {
             None if self.project.has_pack(self.pack) => self.project.chunks_in(self.pack).map(Some),
             done => Ok(done),
@@ -196,7 +196,7 @@ impl PackUpload {
             return Ok(chunks);
         }
         let received = part.received()?;
-        let Some(entries) = part.check.finish().map(<[Entry]>::to_vec) else {
+        let Some(entries) = part.check.finish().map(<[PackEntry]>::to_vec) else {
             return Err(StoreError::Gap { pack: self.pack, received, offset: part.check.size() });
         };
         self.writer.claim.judge(self.keep(&mut part))?;
@@ -207,7 +207,7 @@ impl PackUpload {
     }
 
     /// Makes what has arrived a pack: durable first, then visible.
-    fn keep(&self, part: &mut Part) -> Result<(), StoreError> {
+    fn keep(&self, part: &mut PartialPack) -> Result<(), StoreError> {
         if let Err(error) = part.ready()?.sync_data() {
             let error = StoreError::io("sync", &part.path)(error);
             // What did not reach the disk may still be read from memory, and a second sync would say that all is well.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_types::Digest;
 
-use super::{Content, DirEntry, Kind, RelPath, TreeError, encode_dir};
+use super::{ContentRef, DirEntry, DirEntryKind, RelPath, TreeError, encode_dir};
 use crate::chunk::{Chunk, ChunkRef};
 
 /// A tree's root and the chunks of its nodes and lists (not of its files' bytes).
@@ -17,17 +17,17 @@ pub struct BuiltTree {
 /// Collects files and directories in any order.
 #[derive(Debug, Default)]
 pub struct TreeBuilder {
-    root: Dir,
+    root: PendingDir,
     lists: Vec<Chunk>,
 }
 
 #[derive(Debug, Default)]
-struct Dir(BTreeMap<String, Slot>);
+struct PendingDir(BTreeMap<String, PendingDirEntry>);
 
 #[derive(Debug)]
-enum Slot {
-    File { executable: bool, content: Content },
-    Dir(Dir),
+enum PendingDirEntry {
+    File { executable: bool, content: ContentRef },
+    Dir(PendingDir),
 }
 
 impl TreeBuilder {
@@ -44,9 +44,9 @@ impl TreeBuilder {
         parts: &[ChunkRef],
     ) -> Result<(), TreeError> {
         let (dir, name) = path.split().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
-        let content = Content::of(parts, &mut self.lists)?;
+        let content = ContentRef::of(parts, &mut self.lists)?;
         let slots = &mut self.root.at(&dir)?.0;
-        match slots.insert(name.to_owned(), Slot::File { executable, content }) {
+        match slots.insert(name.to_owned(), PendingDirEntry::File { executable, content }) {
             None => Ok(()),
             Some(_) => Err(TreeError::Duplicate(path.to_string())),
         }
@@ -65,13 +65,16 @@ impl TreeBuilder {
     }
 }
 
-impl Dir {
+impl PendingDir {
     fn at(&mut self, path: &RelPath) -> Result<&mut Self, TreeError> {
         path.names().try_fold(self, |dir, name| {
-            let slot = dir.0.entry(name.to_owned()).or_insert_with(|| Slot::Dir(Self::default()));
+            let slot = dir
+                .0
+                .entry(name.to_owned())
+                .or_insert_with(|| PendingDirEntry::Dir(Self::default()));
             match slot {
-                Slot::Dir(inner) => Ok(inner),
-                Slot::File { .. } => Err(TreeError::Duplicate(path.to_string())),
+                PendingDirEntry::Dir(inner) => Ok(inner),
+                PendingDirEntry::File { .. } => Err(TreeError::Duplicate(path.to_string())),
             }
         })
     }
@@ -81,8 +84,10 @@ impl Dir {
         let mut entries = Vec::with_capacity(self.0.len());
         for (name, slot) in self.0 {
             let kind = match slot {
-                Slot::File { executable, content } => Kind::File { executable, content },
-                Slot::Dir(inner) => Kind::Dir(inner.encode(chunks)?),
+                PendingDirEntry::File { executable, content } => {
+                    DirEntryKind::File { executable, content }
+                }
+                PendingDirEntry::Dir(inner) => DirEntryKind::Dir(inner.encode(chunks)?),
             };
             entries.push(DirEntry { name, kind });
         }

@@ -15,14 +15,14 @@ pub(super) const DEPTH_MAX: u8 = 2;
 /// Where bytes are: at `depth` 0 `id` names their one chunk, at 1 a list of chunks, at 2 a list of lists.
 /// Empty content is depth 0 with the digest of nothing; no chunk is stored for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Content {
+pub struct ContentRef {
     /// Bytes in all.
     pub size: u64,
     pub depth: u8,
     pub id: Digest,
 }
 
-impl Content {
+impl ContentRef {
     /// The content made of `parts` in order; list chunks that it needs are appended to `lists`.
     pub fn of(parts: &[ChunkRef], lists: &mut Vec<Chunk>) -> Result<Self, TreeError> {
         let size = parts.iter().map(|part| u64::from(part.len)).sum();

@@ -4,23 +4,23 @@
 //! tree is a chunk: directory nodes, the lists of a large file's chunks, and the bytes themselves.
 
 mod build;
+mod completeness;
 mod content;
 mod merge;
 mod name;
 mod node;
 mod read;
 mod walk;
-mod whole;
 
 pub use build::{BuiltTree, TreeBuilder};
-pub use content::{Content, FAN_OUT};
+pub use completeness::is_tree_complete;
+pub use content::{ContentRef, FAN_OUT};
 pub(crate) use content::{decode_refs, encode_refs};
 pub use merge::merge;
 pub use name::{NameError, RelPath, check_name};
-pub use node::{DirEntry, Kind, decode_dir, encode_dir};
+pub use node::{DirEntry, DirEntryKind, decode_dir, encode_dir};
 pub use read::{ChunkSource, read_file, read_tree};
 pub use walk::{Tree, TreeFile, TreeLimits, TreeWalk};
-pub use whole::is_whole;
 
 use runyard_types::Digest;
 

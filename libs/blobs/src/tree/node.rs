@@ -11,7 +11,7 @@ use bytes::{Buf as _, Bytes};
 use runyard_types::Digest;
 
 use super::content::DEPTH_MAX;
-use super::{Content, check_name};
+use super::{ContentRef, check_name};
 use crate::chunk::{Chunk, WHOLE_BYTES_MAX, cut_bytes};
 
 const PLAIN: u8 = 1;
@@ -19,10 +19,10 @@ const INDIRECT: u8 = 2;
 
 /// What an entry is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum DirEntryKind {
     File {
         executable: bool,
-        content: Content,
+        content: ContentRef,
     },
     /// The digest of the directory's node.
     Dir(Digest),
@@ -32,15 +32,15 @@ pub enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirEntry {
     pub name: String,
-    pub kind: Kind,
+    pub kind: DirEntryKind,
 }
 
 /// A decoded node.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Node {
+pub(super) enum TreeNode {
     Entries(Vec<DirEntry>),
     /// The entries are these bytes.
-    Indirect(Content),
+    Indirect(ContentRef),
 }
 
 /// Encodes a directory whose entries are sorted; all chunks it takes are appended to `chunks`.
@@ -57,7 +57,7 @@ pub fn encode_dir(
         let refs: Vec<_> = parts.iter().map(Chunk::reference).collect();
         chunks.extend(parts);
         out = vec![INDIRECT];
-        write_content(&Content::of(&refs, chunks)?, &mut out);
+        write_content(&ContentRef::of(&refs, chunks)?, &mut out);
     }
     let node = Chunk::new(out.into());
     let id = node.id;
@@ -67,19 +67,19 @@ pub fn encode_dir(
 
 fn write_entry(entry: &DirEntry, out: &mut Vec<u8>) {
     out.push(match entry.kind {
-        Kind::File { executable, .. } => u8::from(executable),
-        Kind::Dir(_) => 2,
+        DirEntryKind::File { executable, .. } => u8::from(executable),
+        DirEntryKind::Dir(_) => 2,
     });
     let len = u16::try_from(entry.name.len()).expect("checked names are at most 255 bytes long");
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(entry.name.as_bytes());
     match &entry.kind {
-        Kind::File { content, .. } => write_content(content, out),
-        Kind::Dir(id) => out.extend_from_slice(id.as_bytes()),
+        DirEntryKind::File { content, .. } => write_content(content, out),
+        DirEntryKind::Dir(id) => out.extend_from_slice(id.as_bytes()),
     }
 }
 
-fn write_content(content: &Content, out: &mut Vec<u8>) {
+fn write_content(content: &ContentRef, out: &mut Vec<u8>) {
     out.extend_from_slice(content.id.as_bytes());
     out.extend_from_slice(&content.size.to_le_bytes());
     out.push(content.depth);
@@ -88,23 +88,23 @@ fn write_content(content: &Content, out: &mut Vec<u8>) {
 /// Decodes a directory that fits one chunk; strict: one content has one encoding.
 pub fn decode_dir(bytes: &Bytes) -> Result<Vec<DirEntry>, &'static str> {
     match decode_node(bytes.clone())? {
-        Node::Entries(entries) => Ok(entries),
-        Node::Indirect(_) => Err("it is larger than one chunk"),
+        TreeNode::Entries(entries) => Ok(entries),
+        TreeNode::Indirect(_) => Err("it is larger than one chunk"),
     }
 }
 
-pub(super) fn decode_node(mut bytes: Bytes) -> Result<Node, &'static str> {
+pub(super) fn decode_node(mut bytes: Bytes) -> Result<TreeNode, &'static str> {
     if bytes.is_empty() {
         return Err("it is empty");
     }
     match bytes.get_u8() {
-        PLAIN => decode_entries(bytes).map(Node::Entries),
+        PLAIN => decode_entries(bytes).map(TreeNode::Entries),
         INDIRECT => {
             let content = read_content(&mut bytes)?;
             if content.size <= WHOLE_BYTES_MAX as u64 || !bytes.is_empty() {
                 return Err("an indirect directory is not canonical");
             }
-            Ok(Node::Indirect(content))
+            Ok(TreeNode::Indirect(content))
         }
         _ => Err("it begins with an unknown byte"),
     }
@@ -133,8 +133,10 @@ fn decode_entries(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
             return Err("its names are not sorted, or one stands twice");
         }
         let kind = match kind {
-            0 | 1 => Kind::File { executable: kind == 1, content: read_content(&mut bytes)? },
-            2 => Kind::Dir(read_digest(&mut bytes)?),
+            0 | 1 => {
+                DirEntryKind::File { executable: kind == 1, content: read_content(&mut bytes)? }
+            }
+            2 => DirEntryKind::Dir(read_digest(&mut bytes)?),
             _ => return Err("an entry is neither file nor directory"),
         };
         entries.push(DirEntry { name, kind });
@@ -151,7 +153,7 @@ fn read_digest(bytes: &mut Bytes) -> Result<Digest, &'static str> {
     Ok(Digest::from_slice(&bytes.split_to(32)).expect("32 bytes were split off"))
 }
 
-fn read_content(bytes: &mut Bytes) -> Result<Content, &'static str> {
+fn read_content(bytes: &mut Bytes) -> Result<ContentRef, &'static str> {
     let id = read_digest(bytes)?;
     let size = bytes.try_get_u64_le().map_err(|_| SHORT)?;
     let depth = bytes.try_get_u8().map_err(|_| SHORT)?;
@@ -161,7 +163,7 @@ fn read_content(bytes: &mut Bytes) -> Result<Content, &'static str> {
     if size == 0 && (depth > 0 || id != Digest::of(&[])) {
         return Err("an empty file has chunks");
     }
-    Ok(Content { size, depth, id })
+    Ok(ContentRef { size, depth, id })
 }
 
 #[cfg(test)]
@@ -171,8 +173,8 @@ mod tests {
     use super::*;
 
     fn file(name: &str, size: u64) -> DirEntry {
-        let content = Content { size, depth: 0, id: Digest::of(&size.to_le_bytes()) };
-        DirEntry { name: name.into(), kind: Kind::File { executable: false, content } }
+        let content = ContentRef { size, depth: 0, id: Digest::of(&size.to_le_bytes()) };
+        DirEntry { name: name.into(), kind: DirEntryKind::File { executable: false, content } }
     }
 
     #[test]
@@ -207,7 +209,7 @@ mod tests {
             let mut bytes = bytes;
             if plain && !bytes.is_empty() { bytes[0] = PLAIN; }
             let bytes = Bytes::from(bytes);
-            if let Ok(Node::Entries(entries)) = decode_node(bytes.clone()) {
+            if let Ok(TreeNode::Entries(entries)) = decode_node(bytes.clone()) {
                 // Canonical: what decodes, encodes to the same bytes.
                 let mut again = vec![PLAIN];
                 entries.iter().for_each(|entry| write_entry(entry, &mut again));

@@ -85,12 +85,12 @@ mod tests {
     use super::*;
     use crate::chunk::{Chunk, ChunkRef, cut_bytes};
     use crate::testing::noise;
-    use crate::tree::{Content, FAN_OUT, TreeBuilder};
+    use crate::tree::{ContentRef, FAN_OUT, TreeBuilder};
 
     #[derive(Default)]
-    struct Memory(HashMap<Digest, Bytes>);
+    struct MemorySource(HashMap<Digest, Bytes>);
 
-    impl Memory {
+    impl MemorySource {
         fn add(&mut self, chunks: impl IntoIterator<Item = Chunk>) -> Vec<ChunkRef> {
             chunks
                 .into_iter()
@@ -102,7 +102,7 @@ mod tests {
         }
     }
 
-    impl ChunkSource for Memory {
+    impl ChunkSource for MemorySource {
         type Error = TreeError;
         fn chunk(&self, id: &Digest) -> Result<Bytes, TreeError> {
             self.0.get(id).cloned().ok_or(TreeError::Malformed { node: *id, why: "lost" })
@@ -120,7 +120,7 @@ mod tests {
             names in prop::collection::btree_map("[a-c]{1,2}(/[a-c]{1,2}){0,3}", 0usize..700_000, 0..12),
             turn in 0usize..12,
         ) {
-            let mut memory = Memory::default();
+            let mut memory = MemorySource::default();
             let mut files: Vec<(RelPath, Vec<u8>)> = Vec::new();
             for (name, len) in names {
                 let inside = |a: &str, b: &str| a.strip_prefix(b).is_some_and(|r| r.starts_with('/'));
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_directory_larger_than_a_chunk_comes_back() {
-        let mut memory = Memory::default();
+        let mut memory = MemorySource::default();
         let mut builder = TreeBuilder::new();
         for n in 0..12_000 {
             let parts = memory.add([Chunk::new(Bytes::from(format!("{n}")))]);
@@ -181,7 +181,7 @@ mod tests {
         let mut builder = TreeBuilder::new();
         builder.file(&path("large"), true, &parts).expect("no duplicate");
         let built = builder.finish().expect("encodes");
-        let mut memory = Memory::default();
+        let mut memory = MemorySource::default();
         memory.add(built.chunks);
         let tree = Tree::walk(&memory, built.root, TreeLimits::default()).expect("reads");
         assert_eq!(tree.files[0].chunks, parts);
@@ -190,13 +190,13 @@ mod tests {
 
     #[test]
     fn a12_a_small_tree_cannot_unfold_without_end() {
-        let mut memory = Memory::default();
+        let mut memory = MemorySource::default();
         let mut chunks = Vec::new();
         let mut node = crate::tree::encode_dir(&[], &mut chunks).expect("encodes");
         for _ in 0..60 {
             let twice = ["a", "b"].map(|name| crate::tree::DirEntry {
                 name: name.into(),
-                kind: crate::tree::Kind::Dir(node),
+                kind: crate::tree::DirEntryKind::Dir(node),
             });
             node = crate::tree::encode_dir(&twice, &mut chunks).expect("encodes");
         }
@@ -210,11 +210,12 @@ mod tests {
     fn a12_a_sparse_petabyte_is_refused() {
         let one = ChunkRef { id: Digest::of(b"x"), len: u32::MAX };
         let mut lists = Vec::new();
-        let content = Content::of(&vec![one; FAN_OUT * 64], &mut lists).expect("it fits the lists");
-        let kind = crate::tree::Kind::File { executable: false, content };
+        let content =
+            ContentRef::of(&vec![one; FAN_OUT * 64], &mut lists).expect("it fits the lists");
+        let kind = crate::tree::DirEntryKind::File { executable: false, content };
         let entry = crate::tree::DirEntry { name: "sparse".into(), kind };
         let root = crate::tree::encode_dir(&[entry], &mut lists).expect("encodes");
-        let mut memory = Memory::default();
+        let mut memory = MemorySource::default();
         memory.add(lists);
         assert!(matches!(
             Tree::walk(&memory, root, TreeLimits::default()),

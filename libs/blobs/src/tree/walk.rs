@@ -7,8 +7,8 @@ use bytes::Bytes;
 use runyard_types::Digest;
 
 use super::content::decode_list;
-use super::node::{Node, decode_node, decode_plain};
-use super::{Content, Kind, RelPath, TreeError};
+use super::node::{TreeNode, decode_node, decode_plain};
+use super::{ContentRef, DirEntryKind, RelPath, TreeError};
 use crate::chunk::ChunkRef;
 
 /// What a tree may hold before it is refused, so that a small evil one cannot unfold without end.
@@ -86,7 +86,7 @@ impl Tree {
 
 /// Where a pending content's bytes go.
 #[derive(Debug)]
-enum Owner {
+enum ContentOwner {
     File {
         path: RelPath,
         executable: bool,
@@ -99,7 +99,7 @@ enum Owner {
 }
 
 #[derive(Debug)]
-enum Wanted {
+enum PendingFetch {
     Dir {
         path: RelPath,
         depth: usize,
@@ -107,8 +107,8 @@ enum Wanted {
     },
     /// Lists yet to be opened: `parts` all have the same depth.
     Lists {
-        owner: Owner,
-        content: Content,
+        owner: ContentOwner,
+        content: ContentRef,
         parts: Vec<ChunkRef>,
         depth: u8,
     },
@@ -116,7 +116,7 @@ enum Wanted {
     Bytes {
         path: RelPath,
         depth: usize,
-        content: Content,
+        content: ContentRef,
         parts: Vec<ChunkRef>,
     },
 }
@@ -126,7 +126,7 @@ enum Wanted {
 pub struct TreeWalk {
     limits: TreeLimits,
     tree: Tree,
-    wanted: Vec<Wanted>,
+    wanted: Vec<PendingFetch>,
     entries: u64,
     bytes: u64,
     path_bytes: u64,
@@ -136,7 +136,7 @@ impl TreeWalk {
     /// Begins at `root`.
     pub fn new(root: Digest, limits: TreeLimits) -> Self {
         let tree = Tree { root, dirs: Vec::new(), files: Vec::new(), nodes: BTreeSet::new() };
-        let wanted = vec![Wanted::Dir { path: RelPath::default(), depth: 0, node: root }];
+        let wanted = vec![PendingFetch::Dir { path: RelPath::default(), depth: 0, node: root }];
         Self { limits, tree, wanted, entries: 0, bytes: 0, path_bytes: 0 }
     }
 
@@ -145,10 +145,10 @@ impl TreeWalk {
         let mut ids = BTreeSet::new();
         for wanted in &self.wanted {
             match wanted {
-                Wanted::Dir { node, .. } => {
+                PendingFetch::Dir { node, .. } => {
                     ids.insert(*node);
                 }
-                Wanted::Lists { parts, .. } | Wanted::Bytes { parts, .. } => {
+                PendingFetch::Lists { parts, .. } | PendingFetch::Bytes { parts, .. } => {
                     ids.extend(parts.iter().map(|part| part.id));
                 }
             }
@@ -161,20 +161,20 @@ impl TreeWalk {
         self.tree.nodes.extend(chunks.keys());
         for wanted in std::mem::take(&mut self.wanted) {
             match wanted {
-                Wanted::Dir { path, depth, node } => {
+                PendingFetch::Dir { path, depth, node } => {
                     let bytes = take(chunks, node)?;
                     match decode_node(bytes).map_err(malformed(node))? {
-                        Node::Entries(entries) => self.enter(&path, depth, entries)?,
-                        Node::Indirect(content) => {
-                            self.want(Owner::Dir { path, depth }, content)?;
+                        TreeNode::Entries(entries) => self.enter(&path, depth, entries)?,
+                        TreeNode::Indirect(content) => {
+                            self.want(ContentOwner::Dir { path, depth }, content)?;
                         }
                     }
                 }
-                Wanted::Lists { owner, content, parts, depth } => {
+                PendingFetch::Lists { owner, content, parts, depth } => {
                     let parts = self.open_lists(chunks, &parts)?;
                     self.resolve(owner, content, parts, depth - 1)?;
                 }
-                Wanted::Bytes { path, depth, content, parts } => {
+                PendingFetch::Bytes { path, depth, content, parts } => {
                     let mut bytes = Vec::new();
                     for part in &parts {
                         let chunk = take(chunks, part.id)?;
@@ -218,26 +218,26 @@ impl TreeWalk {
                 return Err(TreeError::TooLarge { what: "bytes of paths", limit });
             }
             match entry.kind {
-                Kind::Dir(node) => {
+                DirEntryKind::Dir(node) => {
                     self.tree.dirs.push(path.clone());
-                    self.wanted.push(Wanted::Dir { path, depth: depth + 1, node });
+                    self.wanted.push(PendingFetch::Dir { path, depth: depth + 1, node });
                 }
-                Kind::File { executable, content } => {
+                DirEntryKind::File { executable, content } => {
                     self.bytes = self.bytes.saturating_add(content.size);
                     if self.bytes > self.limits.bytes {
                         let limit = self.limits.bytes;
                         return Err(TreeError::TooLarge { what: "bytes", limit });
                     }
-                    self.want(Owner::File { path, executable }, content)?;
+                    self.want(ContentOwner::File { path, executable }, content)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn want(&mut self, owner: Owner, content: Content) -> Result<(), TreeError> {
+    fn want(&mut self, owner: ContentOwner, content: ContentRef) -> Result<(), TreeError> {
         let bad = malformed(content.id);
-        if let Owner::Dir { .. } = owner
+        if let ContentOwner::Dir { .. } = owner
             && content.size > DIR_BYTES_MAX
         {
             let (what, limit) = ("bytes in one directory", DIR_BYTES_MAX);
@@ -255,13 +255,13 @@ impl TreeWalk {
 
     fn resolve(
         &mut self,
-        owner: Owner,
-        content: Content,
+        owner: ContentOwner,
+        content: ContentRef,
         parts: Vec<ChunkRef>,
         depth: u8,
     ) -> Result<(), TreeError> {
         if depth > 0 {
-            self.wanted.push(Wanted::Lists { owner, content, parts, depth });
+            self.wanted.push(PendingFetch::Lists { owner, content, parts, depth });
             return Ok(());
         }
         let size: u64 = parts.iter().map(|part| u64::from(part.len)).sum();
@@ -269,11 +269,11 @@ impl TreeWalk {
             return Err(malformed(content.id)("the lengths of its chunks do not add up"));
         }
         match owner {
-            Owner::File { path, executable } => {
+            ContentOwner::File { path, executable } => {
                 self.tree.files.push(TreeFile { path, executable, size, chunks: parts });
             }
-            Owner::Dir { path, depth } => {
-                self.wanted.push(Wanted::Bytes { path, depth, content, parts });
+            ContentOwner::Dir { path, depth } => {
+                self.wanted.push(PendingFetch::Bytes { path, depth, content, parts });
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::common::{noise, project};
 use runyard_blobs::pack::{Pack, PackBuilder, PackId};
 use runyard_blobs::store::StoreOptions;
-use runyard_blobs::tree::{DirEntry, Kind, encode_dir};
+use runyard_blobs::tree::{DirEntry, DirEntryKind, encode_dir};
 use runyard_blobs::{Chunk, LocalStore, StoreError};
 use runyard_types::Digest;
 
@@ -223,7 +223,7 @@ fn f41_a_chunk_is_not_forgotten_because_the_folder_was_away() {
     fs_err::rename(&dir, &aside).expect("renames");
     for _ in 0..2 {
         let error = store.read_chunk(&project(), &chunks[0].id).expect_err("nothing is seen");
-        assert!(error.is_passing(), "{error}");
+        assert!(error.is_transient(), "{error}");
         fs_err::create_dir_all(&dir).expect("creates");
     }
     assert!(store.find_missing(&project(), &ids(&chunks)).is_empty());
@@ -253,7 +253,7 @@ fn f41_a_tree_is_not_called_missing_while_a_pack_cannot_be_read() {
         let aside = unreadable(&paths[other]);
         for _ in 0..2 {
             let error = store.has_tree(&project(), root).expect_err("nobody can say");
-            assert!(error.is_passing(), "{error}");
+            assert!(error.is_transient(), "{error}");
             assert!(store.find_missing(&project(), &[root]).is_empty());
         }
         readable(&paths[other], &aside);
@@ -374,7 +374,8 @@ fn a12_a_submitted_tree_is_judged_without_unfolding_it() {
     let mut root = encode_dir(&[], &mut nodes).expect("encodes");
     let mut roots = Vec::new();
     for _ in 0..60 {
-        let twice = ["a", "b"].map(|name| DirEntry { name: name.into(), kind: Kind::Dir(root) });
+        let twice =
+            ["a", "b"].map(|name| DirEntry { name: name.into(), kind: DirEntryKind::Dir(root) });
         root = encode_dir(&twice, &mut nodes).expect("encodes");
         roots.push(root);
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use crate::common::{Served, contents, noise, path, project, serve, write};
-use runyard_blobs::{Cache, Downloader, Uploader};
+use runyard_blobs::{BlobCache, Downloader, Uploader};
 
 /// A server that offers its files, and a folder with a file of each kind.
 async fn beside() -> (Served, PathBuf) {
@@ -115,7 +115,7 @@ async fn a_store_whose_files_cannot_be_used_is_spoken_to_over_the_wire() {
         fs_err::rename(pack, &aside).expect("renames");
         fs_err::os::unix::fs::symlink(&aside, pack).expect("links");
     }
-    let cache = Cache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens");
+    let cache = BlobCache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens");
     let download = Downloader::new(served.remote.clone()).with_cache(cache.clone());
     let to = served.dir.path().join("to");
     download.fetch(root, &to).await.expect("fetches");
@@ -130,7 +130,7 @@ async fn beside_the_store_no_file_is_kept_twice() {
     let root = upload.publish_dir(&from, &path("")).await.expect("publishes").root;
     // A file system that cannot share blocks: where it can, a second copy costs nothing and is kept.
     let memory = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
-    let cache = Cache::open(memory.path(), 1 << 30).expect("opens");
+    let cache = BlobCache::open(memory.path(), 1 << 30).expect("opens");
     let download = Downloader::new(served.remote.clone()).with_cache(cache.clone());
     for n in 0..2 {
         let to = served.dir.path().join(format!("to{n}"));

@@ -414,7 +414,7 @@ fn a_locator_says_where_the_chunks_lie() {
     let places = &locator.packs[&pack.id.to_string()];
     assert_eq!(places.len(), 4, "two chunks, a list, a node");
     assert_eq!(places[1].offset, pack.entries[1].offset);
-    let again = runyard_blobs::store::Locator::decode(&locator.encode()).expect("decodes");
+    let again = runyard_blobs::store::ChunkLocator::decode(&locator.encode()).expect("decodes");
     assert_eq!(again, locator);
 }
 

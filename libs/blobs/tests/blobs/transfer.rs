@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use crate::common::{contents, noise, path, project, serve, write};
 use proptest::prelude::*;
 use runyard_blobs::files::ScanLimits;
-use runyard_blobs::tree::{Content, DirEntry, Kind, encode_dir};
+use runyard_blobs::tree::{ContentRef, DirEntry, DirEntryKind, encode_dir};
 use runyard_blobs::{
-    BlobService, Cache, Chunk, Downloader, LocalStore, Remote, TransferError, Uploader,
+    BlobCache, BlobService, Chunk, Downloader, LocalStore, RemoteStore, TransferError, Uploader,
 };
 use runyard_proto::v1::blobs_server::BlobsServer;
 use runyard_types::Digest;
@@ -46,7 +46,7 @@ proptest! {
             assert!(served.store.has_tree(&project(), published.root).expect("answers"));
             let mut download = Downloader::new(served.remote.clone());
             if cached {
-                download = download.with_cache(Cache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens"));
+                download = download.with_cache(BlobCache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens"));
             }
             for n in 0..2 {
                 let to = served.dir.path().join(format!("to{n}"));
@@ -90,7 +90,7 @@ async fn one_percent_changed_sends_little_and_reads_little() {
     let changed = 4 * 60_000 + 5 * 4_096;
     assert!(third.uploaded_bytes < 5 * changed, "{} for {changed}", third.uploaded_bytes);
     // A fetch beside the old version takes from the cache what has not changed.
-    let cache = Cache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens");
+    let cache = BlobCache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens");
     let download = Downloader::new(served.remote.clone()).with_cache(cache);
     download.fetch(first.root, &served.dir.path().join("old")).await.expect("fetches");
     let new = served.dir.path().join("new");
@@ -107,7 +107,7 @@ async fn what_the_store_lost_is_read_and_sent_again() {
     write(&from, "f", noise(1, 300_000));
     tokio::time::sleep(Duration::from_millis(40)).await;
     let stat = served.dir.path().join("stat");
-    let upload = |remote: &Remote| Uploader::new(remote.clone()).with_stat_cache(stat.clone());
+    let upload = |remote: &RemoteStore| Uploader::new(remote.clone()).with_stat_cache(stat.clone());
     let first = upload(&served.remote).publish_dir(&from, &path("")).await.expect("publishes");
     let second = upload(&other.remote).publish_dir(&from, &path("")).await.expect("publishes");
     assert_eq!(second.unread_files, 0);
@@ -180,7 +180,7 @@ async fn f41_a_flipped_bit_in_the_cache_is_fetched_again() {
     write(&from, "twin", noise(2, 1_000));
     let root = Uploader::new(served.remote.clone()).publish_dir(&from, &path("")).await;
     let root = root.expect("publishes").root;
-    let cache = Cache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens");
+    let cache = BlobCache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens");
     let download = Downloader::new(served.remote.clone()).with_cache(cache);
     download.fetch(root, &served.dir.path().join("first")).await.expect("fetches");
     let objects = served.dir.path().join("cache/objects");
@@ -237,8 +237,8 @@ async fn a11_evil_trees_write_nothing_outside() {
     let outside = served.dir.path().join("outside");
     fs_err::create_dir(&outside).expect("creates");
     let data = Chunk::new(b"evil".to_vec().into());
-    let content = Content { size: 4, depth: 0, id: data.id };
-    let file = Kind::File { executable: true, content };
+    let content = ContentRef { size: 4, depth: 0, id: data.id };
+    let file = DirEntryKind::File { executable: true, content };
     let download = Downloader::new(served.remote.clone());
     for (n, name) in ["../outside/x", "..", "/etc/x", "a/../../outside/x"].iter().enumerate() {
         let mut chunks = vec![data.clone()];
@@ -253,7 +253,7 @@ async fn a11_evil_trees_write_nothing_outside() {
     // A good tree, into a directory where a link lies in its way.
     let mut chunks = vec![data.clone()];
     let inner = encode_dir(&[DirEntry { name: "x".into(), kind: file }], &mut chunks);
-    let inner = Kind::Dir(inner.expect("encodes"));
+    let inner = DirEntryKind::Dir(inner.expect("encodes"));
     let root = encode_dir(&[DirEntry { name: "d".into(), kind: inner }], &mut chunks);
     let root = root.expect("encodes");
     served.store.put_chunks(&project(), chunks).expect("stores");
@@ -263,7 +263,8 @@ async fn a11_evil_trees_write_nothing_outside() {
     assert!(download.fetch(root, &to).await.is_err());
     assert_eq!(fs_err::read_dir(&outside).expect("lists").count(), 0);
     // A size that lies.
-    let lying = Kind::File { executable: false, content: Content { size: 5, ..content } };
+    let lying =
+        DirEntryKind::File { executable: false, content: ContentRef { size: 5, ..content } };
     let mut chunks = vec![data];
     let root = encode_dir(&[DirEntry { name: "x".into(), kind: lying }], &mut chunks);
     served.store.put_chunks(&project(), chunks).expect("stores");
@@ -467,7 +468,7 @@ async fn a15_a_caller_without_a_grant_learns_nothing() {
             _ => Err(tonic::Status::permission_denied("no grant for this project")),
         }),
     );
-    let remote = Remote::new(crate::common::start(BlobsServer::new(service)).await, project());
+    let remote = RemoteStore::new(crate::common::start(BlobsServer::new(service)).await, project());
     let denied = |result: Result<(), TransferError>| match result {
         Err(TransferError::Remote { source, .. }) => {
             assert_eq!(source.code(), tonic::Code::PermissionDenied);
@@ -558,7 +559,7 @@ async fn f41_cached_files_that_are_gone_are_fetched_again() {
     let published = Uploader::new(served.remote.clone()).publish_dir(&from, &path("")).await;
     let published = published.expect("publishes");
     let cache_dir = served.dir.path().join("cache");
-    let cache = Cache::open(&cache_dir, 1 << 30).expect("opens");
+    let cache = BlobCache::open(&cache_dir, 1 << 30).expect("opens");
     let download = Downloader::new(served.remote.clone()).with_cache(cache);
     for n in 0..3 {
         let to = served.dir.path().join(format!("to{n}"));

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use runyard_blobs::{Downloader, RelPath, Remote, Uploader};
+use runyard_blobs::{Downloader, RelPath, RemoteStore, Uploader};
 use runyard_types::ProjectName;
 
 use crate::Failure;
@@ -39,7 +39,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
             copied.display()
         ))?);
         std::fs::remove_dir_all(&copied)?;
-        let remote = Remote::new(client.channel.clone(), ProjectName::default_project())
+        let remote = RemoteStore::new(client.channel.clone(), ProjectName::default_project())
             .with_metadata(client.metadata());
         let uploader = Uploader::new(remote.clone());
         let (root, seconds) = published(&uploader, &from).await?;

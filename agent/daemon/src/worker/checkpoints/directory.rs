@@ -13,7 +13,7 @@ use std::time::UNIX_EPOCH;
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use runyard_blobs::RelPath;
-use runyard_blobs::files::{FileError, Root};
+use runyard_blobs::files::{FileError, RootDir};
 use runyard_proto::agent::SavedCheckpoint;
 use serde::{Deserialize, Serialize};
 
@@ -121,8 +121,8 @@ impl Shelf {
     }
 
     /// The folder as it is now, reached through no link.
-    pub(super) fn open(&self) -> Result<Root, FileError> {
-        Root::open(&self.work)?.below(&self.path)
+    pub(super) fn open(&self) -> Result<RootDir, FileError> {
+        RootDir::open(&self.work)?.below(&self.path)
     }
 
     /// What is complete and was not saved, in the order in which it was completed.

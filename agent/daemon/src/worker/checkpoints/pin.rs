@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use fs_err as fs;
 use runyard_blobs::RelPath;
-use runyard_blobs::files::{Root, ScanLimits, scan_paths};
+use runyard_blobs::files::{RootDir, ScanLimits, scan_paths};
 
 use crate::fault::{Fault, chain};
 
@@ -19,7 +19,7 @@ pub(super) struct Pinned(PathBuf);
 
 impl Pinned {
     /// Pins `step` below `root`. `None`: this file system can't, and it is to be read where it is.
-    pub(super) fn new(root: &Root, step: &RelPath, own: &Path) -> Result<Option<Self>, Fault> {
+    pub(super) fn new(root: &RootDir, step: &RelPath, own: &Path) -> Result<Option<Self>, Fault> {
         let listing = root
             .below(&RelPath::default())
             .and_then(|root| scan_paths(root, std::slice::from_ref(step), ScanLimits::default()));
@@ -75,7 +75,7 @@ mod tests {
         fs::create_dir(&own).expect("made");
         fs::write(folder.join("step-1/deep/state"), "1").expect("written");
         let step = RelPath::parse("step-1").expect("a path");
-        let root = Root::open(&folder).expect("opened");
+        let root = RootDir::open(&folder).expect("opened");
         let pinned = Pinned::new(&root, &step, &own).expect("pinned").expect("it can");
         fs::remove_dir_all(folder.join("step-1")).expect("removed");
         let read = fs::read_to_string(pinned.path().join("step-1/deep/state"));
@@ -94,7 +94,7 @@ mod tests {
         std::os::unix::fs::symlink("/etc/passwd", dir.path().join("ckpt/step-1/state"))
             .expect("linked");
         let step = RelPath::parse("step-1").expect("a path");
-        let root = Root::open(&dir.path().join("ckpt")).expect("opened");
+        let root = RootDir::open(&dir.path().join("ckpt")).expect("opened");
         let fault = Pinned::new(&root, &step, dir.path()).expect_err("a link");
         assert!(fault.reason.contains("step-1/state"), "{}", fault.reason);
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_blobs::{RelPath, Remote, Uploader};
+use runyard_blobs::{RelPath, RemoteStore, Uploader};
 use runyard_proto::agent::{Channel, Input, Phase, Python};
 
 use super::{folders, output, reason, spec};
@@ -111,7 +111,7 @@ async fn code_and_inputs_are_placed_and_a_gang_waits_for_its_go() {
         std::slice::from_ref(&group.address),
         runyard_transport::TrustAnchor::Pin(group.token.pin),
     );
-    let remote = Remote::new(target.expect("a target").lazy(), common::project());
+    let remote = RemoteStore::new(target.expect("a target").lazy(), common::project());
     let uploader = Uploader::new(remote);
     let path = |text: &str| RelPath::parse(text).expect("a path");
     let data = uploader.publish_dir(&code, &path("data")).await.expect("published");

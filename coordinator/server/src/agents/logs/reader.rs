@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_blobs::segment::{Record, Segment, segments_from};
+use runyard_blobs::segment::{Segment, SegmentRecord, segments_from};
 use runyard_leader::soft_state::ToSession;
 use runyard_proto::agent::{TailRequest, ToAgent, to_agent};
 use runyard_proto::v1::LogRecord;
@@ -169,7 +169,7 @@ pub(super) async fn read_live(
                 // Cancel-safe: a part that was not received stays in the channel.
                 part = tail.parts.recv() => {
                     let Some(part) = part else { return true };
-                    let record = Record {
+                    let record = SegmentRecord {
                         offset: part.offset,
                         at_ms: part.at_ms,
                         stderr: part.stderr,
@@ -197,7 +197,7 @@ pub(super) async fn read_live(
 
 impl Reading<'_> {
     /// Sends what of a record lies at or behind the place reached, which moves to its end.
-    async fn send(&mut self, mut record: Record) -> bool {
+    async fn send(&mut self, mut record: SegmentRecord) -> bool {
         let (at, end) = (self.at, record.end());
         self.at = at.max(end);
         if record.at_ms < self.since_ms || end <= at && record.cut_bytes == 0 {

@@ -223,7 +223,7 @@ fn thin(points: Vec<Point>, limit: usize) -> Vec<Point> {
 
 #[cfg(test)]
 mod tests {
-    use runyard_blobs::segment::{Record, SegmentWriter};
+    use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
     use runyard_consensus::PeerId;
     use runyard_proto::v1::SubmitRequest;
 
@@ -246,7 +246,7 @@ mod tests {
     fn segment(from: u64, at_ms: u64, text: &str) -> bytes::Bytes {
         let mut writer = SegmentWriter::new(from).expect("a writer");
         let data = bytes::Bytes::copy_from_slice(text.as_bytes());
-        let record = Record { offset: from, at_ms, stderr: false, data, cut_bytes: 0 };
+        let record = SegmentRecord { offset: from, at_ms, stderr: false, data, cut_bytes: 0 };
         writer.push(&record).expect("a record");
         writer.finish().expect("a segment")
     }

@@ -349,7 +349,7 @@ fn root(
             "{what} ({}) is not whole in the store; upload it again",
             root.short()
         ))),
-        Err(error) if error.is_passing() => {
+        Err(error) if error.is_transient() => {
             tracing::error!(what, error = &error as &dyn std::error::Error, "cannot be looked up");
             let text =
                 format!("{what} cannot be looked up now ({error}); submit again in a moment");

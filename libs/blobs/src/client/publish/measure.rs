@@ -6,17 +6,17 @@ use std::path::Path;
 use runyard_types::Digest;
 use tokio::sync::mpsc;
 
-use super::super::packer::{Parcel, pack};
-use super::super::reader::ReadFile;
-use super::super::{Meter, TransferError, blocking};
+use super::super::packer::{UploadUnit, pack};
+use super::super::reader::ChunkedFile;
+use super::super::{ProgressMeter, TransferError, blocking};
 use super::{Uploader, bytes_of, in_tree};
 use crate::chunk::Chunk;
-use crate::files::{Listing, Skipped, scan_code, scan_named};
+use crate::files::{FileListing, SkippedEntry, scan_code, scan_named};
 use crate::tree::RelPath;
 
 /// A tree that was not published.
 #[derive(Debug, Clone)]
-pub struct Measured {
+pub struct MeasuredTree {
     /// The digest that it would have.
     pub root: Digest,
     /// Sorted by path.
@@ -28,7 +28,7 @@ pub struct Measured {
     /// What these would take there, and what would be sent.
     pub packed_bytes: u64,
     /// What a code snapshot leaves out because it is no file.
-    pub skipped: Vec<Skipped>,
+    pub skipped: Vec<SkippedEntry>,
 }
 
 /// A file of such a tree.
@@ -42,21 +42,22 @@ pub struct MeasuredFile {
 
 impl Uploader {
     /// Measures what [`Uploader::snapshot_code`] would publish.
-    pub async fn measure_code(&self, dir: &Path) -> Result<Measured, TransferError> {
+    pub async fn measure_code(&self, dir: &Path) -> Result<MeasuredTree, TransferError> {
         let (dir, limits) = (dir.to_owned(), self.limits);
         let scan = move || Ok(scan_code(&dir, limits)?);
         self.measure(blocking(scan).await?).await
     }
 
     /// Measures what [`Uploader::publish_named`] would publish.
-    pub async fn measure_named(&self, path: &Path) -> Result<Measured, TransferError> {
+    pub async fn measure_named(&self, path: &Path) -> Result<MeasuredTree, TransferError> {
         let (path, limits) = (path.to_owned(), self.limits);
         let scan = move || Ok(scan_named(&path, limits)?);
         self.measure(blocking(scan).await?).await
     }
 
-    async fn measure(&self, listing: Listing) -> Result<Measured, TransferError> {
-        let meter = Meter::new(listing.files.len() as u64, listing.bytes(), self.told.clone());
+    async fn measure(&self, listing: FileListing) -> Result<MeasuredTree, TransferError> {
+        let meter =
+            ProgressMeter::new(listing.files.len() as u64, listing.bytes(), self.told.clone());
         let (mut cache, known, unread) = self.split(&listing, &meter).await?;
         let (chunks, to_filter) = mpsc::channel(8);
         let (missing, mut lacking) = mpsc::channel::<Vec<Chunk>>(4);
@@ -75,8 +76,8 @@ impl Uploader {
             let mut bytes = 0;
             while let Some(parcel) = packed.recv().await {
                 bytes += match parcel {
-                    Parcel::Pack(pack) => pack.size,
-                    Parcel::Loose(chunks) => bytes_of(&chunks) as u64,
+                    UploadUnit::Pack(pack) => pack.size,
+                    UploadUnit::Loose(chunks) => bytes_of(&chunks) as u64,
                 };
             }
             Ok(bytes)
@@ -90,7 +91,7 @@ impl Uploader {
             self.remember(file, &mut cache, &read);
         }
         let bytes = read.iter().flat_map(|file| &file.chunks).map(|c| u64::from(c.len)).sum();
-        let measured = |(path, file): (RelPath, &ReadFile)| MeasuredFile {
+        let measured = |(path, file): (RelPath, &ChunkedFile)| MeasuredFile {
             path,
             executable: file.found.executable,
             chunks: file.chunks.iter().map(|chunk| chunk.id).collect(),
@@ -98,6 +99,6 @@ impl Uploader {
         let mut files: Vec<_> = in_tree(&listing, &read)?.into_iter().map(measured).collect();
         files.sort_by(|a, b| a.path.as_str().cmp(b.path.as_str()));
         let (root, skipped) = (tree.root, listing.skipped);
-        Ok(Measured { root, files, bytes, missing_bytes, packed_bytes, skipped })
+        Ok(MeasuredTree { root, files, bytes, missing_bytes, packed_bytes, skipped })
     }
 }

@@ -8,25 +8,25 @@ use std::time::SystemTime;
 use fs_err::File;
 
 use super::reading::is_damage;
-use super::{Project, Writer};
-use crate::pack::{Entry, PackError, PackId, read_index};
+use super::{ProjectStore, ProjectWriter};
+use crate::pack::{PackEntry, PackError, PackId, read_index};
 use crate::store::StoreError;
-use crate::store::durable::{Names, TEMP_PREFIX, list, make_dir, remove, rename, sync_dir};
-use crate::store::fence::{self, Claim, Owner};
-use crate::store::index::Home;
-use crate::store::journal::{Recovered, is_gone, recover, refuse_newer};
-use crate::store::parts::sweep;
+use crate::store::durable::{DirListing, TEMP_PREFIX, list, make_dir, remove, rename, sync_dir};
+use crate::store::fence::{self, FenceOwner, WriteClaim};
+use crate::store::index::ChunkFile;
+use crate::store::journal::{RecoveredJournal, is_gone, recover, refuse_newer};
+use crate::store::partial_uploads::sweep;
 
 /// A journal that a writer before left.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Left {
+struct LeftoverJournal {
     number: u64,
     path: PathBuf,
     /// Where it is kept if it is damaged.
     aside: PathBuf,
 }
 
-impl Project {
+impl ProjectStore {
     /// Reads the indexes of packs that are new since the last look; `threads` at once.
     pub(in crate::store) fn look(&self, threads: usize) -> Result<(), StoreError> {
         let packs = self.packs_but(|pack| self.knows_pack(pack))?;
@@ -47,7 +47,7 @@ impl Project {
     /// Learns what is there now, what `writer` has in the making among it, and changes nothing.
     pub(in crate::store) fn view(
         &self,
-        writer: Option<Owner>,
+        writer: Option<FenceOwner>,
         threads: usize,
     ) -> Result<(), StoreError> {
         let folder = writer.map(|writer| fence::folder(&self.store).join(writer.to_string()));
@@ -58,7 +58,7 @@ impl Project {
             match recover(&journal.path) {
                 Err(StoreError::Io { source, .. }) if is_gone(&source) => {}
                 recovered => {
-                    let home = Home::Journal { term, number: journal.number };
+                    let home = ChunkFile::Journal { term, number: journal.number };
                     self.add(home, &recovered?.entries);
                 }
             }
@@ -70,10 +70,10 @@ impl Project {
     /// folders of writers `before`. What cannot be judged now, or by this version, fails it before anything is moved.
     pub(in crate::store) fn begin(
         &self,
-        claim: &Arc<Claim>,
+        claim: &Arc<WriteClaim>,
         before: &[PathBuf],
         threads: usize,
-    ) -> Result<Arc<Writer>, StoreError> {
+    ) -> Result<Arc<ProjectWriter>, StoreError> {
         // Others wait: what they would begin by is here soon.
         let mut current = self.writer.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(writer) = current.as_ref().filter(|writer| writer.is_for(claim)) {
@@ -108,11 +108,11 @@ impl Project {
         self.actions.lock().unwrap_or_else(PoisonError::into_inner).forget();
         let next = journals.iter().filter(|left| left.path.parent() == Some(&making));
         let next = next.map(|left| left.number + 1).max().unwrap_or(0);
-        let writer = Writer::new(claim.clone(), making, uploads, self.options, next);
+        let writer = ProjectWriter::new(claim.clone(), making, uploads, self.options, next);
         Ok(current.insert(Arc::new(writer)).clone())
     }
 
-    fn find_pack(&self, pack: PackId, entries: &[Entry]) {
+    fn find_pack(&self, pack: PackId, entries: &[PackEntry]) {
         self.is_loose.store(true, Ordering::Release);
         self.renew_pack(pack, entries);
     }
@@ -132,10 +132,14 @@ impl Project {
 
     /// The indexes of packs, in their order, or how they are damaged. One that cannot be judged fails all: out of sight,
     /// it would count as lost, and what it holds would soon be refused as missing.
-    fn read_all(&self, packs: &[(PackId, PathBuf)], threads: usize) -> Result<Footers, StoreError> {
+    fn read_all(
+        &self,
+        packs: &[(PackId, PathBuf)],
+        threads: usize,
+    ) -> Result<PackIndexResults, StoreError> {
         let judged = packs.iter().zip(read_footers(packs, threads));
         let judged = judged.map(|((_, path), read)| damage_or_refusal(path, read));
-        let read = judged.collect::<Result<Footers, _>>()?;
+        let read = judged.collect::<Result<PackIndexResults, _>>()?;
         if read.iter().any(Result::is_err) {
             self.reach()?;
         }
@@ -143,7 +147,7 @@ impl Project {
     }
 
     /// Reads the indexes of all packs that are not known for good, and sets aside what is damaged.
-    fn take_packs(&self, claim: &Claim, threads: usize) -> Result<(), StoreError> {
+    fn take_packs(&self, claim: &WriteClaim, threads: usize) -> Result<(), StoreError> {
         // One that was found damaged may have been sent anew, to another writer.
         let packs = self.packs_but(|pack| self.has_pack(pack))?;
         for ((pack, path), entries) in packs.iter().zip(self.read_all(&packs, threads)?) {
@@ -162,14 +166,14 @@ impl Project {
     /// The journals of a coordinator alone, which lie among the packs, and those of each writer before.
     fn journals_left(
         &self,
-        among_packs: &Names,
+        among_packs: &DirListing,
         before: &[PathBuf],
-    ) -> Result<Vec<Left>, StoreError> {
+    ) -> Result<Vec<LeftoverJournal>, StoreError> {
         let mut left = Vec::new();
-        let mut add = |names: &Names, owner: &str| {
+        let mut add = |names: &DirListing, owner: &str| {
             for (name, path) in names {
                 let number = name.strip_suffix(".journal").and_then(|number| number.parse().ok());
-                left.extend(number.map(|number| Left {
+                left.extend(number.map(|number| LeftoverJournal {
                     number,
                     path: path.clone(),
                     aside: self.packs.join(format!("{owner}{number}.damaged")),
@@ -186,7 +190,7 @@ impl Project {
     }
 
     /// Makes packs of what an earlier writer put into a journal; false if the journal is gone.
-    fn take_up(&self, journal: &Left, making: &Path) -> Result<bool, StoreError> {
+    fn take_up(&self, journal: &LeftoverJournal, making: &Path) -> Result<bool, StoreError> {
         let path = &journal.path;
         let recovered = match recover(path) {
             Err(StoreError::Io { source, .. }) if is_gone(&source) => return Ok(false),
@@ -194,7 +198,7 @@ impl Project {
         };
         self.write_packs(making, &recovered.chunks)?;
         let cleared = if recovered.is_hurt() {
-            let Recovered { torn_bytes, damaged_bytes, .. } = recovered;
+            let RecoveredJournal { torn_bytes, damaged_bytes, .. } = recovered;
             let shown = path.display();
             if damaged_bytes > 0 {
                 tracing::error!(
@@ -217,7 +221,11 @@ impl Project {
     }
 
     /// Removes what a coordinator alone left unfinished. Packs that arrived in part are for itself to go on with.
-    fn sweep_unfinished(&self, among_packs: &Names, claim: &Claim) -> Result<(), StoreError> {
+    fn sweep_unfinished(
+        &self,
+        among_packs: &DirListing,
+        claim: &WriteClaim,
+    ) -> Result<(), StoreError> {
         for (_, path) in among_packs.iter().filter(|(name, _)| name.starts_with(TEMP_PREFIX)) {
             // What stays now goes the next time.
             let _ = remove(path);
@@ -230,21 +238,23 @@ impl Project {
     }
 }
 
-pub(super) fn read_footer(path: &Path) -> Result<Vec<Entry>, PackError> {
+pub(super) fn read_footer(path: &Path) -> Result<Vec<PackEntry>, PackError> {
     let file = File::open(path)?;
     let len = file.metadata()?.len();
     read_index(file.file(), len)
 }
 
-type Footers = Vec<Result<Vec<Entry>, PackError>>;
+type PackIndexResults = Vec<Result<Vec<PackEntry>, PackError>>;
 
-fn read_footers(packs: &[(PackId, PathBuf)], threads: usize) -> Footers {
+fn read_footers(packs: &[(PackId, PathBuf)], threads: usize) -> PackIndexResults {
     let share = packs.len().div_ceil(threads.max(1)).max(1);
     std::thread::scope(|scope| {
         let parts: Vec<_> = packs
             .chunks(share)
             .map(|part| {
-                scope.spawn(|| part.iter().map(|(_, path)| read_footer(path)).collect::<Footers>())
+                scope.spawn(|| {
+                    part.iter().map(|(_, path)| read_footer(path)).collect::<PackIndexResults>()
+                })
             })
             .collect();
         parts

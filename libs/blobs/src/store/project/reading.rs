@@ -8,19 +8,19 @@ use bytes::Bytes;
 use fs_err::File;
 use runyard_types::Digest;
 
-use super::Project;
+use super::ProjectStore;
 use super::opening::read_footer;
-use crate::pack::{Entry, PackError, PackId, RUN_BYTES, joins, open_stored};
+use crate::pack::{PackEntry, PackError, PackId, RUN_BYTES, joins, open_stored};
 use crate::store::StoreError;
-use crate::store::index::Home;
+use crate::store::index::ChunkFile;
 use crate::store::journal::journal_path;
 
 /// Files of packs that are kept open for reading.
 const OPEN_FILES_MAX: usize = 32;
-impl Project {
+impl ProjectStore {
     /// A chunk's verified bytes. Other packs are searched for one that is damaged, and if none has it, it is
     /// forgotten; when the operating system fails (no file can be opened any more, or the folder of all is out of
-    /// reach, say), a copy may well be good, and the error says so ([`StoreError::is_passing`]).
+    /// reach, say), a copy may well be good, and the error says so ([`StoreError::is_transient`]).
     pub(in crate::store) fn read(&self, id: &Digest) -> Result<Bytes, StoreError> {
         let (home, entry) = self.locate(id).ok_or(StoreError::NotFound(*id))?;
         if let Ok(data) = self.read_at(home, &entry) {
@@ -47,7 +47,7 @@ impl Project {
         self.reach()?;
         self.index.write().unwrap_or_else(PoisonError::into_inner).forget(id, home);
         let (pack, entry, data) = another.ok_or(StoreError::Corrupt(*id))?;
-        self.add(Home::Pack(pack), &[entry]);
+        self.add(ChunkFile::Pack(pack), &[entry]);
         Ok(data)
     }
 
@@ -72,7 +72,7 @@ impl Project {
             return ids.first().map(|id| self.read(id)).into_iter().collect();
         };
         let base = run[0].1.offset;
-        let open = |(_, entry): &(Home, Entry)| {
+        let open = |(_, entry): &(ChunkFile, PackEntry)| {
             let at = (entry.offset - base) as usize;
             let data = stored.slice(at..at + entry.stored as usize);
             // What is damaged is told, and searched for elsewhere, as for a chunk by itself.
@@ -82,9 +82,9 @@ impl Project {
     }
 
     /// Where the first of `ids` lies, and those of the next ones that lie right behind.
-    fn run(&self, ids: &[Digest]) -> Vec<(Home, Entry)> {
+    fn run(&self, ids: &[Digest]) -> Vec<(ChunkFile, PackEntry)> {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let mut run: Vec<(Home, Entry)> = Vec::new();
+        let mut run: Vec<(ChunkFile, PackEntry)> = Vec::new();
         for id in ids {
             match index.find(id) {
                 Some(next) if joins(&run, &next) => run.push(next),
@@ -94,7 +94,7 @@ impl Project {
         run
     }
 
-    fn stored(&self, home: Home, from: u32, to: u32) -> std::io::Result<Bytes> {
+    fn stored(&self, home: ChunkFile, from: u32, to: u32) -> std::io::Result<Bytes> {
         use std::os::unix::fs::FileExt as _;
         let mut bytes = self.runs.take(RUN_BYTES as usize);
         bytes.resize((to - from) as usize, 0);
@@ -102,7 +102,7 @@ impl Project {
         Ok(self.runs.share(bytes))
     }
 
-    fn read_at(&self, home: Home, entry: &Entry) -> Result<Bytes, PackError> {
+    fn read_at(&self, home: ChunkFile, entry: &PackEntry) -> Result<Bytes, PackError> {
         use std::os::unix::fs::FileExt as _;
         let file = self.file(home)?;
         let mut stored = vec![0; entry.stored as usize];
@@ -114,16 +114,18 @@ impl Project {
     fn another_copy(
         &self,
         id: &Digest,
-        bad: Home,
-    ) -> Result<Option<(PackId, Entry, Bytes)>, StoreError> {
+        bad: ChunkFile,
+    ) -> Result<Option<(PackId, PackEntry, Bytes)>, StoreError> {
         let packs: Vec<PackId> =
             self.index.read().unwrap_or_else(PoisonError::into_inner).packs().collect();
         let mut unread = None;
-        for pack in packs.into_iter().filter(|pack| Home::Pack(*pack) != bad) {
+        for pack in packs.into_iter().filter(|pack| ChunkFile::Pack(*pack) != bad) {
             let path = self.pack_path(pack);
             let copy = read_footer(&path).and_then(|entries| {
                 let entry = entries.into_iter().find(|entry| entry.id == *id);
-                entry.map(|entry| Ok((entry, self.read_at(Home::Pack(pack), &entry)?))).transpose()
+                entry
+                    .map(|entry| Ok((entry, self.read_at(ChunkFile::Pack(pack), &entry)?)))
+                    .transpose()
             });
             match copy {
                 Ok(Some((entry, data))) => return Ok(Some((pack, entry, data))),
@@ -136,7 +138,7 @@ impl Project {
         unread.map_or(Ok(None), Err)
     }
 
-    fn file(&self, home: Home) -> std::io::Result<Arc<File>> {
+    fn file(&self, home: ChunkFile) -> std::io::Result<Arc<File>> {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(at) = files.iter().position(|(known, _)| *known == home) {
             let found = files.remove(at).expect("its position was just found");
@@ -152,15 +154,15 @@ impl Project {
     }
 
     /// Has the file opened anew when it is read next.
-    pub(super) fn close(&self, home: Home) {
+    pub(super) fn close(&self, home: ChunkFile) {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         files.retain(|(known, _)| *known != home);
     }
 
-    pub(in crate::store) fn path(&self, home: Home) -> PathBuf {
+    pub(in crate::store) fn path(&self, home: ChunkFile) -> PathBuf {
         match home {
-            Home::Pack(pack) => self.pack_path(pack),
-            Home::Journal { term, number } => journal_path(&self.making(term), number),
+            ChunkFile::Pack(pack) => self.pack_path(pack),
+            ChunkFile::Journal { term, number } => journal_path(&self.making(term), number),
         }
     }
 }

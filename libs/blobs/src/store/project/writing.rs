@@ -7,46 +7,46 @@ use std::time::{Duration, Instant, SystemTime};
 
 use fs_err::File;
 
-use super::Project;
+use super::ProjectStore;
 use crate::chunk::{CHUNK_BYTES_MAX, Chunk};
-use crate::pack::{PackBuilder, PackCheck, PackId};
-use crate::store::durable::{remove, write_whole};
-use crate::store::fence::Claim;
-use crate::store::index::Home;
-use crate::store::journal::{Group, Journal, recover};
-use crate::store::parts::{part_path, sweep};
-use crate::store::upload::Part;
+use crate::pack::{PackBuilder, PackId, PackVerifier};
+use crate::store::durable::{remove, write_atomic};
+use crate::store::fence::WriteClaim;
+use crate::store::index::ChunkFile;
+use crate::store::journal::{GroupCommit, Journal, recover};
+use crate::store::partial_uploads::{part_path, sweep};
+use crate::store::upload::PartialPack;
 use crate::store::{PackUpload, StoreError, StoreOptions};
 
 /// A journal of this size becomes a pack.
 const JOURNAL_BYTES: u64 = 16 << 20;
 /// How often parts that nobody sends any more are looked for, if there are uploads at all.
-const SWEEP_EVERY: Duration = Duration::from_secs(3600);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// What is written under one claim. Calls that began under an older one end with that one's writer.
 #[derive(Debug)]
-pub(in crate::store) struct Writer {
-    pub(in crate::store) claim: Arc<Claim>,
+pub(in crate::store) struct ProjectWriter {
+    pub(in crate::store) claim: Arc<WriteClaim>,
     /// Where its journals and temporary files lie.
     pub(in crate::store) making: PathBuf,
     /// Where packs arrive.
     pub(in crate::store) uploads: PathBuf,
     options: StoreOptions,
-    arriving: Mutex<Arrivals>,
-    group: Group,
+    arriving: Mutex<ActiveUploads>,
+    group: GroupCommit,
     journal: Mutex<JournalSlot>,
 }
 
 #[derive(Debug)]
-struct Arrivals {
-    packs: HashMap<PackId, Arriving>,
+struct ActiveUploads {
+    packs: HashMap<PackId, ActiveUpload>,
     swept: Instant,
 }
 
 /// A pack that is arriving, and how many send it.
 #[derive(Debug)]
-struct Arriving {
-    part: Arc<Mutex<Part>>,
+struct ActiveUpload {
+    part: Arc<Mutex<PartialPack>>,
     senders: usize,
 }
 
@@ -56,10 +56,10 @@ struct JournalSlot {
     next: u64,
 }
 
-impl Writer {
+impl ProjectWriter {
     /// A writer whose first journal has this number.
     pub(super) fn new(
-        claim: Arc<Claim>,
+        claim: Arc<WriteClaim>,
         making: PathBuf,
         uploads: PathBuf,
         options: StoreOptions,
@@ -70,20 +70,20 @@ impl Writer {
             making,
             uploads,
             options,
-            arriving: Mutex::new(Arrivals { packs: HashMap::new(), swept: Instant::now() }),
-            group: Group::default(),
+            arriving: Mutex::new(ActiveUploads { packs: HashMap::new(), swept: Instant::now() }),
+            group: GroupCommit::default(),
             journal: Mutex::new(JournalSlot { current: None, next: journal }),
         }
     }
 
     /// Whether what is allowed by `claim` can be written by this one: it may have been made for a later term. One that
     /// is left of an earlier try to take over in the same term has a claim that nobody ends with the term.
-    pub(in crate::store) fn is_for(&self, claim: &Arc<Claim>) -> bool {
+    pub(in crate::store) fn is_for(&self, claim: &Arc<WriteClaim>) -> bool {
         Arc::ptr_eq(&self.claim, claim) || self.claim.term() > claim.term()
     }
 
     /// Removes what nobody sends any more and is too old or too much.
-    fn sweep(&self, arriving: &mut Arrivals) {
+    fn sweep(&self, arriving: &mut ActiveUploads) {
         arriving.swept = Instant::now();
         let busy = |pack| arriving.packs.contains_key(&pack);
         if let Err(error) =
@@ -116,16 +116,16 @@ impl Writer {
     }
 }
 
-impl Project {
+impl ProjectStore {
     /// Joins the upload of a pack.
     pub(in crate::store) fn upload(
         self: &Arc<Self>,
-        writer: &Arc<Writer>,
+        writer: &Arc<ProjectWriter>,
         pack: PackId,
-        check: PackCheck,
+        check: PackVerifier,
     ) -> Result<PackUpload, StoreError> {
         let mut arriving = writer.arriving.lock().unwrap_or_else(PoisonError::into_inner);
-        if arriving.swept.elapsed() > SWEEP_EVERY {
+        if arriving.swept.elapsed() > SWEEP_INTERVAL {
             writer.sweep(&mut arriving);
         }
         let others = arriving.packs.len();
@@ -133,8 +133,9 @@ impl Project {
             return Err(StoreError::Busy(others));
         }
         let entry = arriving.packs.entry(pack).or_insert_with(|| {
-            let part = Arc::new(Mutex::new(Part::new(part_path(&writer.uploads, pack), check)));
-            Arriving { part, senders: 0 }
+            let part =
+                Arc::new(Mutex::new(PartialPack::new(part_path(&writer.uploads, pack), check)));
+            ActiveUpload { part, senders: 0 }
         });
         entry.senders += 1;
         let part = entry.part.clone();
@@ -145,7 +146,7 @@ impl Project {
     /// Makes small chunks durable, together with those of other callers.
     pub(in crate::store) fn put(
         &self,
-        writer: &Writer,
+        writer: &ProjectWriter,
         chunks: Vec<Chunk>,
     ) -> Result<(), Arc<StoreError>> {
         for chunk in &chunks {
@@ -161,7 +162,7 @@ impl Project {
         writer.group.commit(fresh, |group| self.write_group(writer, group))
     }
 
-    fn write_group(&self, writer: &Writer, group: &[Chunk]) -> Result<(), StoreError> {
+    fn write_group(&self, writer: &ProjectWriter, group: &[Chunk]) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
         // On an error the journal stays taken: its synced part is still read, nothing follows in it.
         let (journal, entries) = writer.claim.judge((|| {
@@ -175,7 +176,7 @@ impl Project {
             let entries = journal.append(group)?;
             Ok((journal, entries))
         })())?;
-        let home = Home::Journal { term: writer.claim.term(), number: journal.number };
+        let home = ChunkFile::Journal { term: writer.claim.term(), number: journal.number };
         self.add(home, &entries);
         if journal.len < JOURNAL_BYTES {
             slot.current = Some(journal);
@@ -190,7 +191,7 @@ impl Project {
     }
 
     /// Makes packs of what small puts have left in the journal.
-    pub(in crate::store) fn settle(&self, writer: &Writer) -> Result<(), StoreError> {
+    pub(in crate::store) fn settle(&self, writer: &ProjectWriter) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(journal) = slot.current.take() else { return Ok(()) };
         let closed = self.close_journal(writer, &journal);
@@ -201,7 +202,7 @@ impl Project {
         writer.claim.judge(closed)
     }
 
-    fn close_journal(&self, writer: &Writer, journal: &Journal) -> Result<(), StoreError> {
+    fn close_journal(&self, writer: &ProjectWriter, journal: &Journal) -> Result<(), StoreError> {
         let recovered = recover(&journal.path)?;
         if recovered.is_hurt() {
             tracing::error!(path = %journal.path.display(), "a journal is damaged; it is kept as it is");
@@ -223,7 +224,7 @@ impl Project {
                 rest.next();
             }
             let pack = builder.finish();
-            write_whole(&self.pack_path(pack.id), making, &pack.parts, true)?;
+            write_atomic(&self.pack_path(pack.id), making, &pack.parts, true)?;
             self.renew_pack(pack.id, &pack.entries);
         }
         Ok(())

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use runyard_blobs::client::Retry;
-use runyard_blobs::{BlobService, LocalStore, RelPath, Remote};
+use runyard_blobs::client::TransferRetryPolicy;
+use runyard_blobs::{BlobService, LocalStore, RelPath, RemoteStore};
 use runyard_proto::v1::blobs_server::{Blobs, BlobsServer};
 use runyard_proto::v1::*;
 use runyard_types::ProjectName;
@@ -139,7 +139,7 @@ pub(crate) struct Served {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) store: Arc<LocalStore>,
     pub(crate) faults: Arc<Faults>,
-    pub(crate) remote: Remote,
+    pub(crate) remote: RemoteStore,
 }
 
 /// Starts a server with a store of its own.
@@ -149,14 +149,14 @@ pub(crate) async fn serve() -> Served {
     let inner = BlobService::new(store.clone(), Arc::new(|_, _, _, _| Ok(())));
     let faults = Arc::<Faults>::default();
     let service = BlobsServer::new(Faulty { inner, faults: faults.clone() });
-    let remote = Remote::new(start(service).await, project()).with_retry(quick());
+    let remote = RemoteStore::new(start(service).await, project()).with_retry(quick());
     Served { dir, store, faults, remote }
 }
 
 /// Tries often without long pauses.
-pub(crate) fn quick() -> Retry {
+pub(crate) fn quick() -> TransferRetryPolicy {
     let (pause, pause_max) = (Duration::from_millis(1), Duration::from_millis(2));
-    Retry { tries: 4, pause, pause_max }
+    TransferRetryPolicy { tries: 4, pause, pause_max }
 }
 
 /// Serves on loopback; answers with a channel to it.

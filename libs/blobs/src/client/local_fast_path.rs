@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use crate::blocks::BlockPool;
 use crate::files::{start_writeback, write_slices};
-use crate::pack::{Entry, Pack, RUN_BYTES, decode_index, joins, unpack};
+use crate::pack::{Pack, PackEntry, RUN_BYTES, decode_index, joins, unpack};
 use crate::store::part_path;
 
 /// Blocks kept for the next reading.
@@ -52,13 +52,13 @@ fn open(path: &Path, options: &mut std::fs::OpenOptions) -> io::Result<File> {
 
 /// Where chunks lie in the store's files.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct ChunkLocations {
     files: Vec<String>,
     /// Of each chunk, its file among those.
-    chunks: Vec<(usize, Entry)>,
+    chunks: Vec<(usize, PackEntry)>,
 }
 
-impl Places {
+impl ChunkLocations {
     /// The places of the first of `asked`; `None` if the answer is not one to that question.
     pub(super) fn of(answer: LocateChunksResponse, asked: &[Digest]) -> Option<Self> {
         let entries = decode_index(&answer.entries).ok()?;
@@ -108,14 +108,14 @@ impl Places {
     }
 
     /// The chunk at `from`, and those behind it that are read with it.
-    fn run(&self, from: usize) -> &[(usize, Entry)] {
+    fn run(&self, from: usize) -> &[(usize, PackEntry)] {
         let rest = &self.chunks[from..];
         let joined = (1..rest.len()).take_while(|&n| joins(&rest[..n], &rest[n])).count();
         &rest[..=joined]
     }
 }
 
-fn read_run(file: &mut File, run: &[(usize, Entry)], blocks: &BlockPool) -> io::Result<Bytes> {
+fn read_run(file: &mut File, run: &[(usize, PackEntry)], blocks: &BlockPool) -> io::Result<Bytes> {
     let len: u64 = run.iter().map(|(_, entry)| u64::from(entry.stored)).sum();
     file.seek(SeekFrom::Start(u64::from(run[0].1.offset)))?;
     let mut stored = blocks.take(usize::try_from(len).expect("a run is far below 4 GiB"));

@@ -14,7 +14,7 @@ use crate::tree::RelPath;
 
 /// An open directory. Its path is for messages only: the directory is held by its descriptor.
 #[derive(Debug)]
-pub struct Root {
+pub struct RootDir {
     fd: OwnedFd,
     path: PathBuf,
 }
@@ -25,7 +25,7 @@ static NO_OPENAT2: AtomicBool = AtomicBool::new(false);
 const READ_ONLY: OFlag = OFlag::O_RDONLY.union(OFlag::O_CLOEXEC);
 const DIRECTORY: OFlag = READ_ONLY.union(OFlag::O_DIRECTORY);
 
-impl Root {
+impl RootDir {
     /// Opens a directory; the path to it is trusted, its last name must be no link.
     pub fn open(path: &Path) -> Result<Self, FileError> {
         let flags = DIRECTORY | OFlag::O_NOFOLLOW;
@@ -197,7 +197,7 @@ mod tests {
         fs_err::create_dir(dir.path().join("in")).expect("creates");
         symlink(outside.path(), dir.path().join("in/link")).expect("links");
         symlink(outside.path().join("secret"), dir.path().join("in/file")).expect("links");
-        let root = Root::open(dir.path()).expect("opens");
+        let root = RootDir::open(dir.path()).expect("opens");
         for bad in ["in/link/secret", "in/file", "in/link"] {
             assert!(matches!(root.read(&path(bad)), Err(FileError::Link(..))), "{bad}");
             let step = root.open_stepwise(&path(bad), READ_ONLY, Mode::empty());
@@ -208,14 +208,14 @@ mod tests {
         assert!(root.create_dir(&path("in/link")).is_err());
         assert!(root.create_dir(&path("in/link/x")).is_err());
         assert_eq!(std::fs::read_dir(outside.path()).expect("lists").count(), 1);
-        assert!(Root::open(&dir.path().join("in/link")).is_err());
+        assert!(RootDir::open(&dir.path().join("in/link")).is_err());
     }
 
     #[test]
     fn files_are_created_once_with_their_bit() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().expect("a directory");
-        let root = Root::create(&dir.path().join("a/b")).expect("creates");
+        let root = RootDir::create(&dir.path().join("a/b")).expect("creates");
         root.create_dir(&path("c")).expect("creates");
         root.create_dir(&path("c")).expect("it is there");
         root.create_file(&path("c/x"), true).expect("creates").write_all(b"hi").expect("writes");

@@ -8,20 +8,20 @@ use ignore::WalkBuilder;
 use nix::sys::stat::SFlag;
 
 use super::scan::{kind, odd_kind, utf8};
-use super::{FileError, Found, Listing, Root, ScanLimits, links};
+use super::{FileError, FileListing, RootDir, ScanLimits, ScannedFile, links};
 use crate::tree::RelPath;
 
 /// Rules of our own; a `!pattern` in it brings back what git ignores.
 const IGNORE_FILE: &str = ".runyardignore";
 /// Never part of a snapshot, whatever the rules say.
-const NEVER: [&str; 2] = [".git", ".runyard"];
+const ALWAYS_IGNORED: [&str; 2] = [".git", ".runyard"];
 
 /// Lists the code in `dir`. Rules of parent directories count only inside a git work tree; a person's
 /// global rules never do, so that a snapshot is the same for everyone. Empty directories are no code.
 /// A link to something of the snapshot stands for a copy of it; other links and non-files are left out
-/// and named in [`Listing::skipped`].
-pub fn scan_code(dir: &Path, limits: ScanLimits) -> Result<Listing, FileError> {
-    let mut listing = Listing::new(Root::open(dir)?);
+/// and named in [`FileListing::skipped`].
+pub fn scan_code(dir: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
+    let mut listing = FileListing::new(RootDir::open(dir)?);
     let in_git = dir
         .canonicalize()
         .is_ok_and(|full| full.ancestors().any(|parent| parent.join(".git").exists()));
@@ -33,7 +33,7 @@ pub fn scan_code(dir: &Path, limits: ScanLimits) -> Result<Listing, FileError> {
         .require_git(false)
         .add_custom_ignore_filename(IGNORE_FILE)
         .follow_links(false)
-        .filter_entry(|entry| !NEVER.iter().any(|never| entry.file_name() == *never))
+        .filter_entry(|entry| !ALWAYS_IGNORED.iter().any(|never| entry.file_name() == *never))
         .build();
     let (mut bytes, mut found_links) = (0_u64, Vec::new());
     for entry in walk {
@@ -66,7 +66,7 @@ pub fn scan_code(dir: &Path, limits: ScanLimits) -> Result<Listing, FileError> {
             let path = dir.to_owned();
             return Err(FileError::TooLarge { path, what: "bytes of code", limit: limits.bytes });
         }
-        listing.files.push(Found::new(path, &stat));
+        listing.files.push(ScannedFile::new(path, &stat));
         listing.check(&limits, 0)?;
     }
     listing.files.sort_by(|a, b| a.path.cmp(&b.path));

@@ -2,12 +2,12 @@
 
 use runyard_types::{DecodeError, Digest, ProjectName};
 
-use super::{Manifest, SegmentRef};
+use super::{SegmentManifest, SegmentRef};
 use crate::{LocalStore, StoreError};
 
 /// Why a log's segments are not known.
 #[derive(Debug, thiserror::Error)]
-pub enum ListError {
+pub enum ManifestChainError {
     #[error("cannot read a list of a log's segments")]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -20,7 +20,7 @@ pub fn newest_first<'a>(
     store: &'a LocalStore,
     project: &'a ProjectName,
     newest: Option<Digest>,
-) -> impl Iterator<Item = Result<SegmentRef, ListError>> + 'a {
+) -> impl Iterator<Item = Result<SegmentRef, ManifestChainError>> + 'a {
     let (mut segments, mut next) = (Vec::new(), newest);
     std::iter::from_fn(move || {
         while segments.is_empty() {
@@ -42,7 +42,7 @@ pub fn segments_from(
     project: &ProjectName,
     newest: Option<Digest>,
     offset: u64,
-) -> Result<Vec<SegmentRef>, ListError> {
+) -> Result<Vec<SegmentRef>, ManifestChainError> {
     let mut found = Vec::new();
     for segment in newest_first(store, project, newest) {
         let segment = segment?;
@@ -59,8 +59,12 @@ pub fn segments_from(
     Ok(found)
 }
 
-fn read(store: &LocalStore, project: &ProjectName, digest: &Digest) -> Result<Manifest, ListError> {
-    Ok(Manifest::decode(&store.get_blob(project, digest)?)?)
+fn read(
+    store: &LocalStore,
+    project: &ProjectName,
+    digest: &Digest,
+) -> Result<SegmentManifest, ManifestChainError> {
+    Ok(SegmentManifest::decode(&store.get_blob(project, digest)?)?)
 }
 
 #[cfg(test)]
@@ -82,7 +86,7 @@ mod tests {
         for number in 0..200 {
             let mut list = match &stored {
                 Some(digest) => read(&store, &project, digest).expect("it reads"),
-                None => Manifest::default(),
+                None => SegmentManifest::default(),
             };
             match stored {
                 Some(digest) => list.push_behind(digest, segment(number), number == 199),
@@ -113,12 +117,13 @@ mod tests {
         let store = LocalStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();
         let lost = Some(Digest::of(b"lost"));
-        let list = Manifest { segments: vec![segment(7), segment(8)], last: false, before: lost };
+        let list =
+            SegmentManifest { segments: vec![segment(7), segment(8)], last: false, before: lost };
         let newest = Some(store.put_blob(&project, list.encode()).expect("written"));
         let from = |offset| segments_from(&store, &project, newest, offset);
         assert_eq!(from(70).expect("the newest list has it").len(), 2);
         assert_eq!(newest_first(&store, &project, newest).take(2).filter(Result::is_ok).count(), 2);
-        assert!(matches!(from(69), Err(ListError::Store(StoreError::NotFound(_)))));
+        assert!(matches!(from(69), Err(ManifestChainError::Store(StoreError::NotFound(_)))));
         assert_eq!(newest_first(&store, &project, newest).count(), 3, "an error is the last");
     }
 }

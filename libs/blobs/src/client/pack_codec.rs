@@ -49,12 +49,12 @@ impl PackMessage {
 
 /// Cuts a pack's parts into the data of messages.
 #[derive(Debug)]
-pub(super) struct Slices {
+pub(super) struct PackSlicer {
     parts: std::vec::IntoIter<Bytes>,
     rest: Bytes,
 }
 
-impl Slices {
+impl PackSlicer {
     /// What lies at `offset` and behind it.
     pub(super) fn from_offset(parts: Vec<Bytes>, mut offset: u64) -> Self {
         let mut parts = parts.into_iter();
@@ -131,7 +131,7 @@ mod tests {
         let whole = parts.concat();
         let near = (0..3).chain(DATA_BYTES - 2..DATA_BYTES + 6);
         for offset in near.chain([whole.len() - 1, whole.len(), whole.len() + 7]) {
-            let mut slices = Slices::from_offset(parts.clone(), offset as u64);
+            let mut slices = PackSlicer::from_offset(parts.clone(), offset as u64);
             let mut seen = Vec::new();
             loop {
                 let data = slices.next_data().concat();

@@ -11,26 +11,26 @@ use runyard_types::Digest;
 
 use super::content::decode_list;
 use super::name::PATH_BYTES_MAX;
-use super::node::{Node, decode_node, decode_plain};
+use super::node::{TreeNode, decode_node, decode_plain};
 use super::walk::{DIR_BYTES_MAX, malformed};
-use super::{ChunkSource, Content, DirEntry, Kind, TreeError, TreeLimits};
+use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, TreeError, TreeLimits};
 use crate::chunk::ChunkRef;
 
 /// Whether all bytes of the tree at `root` are there: nodes and lists are read from `source`, chunks of files
 /// are looked up by `has`. A tree beyond `limits` when unfolded is an error, as in [`super::read_tree`].
-pub fn is_whole<S: ChunkSource>(
+pub fn is_tree_complete<S: ChunkSource>(
     source: &S,
     root: Digest,
     limits: TreeLimits,
     has: impl Fn(&Digest) -> bool,
 ) -> Result<bool, S::Error> {
     let (lists, missing) = (HashMap::new(), false);
-    Visit { source, limits, has, lists, read: 0, missing }.run(root)
+    CompletenessCheck { source, limits, has, lists, read: 0, missing }.run(root)
 }
 
 /// What a directory unfolds to. Sums stop at the largest number, which is beyond any limit that matters.
 #[derive(Debug, Clone, Copy, Default)]
-struct Sums {
+struct SubtreeTotals {
     /// Files and directories below it.
     paths: u64,
     /// Entries of the lists that they need.
@@ -45,7 +45,7 @@ struct Sums {
     height: usize,
 }
 
-impl Sums {
+impl SubtreeTotals {
     /// Adds a directory whose name and `/` have `step` bytes.
     fn add_dir(&mut self, step: u64, below: &Self) {
         self.add_path(step.saturating_add(below.path_bytes_max), step);
@@ -84,36 +84,36 @@ impl Sums {
 
 /// What a list leads to.
 #[derive(Debug, Clone, Copy)]
-struct Listed {
+struct ListTotals {
     bytes: u64,
     parts: u64,
 }
 
 /// A directory that is being added up, inside the one before it.
 #[derive(Debug)]
-struct Frame {
+struct DirFrame {
     node: Digest,
     /// Bytes of its name in the one before it, and of a `/`.
     step: u64,
-    sums: Sums,
+    sums: SubtreeTotals,
     /// Directories in it that are not added up yet, with the lengths of their names.
     todo: Vec<(Digest, u8)>,
 }
 
-struct Visit<'a, S, H> {
+struct CompletenessCheck<'a, S, H> {
     source: &'a S,
     limits: TreeLimits,
     has: H,
-    lists: HashMap<(Digest, u8), Listed>,
+    lists: HashMap<(Digest, u8), ListTotals>,
     /// Entries of what was read so far.
     read: u64,
     /// A file's chunk is not there.
     missing: bool,
 }
 
-impl<S: ChunkSource, H: Fn(&Digest) -> bool> Visit<'_, S, H> {
+impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
     fn run(mut self, root: Digest) -> Result<bool, S::Error> {
-        let mut known: HashMap<Digest, Sums> = HashMap::new();
+        let mut known: HashMap<Digest, SubtreeTotals> = HashMap::new();
         let mut frames = vec![self.open(root, 0)?];
         while let Some(frame) = frames.last_mut() {
             if self.missing {
@@ -146,11 +146,11 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> Visit<'_, S, H> {
     }
 
     /// Reads a directory and adds up its files.
-    fn open(&mut self, node: Digest, step: u64) -> Result<Frame, S::Error> {
-        let mut frame = Frame { node, step, sums: Sums::default(), todo: Vec::new() };
+    fn open(&mut self, node: Digest, step: u64) -> Result<DirFrame, S::Error> {
+        let mut frame = DirFrame { node, step, sums: SubtreeTotals::default(), todo: Vec::new() };
         let entries = match decode_node(self.source.chunk(&node)?).map_err(malformed(node))? {
-            Node::Entries(entries) => entries,
-            Node::Indirect(content) => {
+            TreeNode::Entries(entries) => entries,
+            TreeNode::Indirect(content) => {
                 let (entries, parts) = self.indirect(&content)?;
                 frame.sums.parts = parts;
                 entries
@@ -159,13 +159,13 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> Visit<'_, S, H> {
         self.count(entries.len() as u64)?;
         for DirEntry { name, kind } in entries {
             match kind {
-                Kind::Dir(below) => {
+                DirEntryKind::Dir(below) => {
                     let len = u8::try_from(name.len());
                     frame
                         .todo
                         .push((below, len.expect("checked names are at most 255 bytes long")));
                 }
-                Kind::File { content, .. } => {
+                DirEntryKind::File { content, .. } => {
                     let step = name.len() as u64 + 1;
                     frame.sums.add_path(step, step);
                     let parts = self.file(&content)?;
@@ -178,7 +178,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> Visit<'_, S, H> {
     }
 
     /// Looks a file's chunks up; answers with the number of entries of its lists.
-    fn file(&mut self, content: &Content) -> Result<u64, S::Error> {
+    fn file(&mut self, content: &ContentRef) -> Result<u64, S::Error> {
         if content.depth == 0 {
             if u32::try_from(content.size).is_err() {
                 return Err(malformed(content.id)("one chunk cannot be that long").into());
@@ -193,12 +193,12 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> Visit<'_, S, H> {
         Ok(listed.parts)
     }
 
-    fn list(&mut self, id: Digest, depth: u8) -> Result<Listed, S::Error> {
+    fn list(&mut self, id: Digest, depth: u8) -> Result<ListTotals, S::Error> {
         if let Some(listed) = self.lists.get(&(id, depth)) {
             return Ok(*listed);
         }
         let refs = self.refs(id)?;
-        let mut listed = Listed { bytes: 0, parts: refs.len() as u64 };
+        let mut listed = ListTotals { bytes: 0, parts: refs.len() as u64 };
         for part in refs {
             if depth > 1 {
                 // A file's lists are at most two deep.
@@ -215,7 +215,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> Visit<'_, S, H> {
     }
 
     /// Reads a directory that is larger than a chunk; answers with the number of entries of its lists too.
-    fn indirect(&mut self, content: &Content) -> Result<(Vec<DirEntry>, u64), S::Error> {
+    fn indirect(&mut self, content: &ContentRef) -> Result<(Vec<DirEntry>, u64), S::Error> {
         let bad = malformed(content.id);
         if content.size > DIR_BYTES_MAX {
             let what = "bytes in one directory";
@@ -285,12 +285,12 @@ mod tests {
     use crate::tree::{FAN_OUT, Tree, encode_dir};
 
     #[derive(Default)]
-    struct Memory {
+    struct CountingSource {
         chunks: HashMap<Digest, Bytes>,
         reads: Cell<usize>,
     }
 
-    impl ChunkSource for Memory {
+    impl ChunkSource for CountingSource {
         type Error = TreeError;
         fn chunk(&self, id: &Digest) -> Result<Bytes, TreeError> {
             self.reads.set(self.reads.get() + 1);
@@ -298,11 +298,13 @@ mod tests {
         }
     }
 
-    impl Memory {
-        fn dir(&mut self, entries: &[(&str, Kind)]) -> Digest {
+    impl CountingSource {
+        fn dir(&mut self, entries: &[(&str, DirEntryKind)]) -> Digest {
             let mut chunks = Vec::new();
-            let entry =
-                |(name, kind): &(&str, Kind)| DirEntry { name: (*name).into(), kind: *kind };
+            let entry = |(name, kind): &(&str, DirEntryKind)| DirEntry {
+                name: (*name).into(),
+                kind: *kind,
+            };
             let entries: Vec<DirEntry> = entries.iter().map(entry).collect();
             let id = encode_dir(&entries, &mut chunks).expect("encodes");
             self.chunks.extend(chunks.into_iter().map(|chunk| (chunk.id, chunk.data)));
@@ -311,14 +313,14 @@ mod tests {
         /// Directories within each other, each naming the next one twice.
         fn doubled(&mut self, levels: usize) -> Digest {
             (0..levels).fold(self.dir(&[]), |node, _| {
-                self.dir(&[("a", Kind::Dir(node)), ("b", Kind::Dir(node))])
+                self.dir(&[("a", DirEntryKind::Dir(node)), ("b", DirEntryKind::Dir(node))])
             })
         }
-        fn file(&mut self, parts: &[ChunkRef]) -> Kind {
+        fn file(&mut self, parts: &[ChunkRef]) -> DirEntryKind {
             let mut lists = Vec::new();
-            let content = Content::of(parts, &mut lists).expect("it fits the lists");
+            let content = ContentRef::of(parts, &mut lists).expect("it fits the lists");
             self.chunks.extend(lists.into_iter().map(|chunk| (chunk.id, chunk.data)));
-            Kind::File { executable: false, content }
+            DirEntryKind::File { executable: false, content }
         }
     }
 
@@ -334,25 +336,27 @@ mod tests {
 
     #[test]
     fn a12_a_node_that_is_named_often_is_read_once_and_never_unfolded() {
-        let mut memory = Memory::default();
+        let mut memory = CountingSource::default();
         let root = memory.doubled(60);
         // 2^60 paths: only what never makes one comes to an end.
-        assert!(is_whole(&memory, root, BOUNDLESS, |_| true).expect("it is whole"));
+        assert!(is_tree_complete(&memory, root, BOUNDLESS, |_| true).expect("it is whole"));
         assert_eq!(memory.reads.get(), 61);
-        let found = is_whole(&memory, root, TreeLimits::default(), |_| true);
+        let found = is_tree_complete(&memory, root, TreeLimits::default(), |_| true);
         assert_eq!(too_large(found), "bytes of paths");
     }
 
     #[test]
     fn a12_the_bytes_of_paths_are_limited_alike_whole_and_walked() {
-        let mut memory = Memory::default();
+        let mut memory = CountingSource::default();
         let root = memory.doubled(8);
         // 2^n paths of n names, for n from 1 to 8: their letters, and the slashes between them.
         let bytes: u64 = (1..=8u64).map(|n| (1 << n) * (2 * n - 1)).sum();
         for (path_bytes, fits) in [(bytes, true), (bytes - 1, false)] {
             let limits = TreeLimits { path_bytes, ..TreeLimits::default() };
-            let (walked, whole) =
-                (Tree::walk(&memory, root, limits), is_whole(&memory, root, limits, |_| true));
+            let (walked, whole) = (
+                Tree::walk(&memory, root, limits),
+                is_tree_complete(&memory, root, limits, |_| true),
+            );
             if fits {
                 assert_eq!(walked.expect("it fits").dirs.len(), 510);
                 assert!(whole.expect("it fits"));
@@ -371,27 +375,29 @@ mod tests {
             TreeLimits { entries: u64::MAX, path_bytes: 1 << 20, ..BOUNDLESS },
         );
         assert_eq!(too_large(walked), "bytes of paths");
-        let whole = is_whole(&memory, root, TreeLimits::default(), |_| true);
+        let whole = is_tree_complete(&memory, root, TreeLimits::default(), |_| true);
         assert_eq!(too_large(whole), "bytes of paths");
     }
 
     #[test]
     fn a12_depth_is_limited_through_what_is_known_already() {
-        let mut memory = Memory::default();
+        let mut memory = CountingSource::default();
         let (mut low, mut roots) = (memory.dir(&[]), Vec::new());
         for _ in 0..129 {
-            low = memory.dir(&[("d", Kind::Dir(low))]);
+            low = memory.dir(&[("d", DirEntryKind::Dir(low))]);
             roots.push(low);
         }
-        let whole = |memory: &Memory, root| is_whole(memory, root, BOUNDLESS, |_| true);
+        let whole =
+            |memory: &CountingSource, root| is_tree_complete(memory, root, BOUNDLESS, |_| true);
         assert!(whole(&memory, roots[127]).expect("128 are allowed"));
         assert_eq!(too_large(whole(&memory, roots[128])), "directories within each other");
         // The last entry is read first, high up; the first leads to it once more, too far down.
         let mut long = roots[100];
         for _ in 0..40 {
-            long = memory.dir(&[("e", Kind::Dir(long))]);
+            long = memory.dir(&[("e", DirEntryKind::Dir(long))]);
         }
-        let root = memory.dir(&[("a", Kind::Dir(long)), ("b", Kind::Dir(roots[100]))]);
+        let root =
+            memory.dir(&[("a", DirEntryKind::Dir(long)), ("b", DirEntryKind::Dir(roots[100]))]);
         assert_eq!(too_large(whole(&memory, root)), "directories within each other");
         assert_eq!(
             too_large(Tree::walk(&memory, root, BOUNDLESS)),
@@ -401,43 +407,50 @@ mod tests {
 
     #[test]
     fn a_list_that_many_files_share_is_read_once_and_counted_each_time() {
-        let mut memory = Memory::default();
+        let mut memory = CountingSource::default();
         let parts: Vec<ChunkRef> = (0..FAN_OUT as u32 * 3)
             .map(|n| ChunkRef { id: Digest::of(&n.to_le_bytes()), len: n + 1 })
             .collect();
         let file = memory.file(&parts);
         let root = memory.dir(&[("a", file), ("b", file), ("c", file)]);
-        assert!(is_whole(&memory, root, BOUNDLESS, |_| true).expect("it is whole"));
+        assert!(is_tree_complete(&memory, root, BOUNDLESS, |_| true).expect("it is whole"));
         assert_eq!(memory.reads.get(), 1 + 4, "a node, a list of three lists");
         let lost = parts[FAN_OUT + 7].id;
-        assert!(!is_whole(&memory, root, BOUNDLESS, |id| *id != lost).expect("answers"));
+        assert!(!is_tree_complete(&memory, root, BOUNDLESS, |id| *id != lost).expect("answers"));
         let entries = 3 * (1 + 3 + parts.len() as u64);
         for (entries, fits) in [(entries, true), (entries - 1, false)] {
             let limits = TreeLimits { entries, ..BOUNDLESS };
-            assert_eq!(is_whole(&memory, root, limits, |_| true).is_ok(), fits);
+            assert_eq!(is_tree_complete(&memory, root, limits, |_| true).is_ok(), fits);
             assert_eq!(Tree::walk(&memory, root, limits).is_ok(), fits);
         }
-        let Kind::File { mut content, .. } = file else { panic!("a file was made") };
+        let DirEntryKind::File { mut content, .. } = file else { panic!("a file was made") };
         content.size += 1;
-        let root = memory.dir(&[("a", Kind::File { executable: false, content })]);
-        assert!(is_whole(&memory, root, BOUNDLESS, |_| true).is_err(), "lengths do not add up");
+        let root = memory.dir(&[("a", DirEntryKind::File { executable: false, content })]);
+        assert!(
+            is_tree_complete(&memory, root, BOUNDLESS, |_| true).is_err(),
+            "lengths do not add up"
+        );
     }
 
     #[test]
     fn a_directory_larger_than_a_chunk_is_whole_with_all_its_parts() {
-        let mut memory = Memory::default();
+        let mut memory = CountingSource::default();
         let names: Vec<String> = (0..12_000).map(|n| format!("{n:06}")).collect();
-        let empty = Kind::File {
+        let empty = DirEntryKind::File {
             executable: false,
-            content: Content { size: 0, depth: 0, id: Digest::of(&[]) },
+            content: ContentRef { size: 0, depth: 0, id: Digest::of(&[]) },
         };
-        let entries: Vec<(&str, Kind)> = names.iter().map(|name| (name.as_str(), empty)).collect();
+        let entries: Vec<(&str, DirEntryKind)> =
+            names.iter().map(|name| (name.as_str(), empty)).collect();
         let root = memory.dir(&entries);
         assert!(memory.chunks.len() > 3, "it is indirect");
-        assert!(is_whole(&memory, root, BOUNDLESS, |_| false).expect("empty files need no chunk"));
+        assert!(
+            is_tree_complete(&memory, root, BOUNDLESS, |_| false)
+                .expect("empty files need no chunk")
+        );
         for id in memory.chunks.keys().copied().collect::<Vec<_>>() {
             let data = memory.chunks.remove(&id).expect("it was there");
-            assert!(is_whole(&memory, root, BOUNDLESS, |_| true).is_err(), "without {id}");
+            assert!(is_tree_complete(&memory, root, BOUNDLESS, |_| true).is_err(), "without {id}");
             memory.chunks.insert(id, data);
         }
     }
@@ -449,12 +462,12 @@ mod tests {
             nodes in prop::collection::vec(prop::collection::vec((0usize..8, 1usize..40, any::<bool>()), 0..4), 1..8),
             entries in 1u64..200, path_bytes in 0u64..2_000, bytes in 0u64..2_000, depth in 0usize..7,
         ) {
-            let mut memory = Memory::default();
+            let mut memory = CountingSource::default();
             let mut made: Vec<Digest> = Vec::new();
             for node in &nodes {
-                let named: Vec<(String, Kind)> = node.iter().enumerate().map(|(n, (which, len, dir))| {
+                let named: Vec<(String, DirEntryKind)> = node.iter().enumerate().map(|(n, (which, len, dir))| {
                     let kind = match made.get(*which).filter(|_| *dir) {
-                        Some(below) => Kind::Dir(*below),
+                        Some(below) => DirEntryKind::Dir(*below),
                         None => {
                             let chunk = Chunk::new(vec![*which as u8; *len].into());
                             memory.file(&vec![chunk.reference(); which % 3])
@@ -462,13 +475,13 @@ mod tests {
                     };
                     (format!("{n}{}", "x".repeat(*len)), kind)
                 }).collect();
-                let entries: Vec<(&str, Kind)> = named.iter().map(|(name, kind)| (name.as_str(), *kind)).collect();
+                let entries: Vec<(&str, DirEntryKind)> = named.iter().map(|(name, kind)| (name.as_str(), *kind)).collect();
                 made.push(memory.dir(&entries));
             }
             let root = *made.last().expect("there is one");
             let limits = TreeLimits { entries, bytes, path_bytes, depth };
             let walked = Tree::walk(&memory, root, limits);
-            let whole = is_whole(&memory, root, limits, |_| true);
+            let whole = is_tree_complete(&memory, root, limits, |_| true);
             prop_assert_eq!(walked.is_ok(), whole.is_ok(), "{:?} {:?}", walked, whole);
         }
     }

@@ -7,15 +7,15 @@ use bytes::Bytes;
 use runyard_types::Digest;
 use tokio::sync::mpsc;
 
-use super::{Meter, TransferError};
-use crate::cache::{Cache, ObjectWriter, Pinned};
+use super::{ProgressMeter, TransferError};
+use crate::cache::{BlobCache, ObjectWriter, PinnedObject};
 use crate::chunk::ChunkRef;
-use crate::files::{FileError, Root, WRITE_BYTES, write_slices};
+use crate::files::{FileError, RootDir, WRITE_BYTES, write_slices};
 use crate::tree::RelPath;
 
 /// Content that goes to one or more places.
 #[derive(Debug, Clone)]
-pub(super) struct Job {
+pub(super) struct DownloadJob {
     pub(super) chunks: Vec<ChunkRef>,
     pub(super) size: u64,
     /// Paths, and whether they are executable.
@@ -24,60 +24,60 @@ pub(super) struct Job {
 
 /// A job and why it must be done again.
 #[derive(Debug)]
-pub(super) struct Failed {
-    pub(super) job: Job,
+pub(super) struct FailedDownload {
+    pub(super) job: DownloadJob,
     pub(super) chunk: Digest,
 }
 
 /// Where a chunk comes from.
 #[derive(Debug)]
-enum Source {
+enum ChunkOrigin {
     /// The next one of the stream.
     Stream,
     /// The same as the one before it, as in a file of zeros.
     Again,
-    Cache(Pinned, u64),
+    Cache(PinnedObject, u64),
 }
 
 #[derive(Debug)]
-enum Step {
+enum DownloadStep {
     /// The whole content is in the cache.
-    Whole(Job, Pinned),
-    Parts(Job, Vec<Source>),
+    Whole(DownloadJob, PinnedObject),
+    Parts(DownloadJob, Vec<ChunkOrigin>),
 }
 
 /// What a lane does, and the chunks that its stream must bring, in order.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
-    steps: Vec<Step>,
+pub(super) struct LanePlan {
+    steps: Vec<DownloadStep>,
     pub(super) stream: Vec<Digest>,
 }
 
-impl Plan {
+impl LanePlan {
     /// Plans the jobs; with a cache, what it has is not asked for.
-    pub(super) fn new(jobs: Vec<Job>, cache: Option<&Arc<Cache>>) -> Self {
+    pub(super) fn new(jobs: Vec<DownloadJob>, cache: Option<&Arc<BlobCache>>) -> Self {
         let mut plan = Self::default();
         for job in jobs {
             let whole = cache.filter(|_| !job.chunks.is_empty());
             if let Some(pinned) = whole.and_then(|cache| cache.pin(&job.chunks)) {
-                plan.steps.push(Step::Whole(job, pinned));
+                plan.steps.push(DownloadStep::Whole(job, pinned));
                 continue;
             }
             let mut sources = Vec::with_capacity(job.chunks.len());
             let mut before = None;
             for chunk in &job.chunks {
                 let source = match cache.and_then(|cache| cache.pin_chunk(chunk)) {
-                    _ if before == Some(chunk.id) => Source::Again,
-                    Some((pinned, offset)) => Source::Cache(pinned, offset),
+                    _ if before == Some(chunk.id) => ChunkOrigin::Again,
+                    Some((pinned, offset)) => ChunkOrigin::Cache(pinned, offset),
                     None => {
                         plan.stream.push(chunk.id);
-                        Source::Stream
+                        ChunkOrigin::Stream
                     }
                 };
                 before = Some(chunk.id);
                 sources.push(source);
             }
-            plan.steps.push(Step::Parts(job, sources));
+            plan.steps.push(DownloadStep::Parts(job, sources));
         }
         plan
     }
@@ -85,44 +85,48 @@ impl Plan {
 
 /// What the lanes share.
 #[derive(Debug)]
-pub(super) struct Site {
-    pub(super) dest: Root,
-    pub(super) cache: Option<Arc<Cache>>,
+pub(super) struct DownloadContext {
+    pub(super) dest: RootDir,
+    pub(super) cache: Option<Arc<BlobCache>>,
     /// The cache and the destination can share blocks.
     pub(super) share: bool,
     /// The cache keeps what comes.
     pub(super) keeps: bool,
-    pub(super) meter: Arc<Meter>,
+    pub(super) meter: Arc<ProgressMeter>,
 }
 
-impl Site {
+impl DownloadContext {
     /// Carries out a plan; answers with the jobs whose bytes were bad.
     pub(super) fn run(
         &self,
-        plan: Plan,
+        plan: LanePlan,
         mut stream: mpsc::Receiver<Bytes>,
-    ) -> Result<Vec<Failed>, TransferError> {
+    ) -> Result<Vec<FailedDownload>, TransferError> {
         let mut failed = Vec::new();
         for step in plan.steps {
             let (job, bad) = match step {
-                Step::Whole(job, pinned) => {
+                DownloadStep::Whole(job, pinned) => {
                     let bad = self.place(&job, &pinned)?;
                     (job, bad)
                 }
-                Step::Parts(job, sources) => {
+                DownloadStep::Parts(job, sources) => {
                     let bad = self.write(&job, sources, &mut stream)?;
                     (job, bad)
                 }
             };
             match bad {
                 None => self.meter.add(job.places.len() as u64, job.size, 0),
-                Some(chunk) => failed.push(Failed { job, chunk }),
+                Some(chunk) => failed.push(FailedDownload { job, chunk }),
             }
         }
         Ok(failed)
     }
 
-    fn place(&self, job: &Job, pinned: &Pinned) -> Result<Option<Digest>, TransferError> {
+    fn place(
+        &self,
+        job: &DownloadJob,
+        pinned: &PinnedObject,
+    ) -> Result<Option<Digest>, TransferError> {
         use crate::cache::CacheError;
         for (path, executable) in &job.places {
             let file = self.dest.create_file(path, *executable)?;
@@ -146,23 +150,23 @@ impl Site {
     /// Writes a job's content chunk by chunk, each verified before it is written.
     fn write(
         &self,
-        job: &Job,
-        sources: Vec<Source>,
+        job: &DownloadJob,
+        sources: Vec<ChunkOrigin>,
         stream: &mut mpsc::Receiver<Bytes>,
     ) -> Result<Option<Digest>, TransferError> {
-        let mut out = Output::open(self, job)?;
+        let mut out = DownloadSink::open(self, job)?;
         let mut before = Bytes::new();
         let mut bad = None;
         for (chunk, source) in job.chunks.iter().zip(sources) {
             let data = match source {
                 // The stream goes on whatever happens: the next job's chunks follow in it.
-                Source::Stream => {
+                ChunkOrigin::Stream => {
                     let data = stream.blocking_recv().ok_or(TransferError::Stopped)?;
                     self.meter.add(0, 0, data.len() as u64);
                     if verified(&data, chunk) { Some(data) } else { None }
                 }
-                Source::Again => Some(before.clone()).filter(|_| bad.is_none()),
-                Source::Cache(pinned, offset) => {
+                ChunkOrigin::Again => Some(before.clone()).filter(|_| bad.is_none()),
+                ChunkOrigin::Cache(pinned, offset) => {
                     let data = pinned.read(offset, chunk.len).ok();
                     let data = data.filter(|data| verified(data, chunk));
                     if data.is_none() {
@@ -191,7 +195,7 @@ impl Site {
     }
 
     /// Removes what a failed job has begun.
-    fn clear(&self, job: &Job) -> Result<(), TransferError> {
+    fn clear(&self, job: &DownloadJob) -> Result<(), TransferError> {
         for (path, _) in &job.places {
             match self.dest.remove_file(path) {
                 Ok(()) => {}
@@ -209,17 +213,17 @@ fn verified(data: &Bytes, chunk: &ChunkRef) -> bool {
 }
 
 /// The files that a job's bytes go to: its first place, or the cache where blocks are shared, or both.
-struct Output<'a> {
+struct DownloadSink<'a> {
     waiting: Vec<Bytes>,
     waiting_bytes: usize,
-    site: &'a Site,
-    job: &'a Job,
+    site: &'a DownloadContext,
+    job: &'a DownloadJob,
     cached: Option<ObjectWriter>,
     direct: Option<File>,
 }
 
-impl<'a> Output<'a> {
-    fn open(site: &'a Site, job: &'a Job) -> Result<Self, TransferError> {
+impl<'a> DownloadSink<'a> {
+    fn open(site: &'a DownloadContext, job: &'a DownloadJob) -> Result<Self, TransferError> {
         let cache = site.cache.as_ref().filter(|_| site.keeps && !job.chunks.is_empty());
         let cached = match cache.map(|cache| cache.writer(job.size)) {
             None => None,

@@ -9,7 +9,7 @@ use super::StoreError;
 use crate::pack::PackId;
 
 /// What arrived of a pack is kept this long for its upload to go on.
-const KEPT: Duration = Duration::from_secs(24 * 3600);
+const PARTIAL_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Parts kept for their senders at most, however small they are.
 const COUNT_MAX: usize = 1_024;
 
@@ -45,7 +45,7 @@ pub(super) fn sweep(
     idle.sort();
     let (mut bytes, mut count) = (idle.iter().map(|(_, len, _)| len).sum::<u64>(), idle.len());
     for (grown, len, path) in idle {
-        let old = now.duration_since(grown).is_ok_and(|age| age > KEPT);
+        let old = now.duration_since(grown).is_ok_and(|age| age > PARTIAL_UPLOAD_TTL);
         if !old && bytes <= bytes_max && count <= COUNT_MAX {
             break;
         }

@@ -43,9 +43,9 @@ mod tests {
     use crate::testing::noise;
 
     /// Takes a few bytes at a time, and is interrupted now and then.
-    struct Slow(Vec<u8>, usize);
+    struct SlowWriter(Vec<u8>, usize);
 
-    impl Write for Slow {
+    impl Write for SlowWriter {
         fn write(&mut self, data: &[u8]) -> io::Result<usize> {
             self.1 += 1;
             if self.1.is_multiple_of(5) {
@@ -65,7 +65,7 @@ mod tests {
         for sizes in [vec![], vec![0], vec![0, 1, 0, 300, 7], vec![3; 1_200]] {
             let data: Vec<Bytes> =
                 sizes.iter().enumerate().map(|(n, &len)| noise(n as u64, len).into()).collect();
-            let mut out = Slow(Vec::new(), 0);
+            let mut out = SlowWriter(Vec::new(), 0);
             write_slices(&mut out, &data).expect("it is written");
             assert_eq!(out.0, data.concat());
         }
