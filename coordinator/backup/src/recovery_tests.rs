@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use runyard_consensus::{Change, Config, GroupId, Input, Lockstep, OsDisk, PeerId, Role};
+use runyard_consensus::{
+    ClusterId, LockstepPeer, MembershipChange, OsDisk, PeerId, RaftConfig, RaftInput, RaftRole,
+};
 use runyard_datadir::{directory, init};
 use runyard_encryption::SealingKey;
 use runyard_replication::{Machine, Published};
@@ -18,14 +20,15 @@ use crate::restore::recover;
 /// Coordinators 1 and 2 and their directories. Messages go where the test lets them.
 struct Two {
     root: tempfile::TempDir,
-    peers: Vec<Lockstep<Machine>>,
+    peers: Vec<LockstepPeer<Machine>>,
 }
 
-fn start(dir: &Path) -> Lockstep<Machine> {
+fn start(dir: &Path) -> LockstepPeer<Machine> {
     let (identity, _) = directory::load(dir).expect("a group");
-    let group = GroupId(directory::group_number(&identity.group));
-    let settings = Config::new(directory::raft_dir(dir), group, PeerId(identity.peer));
-    Lockstep::start(settings, Arc::new(OsDisk), Machine::new(Published::new())).expect("it starts")
+    let group = ClusterId(directory::group_number(&identity.group));
+    let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
+    LockstepPeer::start(settings, Arc::new(OsDisk), Machine::new(Published::new()))
+        .expect("it starts")
 }
 
 impl Two {
@@ -61,13 +64,13 @@ impl Two {
     }
 
     /// What follows from an input, as long as messages get through to `reached`.
-    fn step(&mut self, peer: u64, input: Input, reached: &[u64]) {
+    fn step(&mut self, peer: u64, input: RaftInput, reached: &[u64]) {
         let mut waiting = vec![(peer, input)];
         while let Some((peer, input)) = waiting.pop() {
             let effects = self.peers[peer as usize - 1].step([input]).expect("the disk works");
             assert!(effects.replies.iter().all(|(_, reply)| reply.is_ok()));
             let sent = effects.messages.into_iter().filter(|sent| reached.contains(&sent.to.0));
-            waiting.extend(sent.map(|sent| (sent.to.0, Input::Message(sent.bytes))));
+            waiting.extend(sent.map(|sent| (sent.to.0, RaftInput::Message(sent.bytes))));
         }
     }
 
@@ -75,8 +78,8 @@ impl Two {
     fn leader(&mut self) -> (u64, u64) {
         loop {
             for peer in [1, 2] {
-                self.step(peer, Input::Tick, &[1, 2]);
-                if self.peers[peer as usize - 1].status().role == Role::Leader {
+                self.step(peer, RaftInput::Tick, &[1, 2]);
+                if self.peers[peer as usize - 1].status().role == RaftRole::Leader {
                     return (peer, 3 - peer);
                 }
             }
@@ -86,7 +89,7 @@ impl Two {
     fn propose(&mut self, leader: u64, command: Command, reached: &[u64]) {
         let at = Stamp { wall: TimestampMs(7), delta: Default::default() };
         let data = encode(&Entry { min_version: 1, at, commands: vec![command] });
-        self.step(leader, Input::Propose { id: 1, data }, reached);
+        self.step(leader, RaftInput::Propose { id: 1, data }, reached);
     }
 
     fn introduce(&mut self, leader: u64) {
@@ -120,7 +123,7 @@ fn one_of_two_is_not_alone_until_raft_says_so() {
         recovery.carry_out().expect("the disk works");
         let mut peer = start(&dir);
         peer.step([]).expect("the disk works");
-        assert_eq!(peer.status().role, Role::Leader);
+        assert_eq!(peer.status().role, RaftRole::Leader);
         drop(peer);
         let alone = recover(&dir).expect_err("it needs nobody any more");
         assert!(matches!(alone, BackupError::Alone { .. }), "{alone}");
@@ -132,7 +135,7 @@ fn one_of_two_is_alone_once_the_other_has_left() {
     let mut two = Two::new();
     let (leader, other) = two.leader();
     two.introduce(leader);
-    let leave = Input::Change { id: 2, change: Change::Remove(PeerId(other)) };
+    let leave = RaftInput::Change { id: 2, change: MembershipChange::Remove(PeerId(other)) };
     two.step(leader, leave, &[1, 2]);
     two.peers.clear();
     // The state does not say so yet.

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use nix::unistd::{Uid, User};
-use runyard_consensus::{Config, GroupId, OsDisk, PeerId, Remains, StartError, salvage};
+use runyard_consensus::{
+    ClusterId, OsDisk, PeerId, RaftConfig, RecoveredPeer, StartError, salvage,
+};
 use runyard_datadir::address_book::Book;
 use runyard_datadir::blob_dir::remember;
 use runyard_datadir::directory;
@@ -121,7 +123,7 @@ pub fn restore(path: &Path, dir: &Path, authority: Authority<'_>) -> Result<Rest
 /// What the last coordinator of a group has. Nobody else can use its directory as long as this is there.
 #[derive(Debug)]
 pub struct Recovery {
-    remains: Remains<Machine>,
+    remains: RecoveredPeer<Machine>,
     dir: PathBuf,
     /// What is known of it.
     pub found: Recovered,
@@ -152,8 +154,8 @@ pub fn recover(dir: &Path) -> Result<Recovery, BackupError> {
     let (identity, _) = directory::load(dir)?;
     check_owner(dir)?;
     directory::check_writable(dir)?;
-    let group = GroupId(directory::group_number(&identity.group));
-    let settings = Config::new(directory::raft_dir(dir), group, PeerId(identity.peer));
+    let group = ClusterId(directory::group_number(&identity.group));
+    let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
     let machine = Machine::new(Published::new());
     let mut remains =
         salvage(settings, Arc::new(OsDisk), machine).map_err(|source| unusable(dir, source))?;

@@ -3,13 +3,13 @@
 use std::{collections::BTreeSet, path::Path};
 
 use crate::{
-    config::Config,
-    core::{Applicable, Body, Boot},
+    config::RaftConfig,
+    core::{ApplyItem, EntryPayload, InitialState},
     disk::Disk,
-    error::Fatal,
-    machine::{Serialise, StateMachine},
+    error::FatalError,
+    machine::{SnapshotSerializer, StateMachine},
     members::Members,
-    snapshot::{self, SnapshotMark},
+    snapshot::{self, SnapshotMeta},
 };
 
 /// The state machine and how far it is.
@@ -31,18 +31,22 @@ pub(crate) struct Applier<S> {
 }
 
 /// A state, captured to be saved.
-pub(crate) struct Capture {
+pub(crate) struct CapturedSnapshot {
     index: u64,
     term: u64,
     members: Members,
-    serialise: Serialise,
+    serialise: SnapshotSerializer,
 }
 
-impl Capture {
+impl CapturedSnapshot {
     /// Serialises and saves it; slow. The mark is what the log is to name.
-    pub(crate) fn save(self, disk: &dyn Disk, dir: &Path) -> Result<Option<SnapshotMark>, Fatal> {
+    pub(crate) fn save(
+        self,
+        disk: &dyn Disk,
+        dir: &Path,
+    ) -> Result<Option<SnapshotMeta>, FatalError> {
         let bytes = (self.serialise)();
-        let mark = SnapshotMark::of(self.index, self.term, self.members, &bytes);
+        let mark = SnapshotMeta::of(self.index, self.term, self.members, &bytes);
         match snapshot::save(disk, dir, &mark, &bytes) {
             Ok(()) => Ok(Some(mark)),
             // The log keeps what the snapshot would have had; the caller tries again.
@@ -50,7 +54,7 @@ impl Capture {
                 tracing::warn!(index = self.index, "no room for a snapshot");
                 Ok(None)
             }
-            Err(error) => Err(Fatal::new("saving", &dir.join(mark.file_name()), error)),
+            Err(error) => Err(FatalError::new("saving", &dir.join(mark.file_name()), error)),
         }
     }
 }
@@ -58,7 +62,7 @@ impl Capture {
 impl<S: StateMachine> Applier<S> {
     /// `machine` is as it was where `boot` begins. What is replayed from the log counts towards the next snapshot, so that
     /// a server that restarts often takes one all the same.
-    pub(crate) fn new(machine: S, boot: &Boot) -> Self {
+    pub(crate) fn new(machine: S, boot: &InitialState) -> Self {
         Self {
             machine,
             applied: boot.applied,
@@ -84,34 +88,35 @@ impl<S: StateMachine> Applier<S> {
     /// Applies one thing; the reply is that of a proposal made here.
     pub(crate) fn apply(
         &mut self,
-        what: Applicable,
+        what: ApplyItem,
         disk: &dyn Disk,
         dir: &Path,
-    ) -> Result<Option<(u64, S::Reply)>, Fatal> {
+    ) -> Result<Option<(u64, S::Reply)>, FatalError> {
         match what {
-            Applicable::Entry { index, term, proposal, body } => {
-                if let Body::Command(data) = &body {
-                    let stop = |why| Fatal::CannotApply { index, dir: dir.to_owned(), why };
+            ApplyItem::Entry { index, term, proposal, body } => {
+                if let EntryPayload::Command(data) = &body {
+                    let stop = |why| FatalError::CannotApply { index, dir: dir.to_owned(), why };
                     self.machine.admit(index, data).map_err(stop)?;
                 }
                 (self.applied, self.term) = (index, term);
                 self.entries_since += 1;
                 match body {
-                    Body::Nothing => Ok(None),
-                    Body::Members(members) => {
+                    EntryPayload::Nothing => Ok(None),
+                    EntryPayload::Members(members) => {
                         self.members = members;
                         Ok(None)
                     }
-                    Body::Command(data) => {
+                    EntryPayload::Command(data) => {
                         self.bytes_since += data.len() as u64;
                         let reply = self.machine.apply(index, &data);
                         Ok(proposal.map(|id| (id, reply)))
                     }
                 }
             }
-            Applicable::Restore(mark) => {
+            ApplyItem::Restore(mark) => {
                 let file = dir.join(mark.file_name());
-                let broken = |what: String| Fatal::Broken(format!("{}: {what}", file.display()));
+                let broken =
+                    |what: String| FatalError::Broken(format!("{}: {what}", file.display()));
                 let bytes = snapshot::load(disk, dir, &mark).map_err(|e| broken(e.to_string()))?;
                 self.machine.restore(&bytes).map_err(|e| broken(e.to_string()))?;
                 (self.applied, self.term) = (mark.index, mark.term);
@@ -143,7 +148,7 @@ impl<S: StateMachine> Applier<S> {
         self.reads.insert((index, id));
     }
 
-    pub(crate) fn snapshot_due(&self, config: &Config) -> bool {
+    pub(crate) fn snapshot_due(&self, config: &RaftConfig) -> bool {
         let (least, most) = config.snapshot_every_bytes;
         self.entries_since >= config.snapshot_every_entries
             || self.bytes_since >= self.snapshot_bytes.clamp(least, most)
@@ -167,13 +172,13 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Captures the state, unless nothing happened since the last time.
-    pub(crate) fn capture(&mut self) -> Option<Capture> {
+    pub(crate) fn capture(&mut self) -> Option<CapturedSnapshot> {
         if self.entries_since == 0 {
             return None;
         }
         self.captured = (self.entries_since, self.bytes_since);
         (self.entries_since, self.bytes_since) = (0, 0);
-        Some(Capture {
+        Some(CapturedSnapshot {
             index: self.applied,
             term: self.term,
             members: self.members.clone(),
@@ -189,18 +194,18 @@ mod tests {
     use super::*;
     use crate::{
         error::RestoreError,
-        ids::{GroupId, PeerId},
+        ids::{ClusterId, PeerId},
         sim::SimDisk,
     };
 
-    struct Nothing;
+    struct NoopMachine;
 
-    impl StateMachine for Nothing {
+    impl StateMachine for NoopMachine {
         type Reply = ();
 
         fn apply(&mut self, _: u64, _: &[u8]) {}
 
-        fn snapshot(&self) -> Serialise {
+        fn snapshot(&self) -> SnapshotSerializer {
             Box::new(Vec::new)
         }
 
@@ -212,10 +217,10 @@ mod tests {
     #[test]
     fn the_log_may_grow_with_the_snapshot_between_two_bounds() {
         let (dir, disk) = (PathBuf::from("/data"), SimDisk::new());
-        let mut config = Config::new(dir.clone(), GroupId(1), PeerId(1));
+        let mut config = RaftConfig::new(dir.clone(), ClusterId(1), PeerId(1));
         config.snapshot_every_bytes = (1_000, 5_000);
         for (snapshot, due) in [(0, 1_000), (400, 1_000), (3_000, 3_000), (90_000, 5_000)] {
-            let boot = Boot {
+            let boot = InitialState {
                 term: 1,
                 vote: 0,
                 commit: 0,
@@ -225,13 +230,13 @@ mod tests {
                 entries: Vec::new(),
                 snapshot: None,
             };
-            let mut applier = Applier::new(Nothing, &boot);
+            let mut applier = Applier::new(NoopMachine, &boot);
             applier.saved(snapshot);
             let mut bytes = 0;
             while !applier.snapshot_due(&config) {
                 bytes += 100;
-                let body = Body::Command(vec![7; 100].into());
-                let entry = Applicable::Entry { index: bytes, term: 1, proposal: None, body };
+                let body = EntryPayload::Command(vec![7; 100].into());
+                let entry = ApplyItem::Entry { index: bytes, term: 1, proposal: None, body };
                 applier.apply(entry, &disk, &dir).expect("applied");
             }
             assert_eq!(bytes, due, "after a snapshot of {snapshot} bytes");

@@ -3,15 +3,15 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use crate::{
-    core::{CoreConfig, CoreStatus, Envelope},
-    error::{Fatal, StartError},
-    ids::{GroupId, PeerId},
+    core::{CoreConfig, CoreStatus, OutboundMessage},
+    error::{FatalError, StartError},
+    ids::{ClusterId, PeerId},
     log::writer::entry_max,
-    transfer::SnapshotDownload,
+    snapshot_transfer::SnapshotDownload,
 };
 
 /// Called once when nothing may be written any more. The product's ends the process.
-pub type FatalHook = Arc<dyn Fn(&Fatal) + Send + Sync>;
+pub type FatalHook = Arc<dyn Fn(&FatalError) + Send + Sync>;
 
 /// Called by whoever steps the core when the leader or the term is another one than before: must be quick.
 pub type LeaderHook = Arc<dyn Fn(&CoreStatus) + Send + Sync>;
@@ -20,11 +20,11 @@ pub type LeaderHook = Arc<dyn Fn(&CoreStatus) + Send + Sync>;
 pub type WriteHook = Arc<dyn Fn(Duration) + Send + Sync>;
 
 /// Carries messages to other peers. It may lose them; it must not block. It is called by whoever steps the core: on any
-/// thread, also within [`Handle::propose`](crate::Handle::propose) and [`Inlet::receive`](crate::Inlet::receive).
-pub trait Transport: Send + Sync + 'static {
-    /// Sends one message, or drops it. One that [names a snapshot](Envelope::names_snapshot) must be followed
-    /// by [`Inlet::snapshot_sent`](crate::Inlet::snapshot_sent) if its addressee does not fetch it.
-    fn send(&self, envelope: Envelope);
+/// thread, also within [`Handle::propose`](crate::RaftHandle::propose) and [`Inlet::receive`](crate::RaftInputSender::receive).
+pub trait RaftTransport: Send + Sync + 'static {
+    /// Sends one message, or drops it. One that [names a snapshot](OutboundMessage::names_snapshot) must be followed
+    /// by [`Inlet::snapshot_sent`](crate::RaftInputSender::snapshot_sent) if its addressee does not fetch it.
+    fn send(&self, envelope: OutboundMessage);
 
     /// Fetches a snapshot from a peer, elsewhere than here.
     fn fetch(&self, from: PeerId, download: SnapshotDownload);
@@ -32,11 +32,11 @@ pub trait Transport: Send + Sync + 'static {
 
 /// The settings of one peer. Sizes are in bytes.
 #[derive(Clone)]
-pub struct Config {
+pub struct RaftConfig {
     /// The peer's directory, made by [`init`](crate::init).
     pub dir: PathBuf,
     /// The group that the directory must belong to.
-    pub group: GroupId,
+    pub group: ClusterId,
     /// The peer that the directory must belong to.
     pub peer: PeerId,
     /// Raises the group's generation to this; `None` leaves it. One below the directory's own is
@@ -60,7 +60,7 @@ pub struct Config {
     /// The largest entry.
     pub max_entry_bytes: usize,
     /// How messages reach other peers; `None` in a group of one.
-    pub transport: Option<Arc<dyn Transport>>,
+    pub transport: Option<Arc<dyn RaftTransport>>,
     /// What to do when the disk failed; by default, the process aborts.
     pub on_fatal: FatalHook,
     /// Hears who leads; by default, nobody does.
@@ -69,9 +69,9 @@ pub struct Config {
     pub on_write: Option<WriteHook>,
 }
 
-impl Config {
+impl RaftConfig {
     /// The product's settings.
-    pub fn new(dir: PathBuf, group: GroupId, peer: PeerId) -> Self {
+    pub fn new(dir: PathBuf, group: ClusterId, peer: PeerId) -> Self {
         Self {
             dir,
             group,
@@ -136,7 +136,7 @@ pub(crate) fn check_segment(bytes: u64) -> Result<(), StartError> {
     Err(StartError::Config { name: "segment_bytes", why })
 }
 
-fn abort(fatal: &Fatal) {
+fn abort(fatal: &FatalError) {
     let mut chain = fatal.to_string();
     let mut cause = std::error::Error::source(fatal);
     while let Some(error) = cause {
@@ -149,9 +149,9 @@ fn abort(fatal: &Fatal) {
     std::process::abort();
 }
 
-impl std::fmt::Debug for Config {
+impl std::fmt::Debug for RaftConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Config")
+        f.debug_struct("RaftConfig")
             .field("dir", &self.dir)
             .field("group", &self.group)
             .field("peer", &self.peer)

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::ids::{GroupId, PeerId};
+use crate::ids::{ClusterId, PeerId};
 
 const REMEDY: &str = "Nothing was changed. Keep a copy of the directory; then, in a group of \
     several peers, replace this peer by a new one, else restore the newest backup";
@@ -16,7 +16,7 @@ pub enum StartError {
     /// A setting is impossible.
     #[error("the setting {name} cannot be used: {why}")]
     Config {
-        /// The field of [`Config`](crate::Config).
+        /// The field of [`Config`](crate::RaftConfig).
         name: &'static str,
         /// What is wrong with it.
         why: String,
@@ -49,11 +49,11 @@ pub enum StartError {
         /// The directory.
         dir: PathBuf,
         /// Whose it is.
-        found_group: GroupId,
+        found_group: ClusterId,
         /// Whose it is.
         found_peer: PeerId,
         /// Who was to be started.
-        group: GroupId,
+        group: ClusterId,
         /// Who was to be started.
         peer: PeerId,
     },
@@ -117,7 +117,7 @@ pub enum StartError {
     },
     /// An error after which this peer's files must not be touched again in this process.
     #[error(transparent)]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalError),
 }
 
 impl StartError {
@@ -139,7 +139,7 @@ pub struct CannotApply(pub String);
 /// After this the process must end, without another write: what is on disk is unknown, and asking
 /// the kernel again proves nothing. The next start reads what is really there.
 #[derive(Debug, thiserror::Error)]
-pub enum Fatal {
+pub enum FatalError {
     /// A write or sync failed.
     #[error("{what} {} failed; this server stops at once, because a retry could pass for success", path.display())]
     Disk {
@@ -167,7 +167,7 @@ pub enum Fatal {
     },
 }
 
-impl Fatal {
+impl FatalError {
     pub(crate) fn new(what: &'static str, path: &Path, source: io::Error) -> Self {
         Self::Disk { what, path: path.to_owned(), source }
     }

@@ -4,31 +4,34 @@ use std::sync::Arc;
 
 use crate::{
     applier::Applier,
-    boot::{self, Found},
-    config::Config,
-    core::{Answer, Applicable, Body, Core, CoreStatus, Envelope, Input, Outputs, Write},
+    bootstrap::{self, LoadedPeer},
+    config::RaftConfig,
+    core::{
+        ApplyItem, CoreStatus, EntryPayload, LogWrite, OutboundMessage, RaftCore, RaftInput,
+        RaftOutputs, RaftResponse,
+    },
     disk::{DirLock, Disk},
-    error::{Fatal, ProposeError, ReadError, StartError},
-    ids::{Identity, PeerId},
-    log::{AppendError, Item, Writer},
+    disk_admission::{self, DiskAdmission, DiskState},
+    error::{FatalError, ProposeError, ReadError, StartError},
+    ids::{PeerId, PeerIdentity},
+    log::{AppendError, WalItem, WalWriter},
     machine::StateMachine,
     members::Members,
-    room::{self, Admission, DiskState},
-    snapshot::{self, SnapshotMark},
+    snapshot::{self, SnapshotMeta},
 };
 
 /// The product's core, log, snapshots and state machine, carried out in order by whoever calls.
 #[derive(Debug)]
-pub struct Lockstep<S> {
-    config: Config,
+pub struct LockstepPeer<S> {
+    config: RaftConfig,
     disk: Arc<dyn Disk>,
-    identity: Identity,
-    core: Core,
-    log: Writer,
+    identity: PeerIdentity,
+    core: RaftCore,
+    log: WalWriter,
     applier: Applier<S>,
     /// What the log had no room for, or the disk no time.
-    held: Vec<Write>,
-    /// The disk is slow: what is to be written waits for [`Lockstep::write`].
+    held: Vec<LogWrite>,
+    /// The disk is slow: what is to be written waits for [`LockstepPeer::write`].
     is_slow: bool,
     notes: Vec<String>,
     _lock: Box<dyn DirLock>,
@@ -36,9 +39,9 @@ pub struct Lockstep<S> {
 
 /// What a step had for the world outside.
 #[derive(Debug)]
-pub struct Effects<R> {
+pub struct StepEffects<R> {
     /// To send.
-    pub messages: Vec<Envelope>,
+    pub messages: Vec<OutboundMessage>,
     /// Proposals' replies: the entry is durable, committed and applied. Refused changes of membership
     /// are here as well.
     pub replies: Vec<(u64, Result<R, ProposeError>)>,
@@ -46,25 +49,30 @@ pub struct Effects<R> {
     pub changes: Vec<(u64, Members)>,
     /// Reads, with the index applied when they may be served.
     pub reads: Vec<(u64, Result<u64, ReadError>)>,
-    /// A snapshot to fetch from a peer; then [`Lockstep::receive_snapshot`].
-    pub fetch_snapshot: Option<(PeerId, SnapshotMark)>,
+    /// A snapshot to fetch from a peer; then [`LockstepPeer::receive_snapshot`].
+    pub fetch_snapshot: Option<(PeerId, SnapshotMeta)>,
 }
 
-impl<R> Default for Effects<R> {
+impl<R> Default for StepEffects<R> {
     fn default() -> Self {
         let (messages, replies, reads) = (Vec::new(), Vec::new(), Vec::new());
         Self { messages, replies, changes: Vec::new(), reads, fetch_snapshot: None }
     }
 }
 
-impl<S: StateMachine> Lockstep<S> {
+impl<S: StateMachine> LockstepPeer<S> {
     /// Opens the peer's directory and goes on from there; `machine` is in its initial state.
     ///
     /// # Errors
     ///
     /// As for [`start`](crate::start).
-    pub fn start(config: Config, disk: Arc<dyn Disk>, mut machine: S) -> Result<Self, StartError> {
-        let Found { identity, log, boot, snapshot, notes, lock } = boot::find(&config, &disk)?;
+    pub fn start(
+        config: RaftConfig,
+        disk: Arc<dyn Disk>,
+        mut machine: S,
+    ) -> Result<Self, StartError> {
+        let LoadedPeer { identity, log, boot, snapshot, notes, lock } =
+            bootstrap::find(&config, &disk)?;
         if let Some((mark, bytes)) = snapshot {
             machine.restore(&bytes).map_err(|source| StartError::Restore {
                 file: config.dir.join(mark.file_name()),
@@ -72,7 +80,7 @@ impl<S: StateMachine> Lockstep<S> {
             })?;
         }
         let applier = Applier::new(machine, &boot);
-        let core = Core::new(config.core(identity.incarnation), boot)?;
+        let core = RaftCore::new(config.core(identity.incarnation), boot)?;
         let (held, is_slow) = (Vec::new(), false);
         Ok(Self { config, disk, identity, core, log, applier, held, is_slow, notes, _lock: lock })
     }
@@ -85,9 +93,9 @@ impl<S: StateMachine> Lockstep<S> {
     /// After an error this peer is dead; start it anew.
     pub fn step(
         &mut self,
-        inputs: impl IntoIterator<Item = Input>,
-    ) -> Result<Effects<S::Reply>, Fatal> {
-        let mut effects = Effects::default();
+        inputs: impl IntoIterator<Item = RaftInput>,
+    ) -> Result<StepEffects<S::Reply>, FatalError> {
+        let mut effects = StepEffects::default();
         let mut inputs = self.admit(inputs, &mut effects);
         loop {
             let outputs = self.core.step(inputs);
@@ -104,7 +112,7 @@ impl<S: StateMachine> Lockstep<S> {
         self.is_slow = is_slow;
     }
 
-    /// Whether others are to hear what is committed, by [`Input::Tell`], unless something else tells them before.
+    /// Whether others are to hear what is committed, by [`RaftInput::Tell`], unless something else tells them before.
     pub fn has_to_tell(&self) -> bool {
         self.core.has_to_tell()
     }
@@ -119,8 +127,8 @@ impl<S: StateMachine> Lockstep<S> {
     /// # Errors
     ///
     /// As for [`step`](Self::step).
-    pub fn write(&mut self) -> Result<Effects<S::Reply>, Fatal> {
-        let synced = self.write_held()?.map(|write| Input::Synced { write });
+    pub fn write(&mut self) -> Result<StepEffects<S::Reply>, FatalError> {
+        let synced = self.write_held()?.map(|write| RaftInput::Synced { write });
         self.step(synced)
     }
 
@@ -131,22 +139,22 @@ impl<S: StateMachine> Lockstep<S> {
     /// As for [`step`](Self::step).
     pub fn receive_snapshot(
         &mut self,
-        mark: &SnapshotMark,
+        mark: &SnapshotMeta,
         bytes: &[u8],
-    ) -> Result<Effects<S::Reply>, Fatal> {
+    ) -> Result<StepEffects<S::Reply>, FatalError> {
         let index = mark.index;
-        let expected = SnapshotMark::of(index, mark.term, mark.members.clone(), bytes);
+        let expected = SnapshotMeta::of(index, mark.term, mark.members.clone(), bytes);
         if !mark.received || expected.digest != mark.digest || expected.bytes != mark.bytes {
-            return self.step([Input::SnapshotLost { index }]);
+            return self.step([RaftInput::SnapshotLost { index }]);
         }
         snapshot::save(self.disk.as_ref(), &self.config.dir, mark, bytes)
-            .map_err(|e| Fatal::new("saving", &self.config.dir.join(mark.file_name()), e))?;
-        self.step([Input::SnapshotReceived { index }])
+            .map_err(|e| FatalError::new("saving", &self.config.dir.join(mark.file_name()), e))?;
+        self.step([RaftInput::SnapshotReceived { index }])
     }
 
     /// The bytes of a snapshot of this peer, for another one that was told of it. If there are none, the peer is to hear
-    /// of that by [`Input::SnapshotDamaged`].
-    pub fn snapshot_bytes(&self, mark: &SnapshotMark) -> Option<Vec<u8>> {
+    /// of that by [`RaftInput::SnapshotDamaged`].
+    pub fn snapshot_bytes(&self, mark: &SnapshotMeta) -> Option<Vec<u8>> {
         let known = self.log.head.snapshots.iter().find(|m| m.index == mark.index)?;
         snapshot::load(self.disk.as_ref(), &self.config.dir, known).ok()
     }
@@ -156,7 +164,7 @@ impl<S: StateMachine> Lockstep<S> {
     /// # Errors
     ///
     /// As for [`step`](Self::step).
-    pub fn snapshot_now(&mut self) -> Result<Effects<S::Reply>, Fatal> {
+    pub fn snapshot_now(&mut self) -> Result<StepEffects<S::Reply>, FatalError> {
         let saved = self.save_snapshot()?;
         self.step(saved)
     }
@@ -177,7 +185,7 @@ impl<S: StateMachine> Lockstep<S> {
     }
 
     /// Who this is.
-    pub fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &PeerIdentity {
         &self.identity
     }
 
@@ -191,21 +199,22 @@ impl<S: StateMachine> Lockstep<S> {
         if !self.held.is_empty() && !self.is_slow {
             return DiskState::ReadOnly;
         }
-        room::state(self.log.room(), 0, self.config.segment_bytes)
+        disk_admission::state(self.log.room(), 0, self.config.segment_bytes)
     }
 
     fn admit(
         &self,
-        inputs: impl IntoIterator<Item = Input>,
-        effects: &mut Effects<S::Reply>,
-    ) -> Vec<Input> {
+        inputs: impl IntoIterator<Item = RaftInput>,
+        effects: &mut StepEffects<S::Reply>,
+    ) -> Vec<RaftInput> {
         let (room, mut queued) = (self.log.room(), 0);
         let mut admitted = Vec::new();
         for input in inputs {
-            if let Input::Propose { id, data } = &input {
-                let admission = room::admits(room, queued, self.config.segment_bytes, data.len());
+            if let RaftInput::Propose { id, data } = &input {
+                let admission =
+                    disk_admission::admits(room, queued, self.config.segment_bytes, data.len());
                 // Here the next segment is made in line, so nothing is ever waited for.
-                if admission != Admission::Yes {
+                if admission != DiskAdmission::Yes {
                     effects.replies.push((*id, Err(ProposeError::DiskFull)));
                     continue;
                 }
@@ -218,29 +227,32 @@ impl<S: StateMachine> Lockstep<S> {
 
     fn carry_out(
         &mut self,
-        outputs: Outputs,
-        effects: &mut Effects<S::Reply>,
-    ) -> Result<Vec<Input>, Fatal> {
+        outputs: RaftOutputs,
+        effects: &mut StepEffects<S::Reply>,
+    ) -> Result<Vec<RaftInput>, FatalError> {
         let mut next = Vec::new();
         effects.messages.extend(outputs.messages);
         effects.fetch_snapshot = outputs.fetch_snapshot.or(effects.fetch_snapshot.take());
         for answer in outputs.answers {
             match answer {
-                Answer::Refused { id, error } => effects.replies.push((id, Err(error))),
-                Answer::ReadAt { id, index } => self.applier.wait(index, id),
-                Answer::ReadRefused { id, error } => effects.reads.push((id, Err(error))),
+                RaftResponse::Refused { id, error } => effects.replies.push((id, Err(error))),
+                RaftResponse::ReadAt { id, index } => self.applier.wait(index, id),
+                RaftResponse::ReadRefused { id, error } => effects.reads.push((id, Err(error))),
             }
         }
         self.held.extend(outputs.writes);
         if !self.is_slow
             && let Some(write) = self.write_held()?
         {
-            next.push(Input::Synced { write });
+            next.push(RaftInput::Synced { write });
         }
         let before = self.applier.applied();
         for what in outputs.apply {
-            if let Applicable::Entry { proposal: Some(id), body: Body::Members(members), .. } =
-                &what
+            if let ApplyItem::Entry {
+                proposal: Some(id),
+                body: EntryPayload::Members(members),
+                ..
+            } = &what
             {
                 effects.changes.push((*id, members.clone()));
             }
@@ -250,7 +262,7 @@ impl<S: StateMachine> Lockstep<S> {
         let applied = self.applier.applied();
         effects.reads.extend(self.applier.publish().into_iter().map(|id| (id, Ok(applied))));
         if applied > before {
-            next.push(Input::Applied { index: applied });
+            next.push(RaftInput::Applied { index: applied });
         }
         if outputs.snapshot_damaged {
             self.applier.not_kept();
@@ -263,14 +275,14 @@ impl<S: StateMachine> Lockstep<S> {
     }
 
     /// Writes as much of what is held as there is room for; the last write that is durable.
-    fn write_held(&mut self) -> Result<Option<u64>, Fatal> {
+    fn write_held(&mut self) -> Result<Option<u64>, FatalError> {
         self.log.ensure_reserve()?;
         let mut durable = None;
         let mut named = false;
         while let Some(mut write) = (!self.held.is_empty()).then(|| self.held.remove(0)) {
             match self.log.append(&write.items) {
                 Ok(()) => {
-                    named |= write.items.iter().any(|item| matches!(item, Item::Snapshot(_)));
+                    named |= write.items.iter().any(|item| matches!(item, WalItem::Snapshot(_)));
                     durable = Some(write.number);
                 }
                 Err(AppendError::Fatal(fatal)) => return Err(fatal),
@@ -285,20 +297,20 @@ impl<S: StateMachine> Lockstep<S> {
         if named {
             self.log.cut()?;
             let (dir, snapshots) = (&self.config.dir, &self.log.head.snapshots);
-            snapshot::prune(self.disk.as_ref(), dir, snapshots, snapshot::Prune::Older)
-                .map_err(|e| Fatal::new("tidying", dir, e))?;
+            snapshot::prune(self.disk.as_ref(), dir, snapshots, snapshot::PruneMode::Older)
+                .map_err(|e| FatalError::new("tidying", dir, e))?;
             self.log.ensure_reserve()?;
         }
         Ok(durable)
     }
 
-    fn save_snapshot(&mut self) -> Result<Vec<Input>, Fatal> {
+    fn save_snapshot(&mut self) -> Result<Vec<RaftInput>, FatalError> {
         let Some(capture) = self.applier.capture() else { return Ok(Vec::new()) };
         let mark = capture.save(self.disk.as_ref(), &self.config.dir)?;
         match &mark {
             Some(mark) => self.applier.saved(mark.bytes),
             None => self.applier.not_saved(),
         }
-        Ok(mark.into_iter().map(Input::SnapshotSaved).collect())
+        Ok(mark.into_iter().map(RaftInput::SnapshotSaved).collect())
     }
 }

@@ -3,7 +3,7 @@
 use crate::error::{CannotApply, RestoreError};
 
 /// Turns a captured state into bytes; runs on a thread of its own.
-pub type Serialise = Box<dyn FnOnce() -> Vec<u8> + Send>;
+pub type SnapshotSerializer = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 /// A deterministic state machine: the same entries in the same order make the same state.
 ///
@@ -31,7 +31,7 @@ pub trait StateMachine: Send + 'static {
     fn publish(&mut self, _index: u64) {}
 
     /// Captures the state in O(1), so that serialising it stops nobody.
-    fn snapshot(&self) -> Serialise;
+    fn snapshot(&self) -> SnapshotSerializer;
 
     /// Replaces the state by one that [`snapshot`](Self::snapshot) made, perhaps on another peer.
     /// The bytes' checksum was verified.

@@ -6,7 +6,7 @@ use raft::eraftpb::ConfState;
 
 use crate::{
     ids::PeerId,
-    log::codec::{Malformed, Reader, put_u32, put_u64},
+    log::codec::{FieldReader, MalformedRecord, put_u32, put_u64},
 };
 
 /// The members of the group as of one index. During a change of membership two majorities are
@@ -111,11 +111,11 @@ impl Members {
         out.push(u8::from(self.auto_leave));
     }
 
-    pub(crate) fn decode(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let mut list = || -> Result<Vec<u64>, Malformed> {
+    pub(crate) fn decode(from: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
+        let mut list = || -> Result<Vec<u64>, MalformedRecord> {
             let count = from.u32()?;
             if count > MEMBERS_MAX {
-                return Err(Malformed("a list of members is too long"));
+                return Err(MalformedRecord("a list of members is too long"));
             }
             (0..count).map(|_| from.u64()).collect()
         };

@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     disk::{self, Disk},
-    log::codec::{Malformed, Reader, put_bytes, put_u32, put_u64},
+    log::codec::{FieldReader, MalformedRecord, put_bytes, put_u32, put_u64},
     members::Members,
 };
 
@@ -19,7 +19,7 @@ const PREFIX: usize = 8 + 4 + 4 + 4;
 
 /// What the log says of a snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SnapshotMark {
+pub struct SnapshotMeta {
     /// The last entry whose effect is in it.
     pub index: u64,
     /// That entry's term.
@@ -34,7 +34,7 @@ pub struct SnapshotMark {
     pub received: bool,
 }
 
-impl SnapshotMark {
+impl SnapshotMeta {
     /// The form in which one peer names it to another.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -44,7 +44,7 @@ impl SnapshotMark {
 
     /// Reads what [`to_bytes`](Self::to_bytes) wrote; `None` if it is garbled.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(&mut Reader::new(bytes)).ok()
+        Self::decode(&mut FieldReader::new(bytes)).ok()
     }
 
     pub(crate) fn of(index: u64, term: u64, members: Members, bytes: &[u8]) -> Self {
@@ -61,7 +61,7 @@ impl SnapshotMark {
         out.push(u8::from(self.received));
     }
 
-    pub(crate) fn decode(from: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(crate) fn decode(from: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
         Ok(Self {
             index: from.u64()?,
             term: from.u64()?,
@@ -107,7 +107,7 @@ pub(crate) fn parts(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// What stands before the state machine's bytes.
-pub(crate) fn header(mark: &SnapshotMark) -> Vec<u8> {
+pub(crate) fn header(mark: &SnapshotMeta) -> Vec<u8> {
     let mut fields = Vec::new();
     mark.encode(&mut fields);
     let mut header = MAGIC.to_vec();
@@ -124,7 +124,7 @@ pub(crate) fn header(mark: &SnapshotMark) -> Vec<u8> {
 pub(crate) fn save(
     disk: &dyn Disk,
     dir: &Path,
-    mark: &SnapshotMark,
+    mark: &SnapshotMeta,
     bytes: &[u8],
 ) -> io::Result<()> {
     let path = dir.join(mark.file_name());
@@ -147,7 +147,7 @@ pub(crate) fn save(
 
 /// Why a snapshot file is not to be believed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LoadError {
+pub(crate) enum SnapshotLoadError {
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
     #[error("is damaged at byte {offset}: {what}")]
@@ -157,15 +157,19 @@ pub(crate) enum LoadError {
 }
 
 /// The state machine's bytes of the snapshot that `mark` names, verified.
-pub(crate) fn load(disk: &dyn Disk, dir: &Path, mark: &SnapshotMark) -> Result<Vec<u8>, LoadError> {
-    let damaged = |offset: usize, what| LoadError::Damaged { offset: offset as u64, what };
+pub(crate) fn load(
+    disk: &dyn Disk,
+    dir: &Path,
+    mark: &SnapshotMeta,
+) -> Result<Vec<u8>, SnapshotLoadError> {
+    let damaged = |offset: usize, what| SnapshotLoadError::Damaged { offset: offset as u64, what };
     let file = disk.open(&dir.join(mark.file_name()))?;
     let mut bytes = disk::read_all(file.as_ref())?;
-    let mut from = Reader::new(&bytes);
+    let mut from = FieldReader::new(&bytes);
     if from.take(MAGIC.len()) != Ok(MAGIC) {
         return Err(damaged(0, "it does not begin as a snapshot does"));
     }
-    let short = |e: Malformed| damaged(0, e.0);
+    let short = |e: MalformedRecord| damaged(0, e.0);
     let format = from.u32().map_err(short)?;
     let length = from.u32().map_err(short)? as usize;
     let crc = from.u32().map_err(short)?;
@@ -175,9 +179,9 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path, mark: &SnapshotMark) -> Result<V
         return Err(damaged(16, "its header's checksum is wrong"));
     }
     if format != FORMAT {
-        return Err(LoadError::Newer(format));
+        return Err(SnapshotLoadError::Newer(format));
     }
-    let found = SnapshotMark::decode(&mut Reader::new(fields)).map_err(short)?;
+    let found = SnapshotMeta::decode(&mut FieldReader::new(fields)).map_err(short)?;
     if found != *mark {
         return Err(damaged(PREFIX, "it is another snapshot than the log names"));
     }
@@ -201,7 +205,7 @@ pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(PathBuf, boo
 
 /// Which of the snapshot files that the log does not name may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Prune {
+pub(crate) enum PruneMode {
     /// All: nobody is about to name one.
     Unnamed,
     /// Those before the newest named one. A later one may just have been saved, and is named next.
@@ -212,13 +216,13 @@ pub(crate) enum Prune {
 pub(crate) fn prune(
     disk: &dyn Disk,
     dir: &Path,
-    kept: &[SnapshotMark],
-    which: Prune,
+    kept: &[SnapshotMeta],
+    which: PruneMode,
 ) -> io::Result<()> {
     let newest = kept.last().map_or(0, |mark| mark.index);
     for (path, received, index) in files(disk, dir)? {
         let is_named = kept.iter().any(|mark| (mark.received, mark.index) == (received, index));
-        if !is_named && (which == Prune::Unnamed || index < newest) {
+        if !is_named && (which == PruneMode::Unnamed || index < newest) {
             disk.remove(&path)?;
         }
     }
@@ -234,8 +238,8 @@ mod tests {
     fn what_was_saved_while_an_older_one_was_named_stays() {
         let (disk, dir) = (SimDisk::new(), Path::new("/peer"));
         disk.create_dir(dir).expect("a directory");
-        let marks: Vec<SnapshotMark> = [10, 20, 30, 40]
-            .map(|index| SnapshotMark::of(index, 1, Members::of_voters(vec![7]), b"state"))
+        let marks: Vec<SnapshotMeta> = [10, 20, 30, 40]
+            .map(|index| SnapshotMeta::of(index, 1, Members::of_voters(vec![7]), b"state"))
             .into();
         for mark in &marks {
             save(&disk, dir, mark, b"state").expect("saved");
@@ -245,11 +249,11 @@ mod tests {
             found.into_iter().map(|(_, _, index)| index).collect::<Vec<_>>()
         };
         // The log names the third; the fourth is saved, and its name on its way.
-        prune(&disk, dir, &marks[1..3], Prune::Older).expect("pruned");
+        prune(&disk, dir, &marks[1..3], PruneMode::Older).expect("pruned");
         assert_eq!(left(), [20, 30, 40]);
         assert_eq!(load(&disk, dir, &marks[3]).expect("it is there"), b"state");
         // At a start nothing is on its way.
-        prune(&disk, dir, &marks[1..3], Prune::Unnamed).expect("pruned");
+        prune(&disk, dir, &marks[1..3], PruneMode::Unnamed).expect("pruned");
         assert_eq!(left(), [20, 30]);
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use runyard_consensus::{Founding, GroupId, OsDisk, PeerId, discard_unstarted};
+use runyard_consensus::{BootstrapConfig, ClusterId, OsDisk, PeerId, discard_unstarted};
 use runyard_encryption::SealingKey;
 use runyard_state::entity::Authorities;
 use runyard_transport::ca::Ca;
@@ -176,8 +176,8 @@ pub fn found_alone(
 
 /// Writes a peer's log, keys and description. The description is written last: a directory without it is none.
 pub fn found(dir: &Path, entry: &Entry<'_>) -> Result<(), InitError> {
-    let founding = Founding {
-        group: GroupId(group_number(entry.group)),
+    let founding = BootstrapConfig {
+        group: ClusterId(group_number(entry.group)),
         peer: PeerId(entry.peer),
         generation: entry.generation,
         voters: entry.founders.iter().copied().map(PeerId).collect(),
@@ -185,9 +185,9 @@ pub fn found(dir: &Path, entry: &Entry<'_>) -> Result<(), InitError> {
     };
     let (log, is_founder) = (raft_dir(dir), entry.founders.contains(&entry.peer));
     let made = match entry.state {
-        Some(state) => runyard_consensus::begin_from(&log, &OsDisk, &founding, state),
+        Some(state) => runyard_consensus::init_from_snapshot(&log, &OsDisk, &founding, state),
         None if is_founder => runyard_consensus::init(&log, &OsDisk, &founding),
-        None => runyard_consensus::enter(&log, &OsDisk, &founding),
+        None => runyard_consensus::init_joining(&log, &OsDisk, &founding),
     };
     made.map_err(|source| InitError::Log { dir: dir.to_owned(), source })?;
     write(&key_path(dir), &hex::encode(entry.ca_key))?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use runyard_consensus::{DiskState, Handle, ProposeError, ReadError, Role, Status};
+use runyard_consensus::{DiskState, ProposeError, RaftHandle, RaftRole, RaftStatus, ReadError};
 use runyard_state::{Applied, Command, Entry, Refusal, Reply, Stamp, State};
 use runyard_support::wall_ms;
 use runyard_telemetry::Histogram;
@@ -77,7 +77,7 @@ pub enum Denied {
 }
 
 /// The consensus of this coordinator.
-pub type Consensus = Handle<Vec<Applied>>;
+pub type Consensus = RaftHandle<Vec<Applied>>;
 
 /// The replicated state: views, proposals, watches.
 #[derive(Clone)]
@@ -129,8 +129,8 @@ impl Truth {
     /// What this peer says is at most so old.
     pub fn age_ms(&self) -> u64 {
         match self.consensus.status().role {
-            Role::Leader => 0,
-            Role::Follower | Role::Candidate => self.published.age().as_millis() as u64,
+            RaftRole::Leader => 0,
+            RaftRole::Follower | RaftRole::Candidate => self.published.age().as_millis() as u64,
         }
     }
 
@@ -169,7 +169,7 @@ impl Truth {
         self.published.watch()
     }
 
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> RaftStatus {
         self.consensus.status()
     }
 
@@ -192,7 +192,7 @@ impl Truth {
     fn may_propose(&self, ends_only: bool) -> Result<(), Denied> {
         let status = self.consensus.status();
         // Time is the leader's: nothing is stamped before it has begun to count.
-        if status.role != Role::Leader {
+        if status.role != RaftRole::Leader {
             return Err(Denied::Propose(ProposeError::NotLeader { hint: status.leader }));
         }
         let clocks = self.clocks();

@@ -81,7 +81,7 @@ mod tests {
     use std::time::Duration;
 
     use runyard_consensus::sim::SimDisk;
-    use runyard_consensus::{Config, DiskState, Founding, GroupId, PeerId};
+    use runyard_consensus::{BootstrapConfig, ClusterId, DiskState, PeerId, RaftConfig};
     use runyard_replication::{Machine, Published, Truth};
     use runyard_state::entity::TokenKind;
     use runyard_state::{Command, CreateToken, RevokeToken};
@@ -118,13 +118,17 @@ mod tests {
     #[tokio::test]
     async fn f8_on_a_full_disk_only_ends_go_into_the_reserve_and_it_heals() {
         let (dir, disk) = (PathBuf::from("/data/raft"), SimDisk::new());
-        let (group, peer) = (GroupId(7), PeerId(1));
+        let (group, peer) = (ClusterId(7), PeerId(1));
         let segment_bytes = 64 << 10;
-        let founding = Founding { group, peer, generation: 1, voters: vec![peer], segment_bytes };
+        let founding =
+            BootstrapConfig { group, peer, generation: 1, voters: vec![peer], segment_bytes };
         runyard_consensus::init(&dir, &disk, &founding).expect("founded");
         let published = Published::new();
-        let config =
-            Config { segment_bytes, max_entry_bytes: 16 << 10, ..Config::new(dir, group, peer) };
+        let config = RaftConfig {
+            segment_bytes,
+            max_entry_bytes: 16 << 10,
+            ..RaftConfig::new(dir, group, peer)
+        };
         let machine = Machine::new(Arc::clone(&published));
         let handle = runyard_consensus::start(config, Arc::new(disk.clone()), machine);
         let handle = handle.expect("started");

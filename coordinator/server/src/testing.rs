@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::http::{Request, Response};
 use http_body_util::BodyExt as _;
 use runyard_blobs::LocalStore;
-use runyard_consensus::{Config, Founding, GroupId, OsDisk, PeerId};
+use runyard_consensus::{BootstrapConfig, ClusterId, OsDisk, PeerId, RaftConfig};
 use runyard_encryption::SealingKey;
 use runyard_history::archive::write::append;
 use runyard_history::read_model::store::ReadModel;
@@ -180,18 +180,18 @@ async fn coordinator_in(
     state: Option<State>,
 ) -> (Core, tempfile::TempDir) {
     let raft: PathBuf = dir.path().join("raft");
-    let (group, peer) = (GroupId(7), PeerId(1));
-    let founding = Founding { group, peer, generation: 1, voters, segment_bytes: 1 << 20 };
+    let (group, peer) = (ClusterId(7), PeerId(1));
+    let founding = BootstrapConfig { group, peer, generation: 1, voters, segment_bytes: 1 << 20 };
     let made = match state.map(encode_state) {
         None => runyard_consensus::init(&raft, &OsDisk, &founding),
-        Some(state) => runyard_consensus::begin_from(&raft, &OsDisk, &founding, &state),
+        Some(state) => runyard_consensus::init_from_snapshot(&raft, &OsDisk, &founding, &state),
     };
     made.expect("a group");
     let published = Published::new();
     let machine = Machine::new(Arc::clone(&published));
     let handle = tokio::task::spawn_blocking(move || {
         let handle =
-            runyard_consensus::start(Config::new(raft, group, peer), Arc::new(OsDisk), machine)
+            runyard_consensus::start(RaftConfig::new(raft, group, peer), Arc::new(OsDisk), machine)
                 .expect("it starts");
         assert!(handle.wait_ready(Duration::from_secs(30)), "it is ready");
         handle

@@ -1,7 +1,7 @@
 //! What coordinators and hosts do: checked at once, and carried out in the world.
 
 use prost::Message as _;
-use runyard_consensus::{Fatal, Input, PeerId, SnapshotMark};
+use runyard_consensus::{FatalError, PeerId, RaftInput, SnapshotMeta};
 use runyard_state::State;
 use runyard_state::entity::Attempt;
 use runyard_types::NodeName;
@@ -23,7 +23,7 @@ impl World {
         &mut self,
         to: usize,
         from: PeerId,
-        mark: &SnapshotMark,
+        mark: &SnapshotMeta,
     ) -> Result<(), String> {
         let at = from.0 as usize - 1;
         let way = (Place::peer(at), Place::peer(to));
@@ -34,10 +34,10 @@ impl World {
         let Some(bytes) = bytes else {
             let index = mark.index;
             if is_reached {
-                let damaged = Input::SnapshotDamaged { index };
+                let damaged = RaftInput::SnapshotDamaged { index };
                 self.serve(at, |server, turn| server.step(turn, damaged))?;
             }
-            let lost = Input::SnapshotLost { index };
+            let lost = RaftInput::SnapshotLost { index };
             return self.serve(to, |server, turn| server.step(turn, lost));
         };
         self.summary.snapshots += 1;
@@ -78,7 +78,7 @@ impl World {
     pub(crate) fn serve(
         &mut self,
         peer: usize,
-        what: impl FnOnce(&mut Server, &mut Turn<'_>) -> Result<(), Fatal>,
+        what: impl FnOnce(&mut Server, &mut Turn<'_>) -> Result<(), FatalError>,
     ) -> Result<(), String> {
         let seat = &mut self.seats[peer];
         let Some(server) = &mut seat.server else { return Ok(()) };

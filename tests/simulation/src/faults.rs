@@ -1,7 +1,7 @@
 //! What strikes, and how it passes.
 
 use runyard_consensus::StartError;
-use runyard_consensus::sim::Fault;
+use runyard_consensus::sim::DiskFault;
 use runyard_types::NodeName;
 
 use crate::kind::Kind;
@@ -52,9 +52,9 @@ impl World {
     /// At any of the next operations of the disk: a write, a sync, a rename.
     fn disk_fault(&mut self, peer: usize) -> bool {
         let fault = match self.random.below(10) {
-            0 => Fault::Io,
-            1 => Fault::NoSpace,
-            _ => Fault::PowerCut,
+            0 => DiskFault::Io,
+            1 => DiskFault::NoSpace,
+            _ => DiskFault::PowerCut,
         };
         let disk = &self.seats[peer].disk;
         disk.fail(disk.operations() + self.random.below(30), fault);

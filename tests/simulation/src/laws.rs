@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use runyard_consensus::{CoreStatus, Lockstep, Members, PeerId, Role};
+use runyard_consensus::{CoreStatus, LockstepPeer, Members, PeerId, RaftRole};
 
 use crate::machine::Machine;
 
@@ -45,7 +45,7 @@ impl Laws {
     pub(crate) fn check(
         &mut self,
         id: PeerId,
-        peer: &Lockstep<Machine>,
+        peer: &LockstepPeer<Machine>,
         seen: &mut Seen,
     ) -> Result<(), String> {
         let status = peer.status();
@@ -64,7 +64,7 @@ impl Laws {
             self.members = (status.applied, Members::clone(&status.members));
             self.voted.extend(&status.members.voters);
         }
-        if status.role == Role::Leader {
+        if status.role == RaftRole::Leader {
             self.check_leader(id, peer, &status)?;
         }
         seen.durable =
@@ -76,7 +76,7 @@ impl Laws {
     /// Whoever comes back has all that it said to be durable, unless a later leader replaced it.
     pub(crate) fn check_return(
         id: PeerId,
-        peer: &Lockstep<Machine>,
+        peer: &LockstepPeer<Machine>,
         seen: &Seen,
     ) -> Result<(), String> {
         let status = peer.status();
@@ -94,7 +94,7 @@ impl Laws {
     fn take_in(
         &mut self,
         id: PeerId,
-        peer: &Lockstep<Machine>,
+        peer: &LockstepPeer<Machine>,
         status: &CoreStatus,
         seen: &mut Seen,
     ) -> Result<(), String> {
@@ -128,7 +128,7 @@ impl Laws {
     fn check_leader(
         &mut self,
         id: PeerId,
-        peer: &Lockstep<Machine>,
+        peer: &LockstepPeer<Machine>,
         status: &CoreStatus,
     ) -> Result<(), String> {
         match self.leaders.insert(status.term, id) {

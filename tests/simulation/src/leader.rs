@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use runyard_blobs::StoreError;
-use runyard_consensus::Fatal;
+use runyard_consensus::FatalError;
 use runyard_leader as leader;
 use runyard_leader::{Abilities, Live, Pushed, TakenIn};
 use runyard_proto::agent::{Hello, Report, SealRequest, WorkerReport};
@@ -110,7 +110,7 @@ impl Server {
         turn: &mut Turn<'_>,
         from: &NodeName,
         message: ToServer,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let Some(leader) = &self.leader else { return Ok(()) };
         let session = leader.sessions.get(from);
         match message {
@@ -144,7 +144,12 @@ impl Server {
         Ok(())
     }
 
-    fn greet(&mut self, turn: &mut Turn<'_>, node: &NodeName, hello: Hello) -> Result<(), Fatal> {
+    fn greet(
+        &mut self,
+        turn: &mut Turn<'_>,
+        node: &NodeName,
+        hello: Hello,
+    ) -> Result<(), FatalError> {
         let (view, generation) = (self.view(), self.peer.identity().generation);
         let greeted = self.leader.as_ref().and_then(|leader| leader.greeted.get(node));
         let known = view.state.nodes.get(node).map(|known| known.session_counter);
@@ -175,7 +180,7 @@ impl Server {
         turn: &mut Turn<'_>,
         node: NodeName,
         hello: Hello,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let (view, now) = (self.view(), turn.now);
         let Some(leader) = &mut self.leader else { return Ok(()) };
         let number = hello.session_counter;
@@ -225,7 +230,7 @@ impl Server {
         life: u64,
         worker: WorkerKey,
         request: &SealRequest,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let view = self.view();
         let (channel, last) = (SealChannel::Log, request.last);
         match leader::sealed(&view.state, node, &worker, channel, request) {
@@ -272,7 +277,12 @@ impl Server {
         }
     }
 
-    fn note(&mut self, turn: &mut Turn<'_>, node: &NodeName, report: Report) -> Result<(), Fatal> {
+    fn note(
+        &mut self,
+        turn: &mut Turn<'_>,
+        node: &NodeName,
+        report: Report,
+    ) -> Result<(), FatalError> {
         if let Some(leader) = &self.leader {
             leader::note_revisions(&leader.live, node, report.revisions);
         }
@@ -289,7 +299,7 @@ impl Server {
         turn: &mut Turn<'_>,
         node: &NodeName,
         reports: Vec<WorkerReport>,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let view = self.view();
         let Some(leader) = &self.leader else { return Ok(()) };
         let TakenIn { commands, finished, .. } =
@@ -302,7 +312,7 @@ impl Server {
         &mut self,
         turn: &mut Turn<'_>,
         node: &NodeName,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let view = self.view();
         let Some(leader) = &self.leader else { return Ok(()) };
         let news = leader::orphans_news(&leader.live, &view.state, node);
@@ -330,7 +340,7 @@ impl Server {
     }
 
     /// Ends the logs of workers of which their agents have nothing any more.
-    pub(crate) fn close_lost_logs(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    pub(crate) fn close_lost_logs(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         let view = self.view();
         let Some(leader) = &mut self.leader else { return Ok(()) };
         let mut commands = Vec::new();

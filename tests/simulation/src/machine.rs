@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use runyard_consensus::{CannotApply, RestoreError, Serialise, StateMachine};
+use runyard_consensus::{CannotApply, RestoreError, SnapshotSerializer, StateMachine};
 use runyard_state::{Applied, Command, Entry, STATE_VERSION, State};
 use runyard_types::{Digest, DurationMs, decode, encode};
 
@@ -126,7 +126,7 @@ impl StateMachine for Machine {
         applied
     }
 
-    fn snapshot(&self) -> Serialise {
+    fn snapshot(&self) -> SnapshotSerializer {
         let (state, index) = (self.state.clone(), self.index);
         Box::new(move || serialise(index, &state))
     }

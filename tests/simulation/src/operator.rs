@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use runyard_consensus::sim::SimDisk;
-use runyard_consensus::{Change, Input, PeerId};
+use runyard_consensus::{MembershipChange, PeerId, RaftInput};
 use runyard_state::entity::{Eligibility, Node, Whom};
 use runyard_state::{
     CancelMaintenance, Command, DrainNode, PlanMaintenance, RemovePeer, SetEligibility, State,
@@ -47,10 +47,10 @@ impl World {
         }
         let Some(change) = self.goal else { return Ok(()) };
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
-        if let Change::Remove(id) = change {
+        if let MembershipChange::Remove(id) = change {
             let is_leader = id == self.seats[leader].id;
             if is_leader && self.laws.voters() > 1 {
-                return self.serve(leader, |server, turn| server.step(turn, Input::HandOver));
+                return self.serve(leader, |server, turn| server.step(turn, RaftInput::HandOver));
             }
             let remove = RemovePeer { peer: id.0, principal: "ops".to_owned() };
             self.serve(leader, |server, turn| {
@@ -102,7 +102,7 @@ impl World {
         self.serve(leader, |server, turn| server.propose(turn, vec![command], After::Nothing))
     }
 
-    fn next_goal(&mut self) -> Result<Option<Change>, String> {
+    fn next_goal(&mut self) -> Result<Option<MembershipChange>, String> {
         let members: Vec<PeerId> =
             self.seats.iter().map(|seat| seat.id).filter(|id| self.laws.has(*id)).collect();
         // Two voters can't do without one, and nobody knows whose disk has rotted.
@@ -113,11 +113,11 @@ impl World {
             return Ok(None);
         }
         if !grows || members.len() >= MEMBERS_MAX {
-            return Ok(self.random.pick(&members).copied().map(Change::Remove));
+            return Ok(self.random.pick(&members).copied().map(MembershipChange::Remove));
         }
         let Some(id) = self.newcomer() else { return Ok(None) };
         self.let_in(id)?;
-        Ok(Some(Change::Add(id)))
+        Ok(Some(MembershipChange::Add(id)))
     }
 
     /// A place for another coordinator, if there is any.
@@ -141,15 +141,15 @@ impl World {
     }
 
     /// Whether the group has agreed on it. Who has left is switched off for good.
-    fn is_reached(&mut self, goal: Change) -> bool {
+    fn is_reached(&mut self, goal: MembershipChange) -> bool {
         let reached = match goal {
-            Change::Add(id) => self.laws.has(id),
-            Change::Remove(id) => !self.laws.has(id),
+            MembershipChange::Add(id) => self.laws.has(id),
+            MembershipChange::Remove(id) => !self.laws.has(id),
         };
         if reached {
             self.summary.changes += 1;
         }
-        if let (true, Change::Remove(id)) = (reached, goal) {
+        if let (true, MembershipChange::Remove(id)) = (reached, goal) {
             let at = id.0 as usize - 1;
             self.seats[at].is_gone = true;
             self.summary.replaced += u64::from(self.seats[at].is_lost);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_consensus::Fatal;
+use runyard_consensus::FatalError;
 use runyard_leader as leader;
 use runyard_leader::{Kept, Outlook};
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
@@ -21,7 +21,7 @@ const KEPT: Kept = Kept { tasks: 20, tasks_batch: 10, events_batch: 300 };
 
 impl Server {
     /// One round of the reconcilers.
-    pub(crate) fn reconcile(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    pub(crate) fn reconcile(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         self.announce(turn)?;
         if self.leader.is_none() {
             return Ok(());
@@ -45,7 +45,7 @@ impl Server {
     }
 
     /// Nodes that fell silent, gangs that are late, nodes that are drained, and reports that came to nothing.
-    fn monitor(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    fn monitor(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let commands = leader::monitor(&leader.live, &view.state, now);
@@ -62,7 +62,7 @@ impl Server {
     }
 
     /// New revisions, their way to all traffic, and their way back.
-    fn deploy(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    fn deploy(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let (commands, _) = leader::deploy(&leader.live, &view.state, now, &|_, _, path| {
@@ -77,7 +77,7 @@ impl Server {
         Ok(())
     }
 
-    fn place(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    fn place(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let (entries, _) = leader::place(&leader.live, &view.state, now);
@@ -105,7 +105,7 @@ impl Server {
         &mut self,
         turn: &mut Turn<'_>,
         written: ArchiveRuns,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         if let Some(leader) = &mut self.leader {
             leader.is_archiving = false;
         }

@@ -1,7 +1,7 @@
 //! One coordinator takes the place of another (decision 0039). An operator asks for it, the new one enters with the token
 //! that this gave, and the leader lets the old one go once the new one votes.
 
-use runyard_consensus::{Change, Fatal, Input, PeerId};
+use runyard_consensus::{FatalError, MembershipChange, PeerId, RaftInput};
 use runyard_leader::{allows_two, replaced_peers};
 use runyard_state::entity::{Replacement, TokenKind};
 use runyard_state::{Command, CreateToken, EnterPeer, ReplacePeer, RevokeToken};
@@ -49,7 +49,9 @@ impl World {
         };
         let Some(peer) = self.history.state().peers.get(&old.0) else { return Ok(()) };
         match peer.replacement.clone() {
-            _ if peer.removed && self.laws.has(old) => self.goal = Some(Change::Remove(old)),
+            _ if peer.removed && self.laws.has(old) => {
+                self.goal = Some(MembershipChange::Remove(old))
+            }
             _ if peer.removed => self.end_replacing(),
             None if new.is_none() => self.ask_for_token()?,
             // The new one was taken out before it voted: the old one stays.
@@ -65,7 +67,7 @@ impl World {
                 if let Some(replacing) = &mut self.replacing {
                     replacing.has_entered = true;
                 }
-                self.goal = Some(Change::Add(PeerId(by)));
+                self.goal = Some(MembershipChange::Add(PeerId(by)));
             }
             // The leader waits until it votes.
             Some(_) => {}
@@ -156,12 +158,12 @@ impl World {
 
 impl Server {
     /// Whose place another one has taken leaves; and where only one votes that is to leave, another one may.
-    pub(crate) fn relieve(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    pub(crate) fn relieve(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         let members = self.peer.status().members;
         let relieved = replaced_peers(self.state(), &members).into_iter();
         let relieved = relieved.map(|(_, remove)| Command::RemovePeer(remove)).collect();
         let allows_two = allows_two(self.state(), &members);
-        self.step(turn, Input::AllowTwo(allows_two))?;
+        self.step(turn, RaftInput::AllowTwo(allows_two))?;
         self.propose(turn, relieved, After::Nothing)
     }
 }

@@ -1,7 +1,7 @@
 //! Bits that flip at rest on a coordinator's disk. What comes of it is nothing, or a start that is refused: never a loss
 //! that nobody hears of.
 
-use runyard_consensus::{Change, StartError};
+use runyard_consensus::{MembershipChange, StartError};
 
 use crate::operator::SEATS_MAX;
 use crate::seat::Seat;
@@ -20,7 +20,7 @@ impl World {
             !seat.is_lost && seat.rot.as_ref().is_none_or(|file| seat.disk.bytes(file).is_err())
         };
         // Who is about to leave is no help.
-        let leaving = usize::from(matches!(self.goal, Some(Change::Remove(_))));
+        let leaving = usize::from(matches!(self.goal, Some(MembershipChange::Remove(_))));
         let is_possible = self.laws.voters() >= VOTERS_MIN + leaving
             && members.iter().all(is_well)
             && members.iter().any(|seat| seat.id == self.seats[peer].id)
@@ -73,10 +73,10 @@ impl World {
     }
 
     /// A coordinator that has to be taken out, for it will not come back.
-    pub(crate) fn lost_member(&self) -> Option<Change> {
+    pub(crate) fn lost_member(&self) -> Option<MembershipChange> {
         let is_replaced = |id| self.replacing.is_some_and(|replacing| replacing.old == id);
         let is_due = |seat: &&Seat| seat.is_lost && !seat.is_gone && !is_replaced(seat.id);
         let lost = self.seats.iter().find(is_due)?;
-        Some(Change::Remove(lost.id))
+        Some(MembershipChange::Remove(lost.id))
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use runyard_consensus::PeerId;
-use runyard_consensus::sim::{Crash, SimDisk};
+use runyard_consensus::sim::{CrashMode, SimDisk};
 use runyard_state::STATE_VERSION;
 
 use crate::clock::Clock;
@@ -85,9 +85,9 @@ impl Seat {
     /// What its disk still has after the process ended, and perhaps the power with it.
     pub(crate) fn crash(&mut self, random: &mut Random) {
         let plan = match random.below(4) {
-            0 => Crash::KeepNothing,
-            1 => Crash::KeepAll,
-            _ => Crash::Seeded(random.below(u64::MAX)),
+            0 => CrashMode::KeepNothing,
+            1 => CrashMode::KeepAll,
+            _ => CrashMode::Seeded(random.below(u64::MAX)),
         };
         self.disk = self.disk.crash(&plan);
     }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use runyard_consensus::sim::SimDisk;
 use runyard_consensus::{
-    Change, Config, Effects, Envelope, Fatal, Founding, GroupId, Input, Lockstep, PeerId,
-    ProposeError, Remains, Role, SLOW_DISK, SnapshotMark, StartError, init,
+    BootstrapConfig, ClusterId, FatalError, LockstepPeer, MembershipChange, OutboundMessage,
+    PeerId, ProposeError, RaftConfig, RaftInput, RaftRole, RecoveredPeer, SLOW_DISK, SnapshotMeta,
+    StartError, StepEffects, init,
 };
 use runyard_leader::releases;
 use runyard_proto::agent::Hello;
@@ -23,7 +24,7 @@ use crate::seat::Seat;
 use crate::secrets::{self, Given};
 use crate::wire::{Answer, Asked, Call, Said, ToAgent, ToPeer};
 
-const GROUP: GroupId = GroupId(1);
+const GROUP: ClusterId = ClusterId(1);
 const SEGMENT_BYTES: u64 = 256 << 10;
 
 /// A coordinator's turn to do something, and what comes of it for others.
@@ -45,11 +46,11 @@ impl<'a> Turn<'a> {
 /// For the world outside.
 #[derive(Debug, Default)]
 pub(crate) struct Out {
-    pub(crate) peers: Vec<Envelope>,
+    pub(crate) peers: Vec<OutboundMessage>,
     pub(crate) agents: Vec<(NodeName, ToAgent)>,
     pub(crate) users: Vec<Answer>,
     /// A snapshot to fetch from another peer.
-    pub(crate) fetch: Option<(PeerId, SnapshotMark)>,
+    pub(crate) fetch: Option<(PeerId, SnapshotMeta)>,
     /// Reads that were served: the index that was known when they were asked, and the one they were served at.
     pub(crate) reads: Vec<(u64, u64)>,
     /// Proposals that were not taken, and why.
@@ -103,7 +104,7 @@ enum Question {
 /// A coordinator that runs. All but the peer's directory is lost with it.
 #[derive(Debug)]
 pub(crate) struct Server {
-    pub(crate) peer: Lockstep<Machine>,
+    pub(crate) peer: LockstepPeer<Machine>,
     pub(crate) journal: Journal,
     /// The newest state version that its program knows.
     knows: u32,
@@ -125,7 +126,8 @@ fn dir() -> PathBuf {
 /// Makes the directory of one of the group's founders.
 pub(crate) fn found(disk: &SimDisk, peer: PeerId, voters: &[PeerId]) -> Result<(), StartError> {
     let (group, voters) = (GROUP, voters.to_vec());
-    let founding = Founding { group, peer, generation: 1, voters, segment_bytes: SEGMENT_BYTES };
+    let founding =
+        BootstrapConfig { group, peer, generation: 1, voters, segment_bytes: SEGMENT_BYTES };
     init(&dir(), disk, &founding)
 }
 
@@ -137,8 +139,9 @@ pub(crate) fn enter(
     generation: u64,
 ) -> Result<(), StartError> {
     let (group, voters) = (GROUP, founders.to_vec());
-    let founding = Founding { group, peer, generation, voters, segment_bytes: SEGMENT_BYTES };
-    runyard_consensus::enter(&dir(), disk, &founding)
+    let founding =
+        BootstrapConfig { group, peer, generation, voters, segment_bytes: SEGMENT_BYTES };
+    runyard_consensus::init_joining(&dir(), disk, &founding)
 }
 
 /// Makes the directory of the first peer of a group that was restored from a backup.
@@ -149,23 +152,29 @@ pub(crate) fn restore(
     state: &State,
 ) -> Result<(), StartError> {
     let (group, voters) = (GROUP, vec![peer]);
-    let founding = Founding { group, peer, generation, voters, segment_bytes: SEGMENT_BYTES };
-    runyard_consensus::begin_from(&dir(), disk, &founding, &machine::serialise(generation, state))
+    let founding =
+        BootstrapConfig { group, peer, generation, voters, segment_bytes: SEGMENT_BYTES };
+    runyard_consensus::init_from_snapshot(
+        &dir(),
+        disk,
+        &founding,
+        &machine::serialise(generation, state),
+    )
 }
 
 /// What a peer has whose group is lost.
-pub(crate) fn salvage(seat: &Seat) -> Result<Remains<Machine>, StartError> {
+pub(crate) fn salvage(seat: &Seat) -> Result<RecoveredPeer<Machine>, StartError> {
     let machine = Machine::new(Journal::default(), seat.knows());
     runyard_consensus::salvage(config(seat, None), Arc::new(seat.disk.clone()), machine)
 }
 
-fn config(seat: &Seat, generation: Option<u64>) -> Config {
-    Config {
+fn config(seat: &Seat, generation: Option<u64>) -> RaftConfig {
+    RaftConfig {
         segment_bytes: SEGMENT_BYTES,
         snapshot_every_entries: seat.snapshot_every,
         max_entry_bytes: 64 << 10,
         generation,
-        ..Config::new(dir(), GROUP, seat.id)
+        ..RaftConfig::new(dir(), GROUP, seat.id)
     }
 }
 
@@ -175,7 +184,7 @@ impl Server {
         let config = config(seat, Some(generation));
         let journal = Journal::default();
         let machine = Machine::new(journal.clone(), seat.knows());
-        let peer = Lockstep::start(config, Arc::new(seat.disk.clone()), machine)?;
+        let peer = LockstepPeer::start(config, Arc::new(seat.disk.clone()), machine)?;
         Ok(Self {
             peer,
             journal,
@@ -215,9 +224,9 @@ impl Server {
     }
 
     /// Takes in a message from whomever.
-    pub(crate) fn take(&mut self, turn: &mut Turn<'_>, message: ToPeer) -> Result<(), Fatal> {
+    pub(crate) fn take(&mut self, turn: &mut Turn<'_>, message: ToPeer) -> Result<(), FatalError> {
         match message {
-            ToPeer::Raft(bytes) => self.step(turn, Input::Message(bytes)),
+            ToPeer::Raft(bytes) => self.step(turn, RaftInput::Message(bytes)),
             ToPeer::Agent(node, message) if self.leader.is_some() => {
                 self.hear(turn, &node, message)
             }
@@ -232,13 +241,13 @@ impl Server {
         }
     }
 
-    fn answer(&mut self, turn: &mut Turn<'_>, call: Call) -> Result<(), Fatal> {
+    fn answer(&mut self, turn: &mut Turn<'_>, call: Call) -> Result<(), FatalError> {
         let Call { user, number, asked } = call;
         let command = match asked {
             Asked::Read { known } => {
                 self.last_id += 1;
                 self.questions.insert(self.last_id, Question::User { user, number, known });
-                return self.step(turn, Input::Read { id: self.last_id });
+                return self.step(turn, RaftInput::Read { id: self.last_id });
             }
             Asked::Submit(submission) => Some(Command::SubmitRun(submission)),
             Asked::Change(command) => Some(*command),
@@ -259,7 +268,7 @@ impl Server {
     }
 
     /// The group is to know where this coordinator is, and which program it runs.
-    pub(crate) fn announce(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    pub(crate) fn announce(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         let own = self.peer.identity().peer;
         let known = self.state().peers.get(&own.0);
         if known.is_some_and(|known| known.removed || known.state_version == self.knows) {
@@ -286,10 +295,10 @@ impl Server {
         node: NodeName,
         session: u64,
         sent: u64,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         self.last_id += 1;
         self.questions.insert(self.last_id, Question::Beat { node, session, sent });
-        self.step(turn, Input::Read { id: self.last_id })
+        self.step(turn, RaftInput::Read { id: self.last_id })
     }
 
     /// Whose an attempt is now, only a leader knows that still is one.
@@ -298,10 +307,10 @@ impl Server {
         turn: &mut Turn<'_>,
         node: NodeName,
         worker: WorkerKey,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         self.last_id += 1;
         self.questions.insert(self.last_id, Question::Secrets { node, worker });
-        self.step(turn, Input::Read { id: self.last_id })
+        self.step(turn, RaftInput::Read { id: self.last_id })
     }
 
     /// The state's elapsed clock at this moment.
@@ -316,7 +325,7 @@ impl Server {
         turn: &mut Turn<'_>,
         commands: Vec<Command>,
         after: After,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let min_version = self.state().version;
         let Some(leader) = self.leader.as_mut().filter(|_| !commands.is_empty()) else {
             return Ok(());
@@ -327,29 +336,33 @@ impl Server {
         secrets::assert_hidden("an entry of the log", &data);
         self.last_id += 1;
         self.after.insert(self.last_id, after);
-        self.step(turn, Input::Propose { id: self.last_id, data })
+        self.step(turn, RaftInput::Propose { id: self.last_id, data })
     }
 
     /// Asks for another membership. Whether it comes to pass is seen in the log.
-    pub(crate) fn change(&mut self, turn: &mut Turn<'_>, change: Change) -> Result<(), Fatal> {
+    pub(crate) fn change(
+        &mut self,
+        turn: &mut Turn<'_>,
+        change: MembershipChange,
+    ) -> Result<(), FatalError> {
         self.last_id += 1;
-        self.step(turn, Input::Change { id: self.last_id, change })
+        self.step(turn, RaftInput::Change { id: self.last_id, change })
     }
 
     /// Gives the product's peer something to do, and carries out what follows from it.
-    pub(crate) fn step(&mut self, turn: &mut Turn<'_>, input: Input) -> Result<(), Fatal> {
+    pub(crate) fn step(&mut self, turn: &mut Turn<'_>, input: RaftInput) -> Result<(), FatalError> {
         let effects = self.peer.step([input])?;
         self.carry_out(turn, effects)
     }
 
     /// Time has passed. A leader whose disk takes too long is not to lead.
-    pub(crate) fn tick(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
-        self.step(turn, Input::Tick)?;
+    pub(crate) fn tick(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+        self.step(turn, RaftInput::Tick)?;
         if !self.is_held_up(turn.now, SLOW_DISK.as_millis() as u64) {
             return Ok(());
         }
-        turn.out.hands_over = self.peer.status().role == Role::Leader;
-        self.step(turn, Input::HandOver)
+        turn.out.hands_over = self.peer.status().role == RaftRole::Leader;
+        self.step(turn, RaftInput::HandOver)
     }
 
     /// Whether something has waited for its disk for longer than so many ms.
@@ -358,14 +371,14 @@ impl Server {
     }
 
     /// Its disk has come to what waits.
-    pub(crate) fn write(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    pub(crate) fn write(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         let effects = self.peer.write()?;
         self.writes_since = None;
         self.carry_out(turn, effects)
     }
 
     /// Right after the start. Whoever is alone leads at once.
-    pub(crate) fn wake(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    pub(crate) fn wake(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         let effects = self.peer.step([])?;
         self.carry_out(turn, effects)
     }
@@ -374,9 +387,9 @@ impl Server {
     pub(crate) fn receive(
         &mut self,
         turn: &mut Turn<'_>,
-        mark: &SnapshotMark,
+        mark: &SnapshotMeta,
         bytes: &[u8],
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let effects = self.peer.receive_snapshot(mark, bytes)?;
         self.carry_out(turn, effects)
     }
@@ -384,8 +397,8 @@ impl Server {
     fn carry_out(
         &mut self,
         turn: &mut Turn<'_>,
-        effects: Effects<Vec<Applied>>,
-    ) -> Result<(), Fatal> {
+        effects: StepEffects<Vec<Applied>>,
+    ) -> Result<(), FatalError> {
         match self.peer.is_writing() {
             true => _ = self.writes_since.get_or_insert(turn.now),
             false => self.writes_since = None,
@@ -409,7 +422,7 @@ impl Server {
                 }
                 (Question::Lead { term }, Ok(_)) => {
                     let status = self.peer.status();
-                    if status.role == Role::Leader && status.term == term {
+                    if status.role == RaftRole::Leader && status.term == term {
                         self.leader = Some(Leader::new(term, turn.now));
                     }
                 }
@@ -430,16 +443,16 @@ impl Server {
     }
 
     /// Whoever is elected asks first whether he knows all that was done; whoever is deposed forgets what he did.
-    fn lead_or_follow(&mut self, turn: &mut Turn<'_>) -> Result<(), Fatal> {
+    fn lead_or_follow(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
         let status = self.peer.status();
-        self.leader.take_if(|leader| status.role != Role::Leader || leader.term != status.term);
-        if status.role != Role::Leader || self.leader.is_some() || self.asked == status.term {
+        self.leader.take_if(|leader| status.role != RaftRole::Leader || leader.term != status.term);
+        if status.role != RaftRole::Leader || self.leader.is_some() || self.asked == status.term {
             return Ok(());
         }
         self.asked = status.term;
         self.last_id += 1;
         self.questions.insert(self.last_id, Question::Lead { term: status.term });
-        self.step(turn, Input::Read { id: self.last_id })
+        self.step(turn, RaftInput::Read { id: self.last_id })
     }
 
     fn go_on(
@@ -447,7 +460,7 @@ impl Server {
         turn: &mut Turn<'_>,
         after: After,
         applied: &[Applied],
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         match after {
             After::Nothing => Ok(()),
             After::Hello { node, hello } => {

@@ -1,6 +1,6 @@
 //! Coordinators that are upgraded one by one, or go back; and the end of the upgrade.
 
-use runyard_consensus::Fatal;
+use runyard_consensus::FatalError;
 use runyard_state::{Command, STATE_VERSION, SetVersion};
 
 use crate::server::After;
@@ -36,22 +36,24 @@ impl World {
     }
 
     /// A coordinator ended by itself. One whose program is too old for the group's state is upgraded.
-    pub(crate) fn server_failed(&mut self, peer: usize, fatal: &Fatal) -> Result<(), String> {
+    pub(crate) fn server_failed(&mut self, peer: usize, fatal: &FatalError) -> Result<(), String> {
         let is_raised = self.history.state().version == STATE_VERSION;
         let is_outdated = !self.seats[peer].is_next && is_raised;
         self.server_down(peer);
         let seat = &mut self.seats[peer];
         match fatal {
-            Fatal::CannotApply { .. } | Fatal::Broken(_) if is_outdated => {
+            FatalError::CannotApply { .. } | FatalError::Broken(_) if is_outdated => {
                 seat.is_next = true;
                 self.summary.outdated += 1;
                 Ok(())
             }
-            Fatal::CannotApply { .. } => Err(format!("coordinator {} stopped: {fatal}", seat.id)),
-            Fatal::Broken(_) if seat.rot.is_none() => {
+            FatalError::CannotApply { .. } => {
                 Err(format!("coordinator {} stopped: {fatal}", seat.id))
             }
-            Fatal::Broken(_) | Fatal::Disk { .. } => Ok(()),
+            FatalError::Broken(_) if seat.rot.is_none() => {
+                Err(format!("coordinator {} stopped: {fatal}", seat.id))
+            }
+            FatalError::Broken(_) | FatalError::Disk { .. } => Ok(()),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_consensus::{Change, Input, PeerId, SnapshotMark};
+use runyard_consensus::{MembershipChange, PeerId, RaftInput, SnapshotMeta};
 use runyard_state::entity::{Run, RunState, TokenKind};
 use runyard_state::{ArchiveRuns, Command, CreateToken, JoinNode, SetVersion, State};
 use runyard_types::{Digest, NodeName, WorkerKey};
@@ -55,7 +55,7 @@ pub(crate) enum Event {
         to: usize,
         life: u64,
         from: PeerId,
-        mark: SnapshotMark,
+        mark: SnapshotMeta,
     },
     /// A coordinator hears what became of a snapshot that it named.
     Sent {
@@ -103,7 +103,7 @@ pub(crate) struct World {
     pub(crate) tick_ms: u64,
     pub(crate) laws: Laws,
     /// A change of the group that is under way.
-    pub(crate) goal: Option<Change>,
+    pub(crate) goal: Option<MembershipChange>,
     pub(crate) replacing: Option<Replacing>,
     pub(crate) history: History,
     pub(crate) hosts: BTreeMap<NodeName, Agent>,
@@ -376,13 +376,13 @@ impl World {
             }
             Event::Tell(peer, life) if self.is_life(peer, life) => {
                 self.seats[peer].is_telling = false;
-                self.serve(peer, |server, turn| server.step(turn, Input::Tell))
+                self.serve(peer, |server, turn| server.step(turn, RaftInput::Tell))
             }
             Event::Fetched { to, life, from, mark } if self.is_life(to, life) => {
                 self.fetched(to, from, &mark)
             }
             Event::Sent { from, life, to, arrived } if self.is_life(from, life) => {
-                let sent = Input::SnapshotSent { to, arrived };
+                let sent = RaftInput::SnapshotSent { to, arrived };
                 self.serve(from, |server, turn| server.step(turn, sent))
             }
             Event::Archive(peer, life, written) if self.is_life(peer, life) => {

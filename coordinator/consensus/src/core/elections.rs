@@ -11,7 +11,7 @@ const MEMORY_TICKS: u32 = 600;
 /// Silences up to this are an ordinary host's: two more than there are between heartbeats.
 const USUAL_TICKS: usize = 4;
 /// Patience is at most so many times the shortest timeout.
-const PATIENCE_MAX: usize = 4;
+const TIMEOUT_FACTOR_MAX: usize = 4;
 /// Later turns are as late as this one.
 const TURN_MAX: usize = 6;
 /// The times that the timeout is doubled.
@@ -19,7 +19,7 @@ const DOUBLED_MAX: u32 = 3;
 
 /// Sets raft's timeout after whatever may have made it draw a new one: what raft draws differs from run to run.
 #[derive(Debug)]
-pub(super) struct Elections {
+pub(super) struct ElectionTimer {
     seed: u64,
     /// The shortest timeout.
     ticks: usize,
@@ -36,7 +36,7 @@ pub(super) struct Elections {
     since_longest: u32,
 }
 
-impl Elections {
+impl ElectionTimer {
     pub(super) fn new(seed: u64, peer: u64, ticks: usize) -> Self {
         Self {
             seed: mix(seed ^ mix(peer)),
@@ -53,7 +53,7 @@ impl Elections {
 
     /// Raft takes no timeout that is as long as this.
     pub(super) fn limit(ticks: usize) -> usize {
-        1 + ticks.max(1) * (1 + PATIENCE_MAX + (1 << DOUBLED_MAX))
+        1 + ticks.max(1) * (1 + TIMEOUT_FACTOR_MAX + (1 << DOUBLED_MAX))
             + SLACK_TICKS
             + TURN_TICKS * TURN_MAX
     }
@@ -113,7 +113,7 @@ impl Elections {
 
     /// What is added where leaders were silent for long and went on.
     fn patience(&self) -> usize {
-        (2 * self.longest.saturating_sub(USUAL_TICKS)).min(PATIENCE_MAX * self.ticks)
+        (2 * self.longest.saturating_sub(USUAL_TICKS)).min(TIMEOUT_FACTOR_MAX * self.ticks)
     }
 
     /// What is added after an election that came to nothing: on slow disks a vote may take longer than the timeout.

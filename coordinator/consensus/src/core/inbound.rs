@@ -3,13 +3,13 @@
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Core, HAND_OVER_TICKS, Outputs, tail};
+use super::{HAND_OVER_TICKS, RaftCore, RaftOutputs, tail};
 use crate::ids::PeerId;
-use crate::snapshot::SnapshotMark;
+use crate::snapshot::SnapshotMeta;
 
-impl Core {
+impl RaftCore {
     /// A message from outside is data to distrust: size, form, addressee and kind are checked.
-    pub(super) fn message(&mut self, bytes: &[u8], out: &mut Outputs) {
+    pub(super) fn message(&mut self, bytes: &[u8], out: &mut RaftOutputs) {
         if bytes.len() > self.config.max_message_bytes {
             out.refused_messages += 1;
             return;
@@ -36,7 +36,7 @@ impl Core {
     }
 
     /// Says so, but not each time: what is wrong with a member may be wrong for days.
-    fn refuse(&mut self, message: &Message, why: &'static str, out: &mut Outputs) {
+    fn refuse(&mut self, message: &Message, why: &'static str, out: &mut RaftOutputs) {
         out.refused_messages += 1;
         self.refused += 1;
         if self.refused.is_power_of_two() {
@@ -46,7 +46,7 @@ impl Core {
     }
 
     /// Raft's snapshot message only names the file. It is stepped when the file is here.
-    fn offer(&mut self, message: Message, out: &mut Outputs) {
+    fn offer(&mut self, message: Message, out: &mut RaftOutputs) {
         match tail::mark_of(message.get_snapshot()) {
             Some(mark) if mark.index > self.raw.raft.raft_log.committed => {
                 let from = PeerId(message.from);
@@ -57,7 +57,7 @@ impl Core {
                     });
                 // A leader offers again what it hears nothing of; what is on its way comes first. So does another leader's of the same
                 // index, which a program of another version may have written differently: both would be received in one file.
-                let comes_first = |(known, _): &(SnapshotMark, Message)| {
+                let comes_first = |(known, _): &(SnapshotMeta, Message)| {
                     !is_same && (is_of_leader || known.index == mark.index)
                 };
                 if let Some(before) = before.filter(comes_first) {

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::Change;
+use super::MembershipChange;
 use crate::{
     error::{ProposeError, ReadError},
     ids::PeerId,
-    log::Item,
+    log::WalItem,
     members::Members,
-    snapshot::SnapshotMark,
+    snapshot::SnapshotMeta,
 };
 
 /// The core's settings. All sizes are bounds on memory.
@@ -71,7 +71,7 @@ impl CoreConfig {
 
 /// Where a peer begins: the newest snapshot, or the founding, and the entries behind it.
 #[derive(Debug, Clone)]
-pub(crate) struct Boot {
+pub(crate) struct InitialState {
     pub(crate) term: u64,
     pub(crate) vote: u64,
     pub(crate) commit: u64,
@@ -80,17 +80,17 @@ pub(crate) struct Boot {
     pub(crate) members: Members,
     /// Those behind `applied`.
     pub(crate) entries: Vec<Entry>,
-    pub(crate) snapshot: Option<SnapshotMark>,
+    pub(crate) snapshot: Option<SnapshotMeta>,
 }
 
 /// What happened.
 #[derive(Debug, Clone)]
-pub enum Input {
+pub enum RaftInput {
     /// A tick of the clock passed.
     Tick,
     /// Others are to hear now what is committed. Ticks tell them, too, but later.
     Tell,
-    /// Another peer's [`Envelope`] arrived.
+    /// Another peer's [`OutboundMessage`] arrived.
     Message(Vec<u8>),
     /// Somebody wants `data` in the log; `id` names the proposal until its answer.
     Propose {
@@ -104,7 +104,7 @@ pub enum Input {
         /// Unique among this start's proposals.
         id: u64,
         /// The one change.
-        change: Change,
+        change: MembershipChange,
     },
     /// Somebody wants to read what is true now.
     Read {
@@ -113,7 +113,7 @@ pub enum Input {
     },
     /// All writes up to this number are durable.
     Synced {
-        /// A `Write`'s number.
+        /// A `LogWrite`'s number.
         write: u64,
     },
     /// All entries up to this one are applied.
@@ -122,7 +122,7 @@ pub enum Input {
         index: u64,
     },
     /// A snapshot's file is durable.
-    SnapshotSaved(SnapshotMark),
+    SnapshotSaved(SnapshotMeta),
     /// The file asked for by `fetch_snapshot` is durable here.
     SnapshotReceived {
         /// The snapshot's index.
@@ -162,13 +162,13 @@ pub enum Input {
 
 /// A message for another peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Envelope {
+pub struct OutboundMessage {
     /// The addressee.
     pub to: PeerId,
-    /// Opaque; becomes the addressee's [`Input::Message`].
+    /// Opaque; becomes the addressee's [`RaftInput::Message`].
     pub bytes: Vec<u8>,
     /// The snapshot that it names, if it does: the sender's shell answers with
-    /// [`Input::SnapshotSent`].
+    /// [`RaftInput::SnapshotSent`].
     pub names_snapshot: bool,
     /// It brings entries, which may be long: where links are slow, others must not wait for it. Those that do should arrive
     /// in the order in which they were sent.
@@ -177,14 +177,14 @@ pub struct Envelope {
 
 /// Something for the log, in the order of its number.
 #[derive(Debug, Clone)]
-pub(crate) struct Write {
+pub(crate) struct LogWrite {
     pub(crate) number: u64,
-    pub(crate) items: Vec<Item>,
+    pub(crate) items: Vec<WalItem>,
 }
 
 /// Something for the state machine, in order. It is committed, and durable here.
 #[derive(Debug, Clone)]
-pub enum Applicable {
+pub enum ApplyItem {
     /// An entry.
     Entry {
         /// Its index.
@@ -194,15 +194,15 @@ pub enum Applicable {
         /// The proposal of this start that it is, if it is one.
         proposal: Option<u64>,
         /// What it says.
-        body: Body,
+        body: EntryPayload,
     },
     /// The state machine's state is replaced by this snapshot.
-    Restore(SnapshotMark),
+    Restore(SnapshotMeta),
 }
 
 /// What an entry says.
 #[derive(Debug, Clone)]
-pub enum Body {
+pub enum EntryPayload {
     /// A new leader's first entry.
     Nothing,
     /// Bytes for the state machine.
@@ -213,7 +213,7 @@ pub enum Body {
 
 /// An answer that does not wait for the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum RaftResponse {
     /// The proposal has no reply.
     Refused {
         /// The proposal.
@@ -239,17 +239,17 @@ pub enum Answer {
 
 /// What is to be done. Writes, applications and answers are in order; messages may be lost.
 #[derive(Debug, Default)]
-pub struct Outputs {
+pub struct RaftOutputs {
     /// To send, now.
-    pub messages: Vec<Envelope>,
-    /// To make durable, in order, each before the next; then [`Input::Synced`].
-    pub(crate) writes: Vec<Write>,
-    /// To apply, in order; then [`Input::Applied`].
-    pub apply: Vec<Applicable>,
+    pub messages: Vec<OutboundMessage>,
+    /// To make durable, in order, each before the next; then [`RaftInput::Synced`].
+    pub(crate) writes: Vec<LogWrite>,
+    /// To apply, in order; then [`RaftInput::Applied`].
+    pub apply: Vec<ApplyItem>,
     /// To hand to whoever asked.
-    pub answers: Vec<Answer>,
-    /// To fetch from that peer; then [`Input::SnapshotReceived`] or [`Input::SnapshotLost`].
-    pub fetch_snapshot: Option<(PeerId, SnapshotMark)>,
+    pub answers: Vec<RaftResponse>,
+    /// To fetch from that peer; then [`RaftInput::SnapshotReceived`] or [`RaftInput::SnapshotLost`].
+    pub fetch_snapshot: Option<(PeerId, SnapshotMeta)>,
     /// A peer needs a newer snapshot than there is: one is to be taken.
     pub snapshot_wanted: bool,
     /// The newest snapshot is damaged: one is to be taken in its place, though nothing may have happened since.
@@ -258,7 +258,7 @@ pub struct Outputs {
     pub refused_messages: u64,
 }
 
-impl Outputs {
+impl RaftOutputs {
     /// Raft joins what it appends for a peer to one message, without a limit, and no peer takes a message of any size. It
     /// may also join entries to an empty message that names another place; those it sends again when it hears of the gap.
     pub(super) fn send_append(&mut self, mut message: Message, bytes_max: u64) {
@@ -287,7 +287,7 @@ impl Outputs {
             let names_snapshot = message.has_snapshot();
             let brings_entries = message.get_msg_type() == MessageType::MsgAppend;
             let to = PeerId(message.to);
-            self.messages.push(Envelope { to, bytes, names_snapshot, brings_entries });
+            self.messages.push(OutboundMessage { to, bytes, names_snapshot, brings_entries });
         }
     }
 }
@@ -298,7 +298,7 @@ fn last_term(message: &Message) -> u64 {
 
 /// A peer's part in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum RaftRole {
     /// It proposes.
     Leader,
     /// It follows, or waits for a leader.
@@ -311,7 +311,7 @@ pub enum Role {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreStatus {
     /// Its part.
-    pub role: Role,
+    pub role: RaftRole,
     /// Raft's term.
     pub term: u64,
     /// The highest term that is durable here. Whoever is told a later one may hear of an earlier one after a power cut.

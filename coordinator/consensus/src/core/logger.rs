@@ -2,9 +2,9 @@
 
 use slog::{Drain, Level, Never, OwnedKVList, Record};
 
-struct ToTracing;
+struct TracingDrain;
 
-impl Drain for ToTracing {
+impl Drain for TracingDrain {
     type Ok = ();
     type Err = Never;
 
@@ -21,5 +21,5 @@ impl Drain for ToTracing {
 }
 
 pub(super) fn to_tracing() -> slog::Logger {
-    slog::Logger::root(ToTracing, slog::o!())
+    slog::Logger::root(TracingDrain, slog::o!())
 }

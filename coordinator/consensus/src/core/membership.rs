@@ -10,12 +10,12 @@ use raft::{
     eraftpb::{ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2},
 };
 
-use super::{proposals::Proposals, tail::Tail};
+use super::{proposals::ProposalTracker, tail::LogTail};
 use crate::{error::ProposeError, ids::PeerId, members::Members};
 
 /// A step of the group's membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum MembershipChange {
     /// A new peer follows. Once it has kept up for long enough, the leader lets it vote; a second one, together with a third.
     Add(PeerId),
     /// A peer leaves for ever. Of two others, the one that does not lead only follows from then on.
@@ -23,36 +23,36 @@ pub enum Change {
 }
 
 /// A part of a change: what becomes of a peer.
-type Step = (ConfChangeType, u64);
+type ConfChangeStep = (ConfChangeType, u64);
 
 /// Ticks between two changes. Whoever starts again knows by then, from its own disk, the change before:
 /// two peers whose memberships are two changes apart could each find a majority.
-const APART_TICKS: u64 = 20;
+const CHANGE_INTERVAL_TICKS: u64 = 20;
 /// Ticks within which a learner must have all that was there at the beginning of them.
 const ROUND_TICKS: u64 = 20;
 
 /// The leader's view of changes under way.
 #[derive(Debug)]
-pub(super) struct Membership {
+pub(super) struct MembershipTracker {
     now: u64,
     /// The index of the last change, and the tick at which it was committed.
     last: (u64, u64),
     promote_ticks: u64,
-    learners: BTreeMap<u64, Round>,
+    learners: BTreeMap<u64, CatchUpRound>,
     /// Two may vote, though neither can be lost then.
     allows_two: bool,
 }
 
 /// A learner's race: it has to reach `goal` soon, then the next one.
 #[derive(Debug, Clone, Copy)]
-struct Round {
+struct CatchUpRound {
     goal: u64,
     begun: u64,
     /// Since when it has reached each goal in time.
     kept_up_since: u64,
 }
 
-impl Membership {
+impl MembershipTracker {
     pub(super) fn new(promote_ticks: u64) -> Self {
         let learners = BTreeMap::new();
         Self { now: 0, last: (0, 0), promote_ticks, learners, allows_two: false }
@@ -71,30 +71,32 @@ impl Membership {
     /// Proposes a change in the name of `id`.
     pub(super) fn propose(
         &self,
-        raw: &mut RawNode<Tail>,
-        proposals: &mut Proposals,
+        raw: &mut RawNode<LogTail>,
+        proposals: &mut ProposalTracker,
         members: &Members,
         id: u64,
-        change: Change,
+        change: MembershipChange,
     ) -> Result<(), ProposeError> {
         let (own, leads) = (raw.raft.id, raw.raft.state == StateRole::Leader);
         if leads {
             let refuse = |why| Err(ProposeError::Membership { why });
             match change {
-                Change::Add(PeerId(0)) => return refuse("0 is not a peer's id"),
-                Change::Add(peer) if members.has(peer) => return refuse("the peer is a member"),
-                Change::Remove(peer) if !members.has(peer) => {
+                MembershipChange::Add(PeerId(0)) => return refuse("0 is not a peer's id"),
+                MembershipChange::Add(peer) if members.has(peer) => {
+                    return refuse("the peer is a member");
+                }
+                MembershipChange::Remove(peer) if !members.has(peer) => {
                     return refuse("the peer is no member");
                 }
-                Change::Remove(peer) if peer.0 == own => {
+                MembershipChange::Remove(peer) if peer.0 == own => {
                     return refuse("the leader cannot remove itself; let another peer lead first");
                 }
-                Change::Add(_) | Change::Remove(_) => {}
+                MembershipChange::Add(_) | MembershipChange::Remove(_) => {}
             }
         }
         let steps = match change {
-            Change::Add(peer) => vec![(ConfChangeType::AddLearnerNode, peer.0)],
-            Change::Remove(peer) => self.removal(members, own, peer.0),
+            MembershipChange::Add(peer) => vec![(ConfChangeType::AddLearnerNode, peer.0)],
+            MembershipChange::Remove(peer) => self.removal(members, own, peer.0),
         };
         self.change(raw, members, &steps)?;
         proposals.proposed(raw, id);
@@ -102,7 +104,7 @@ impl Membership {
     }
 
     /// A peer leaves a group that `own` leads. Where two that vote would be left, `own` alone does.
-    fn removal(&self, members: &Members, own: u64, peer: u64) -> Vec<Step> {
+    fn removal(&self, members: &Members, own: u64, peer: u64) -> Vec<ConfChangeStep> {
         let mut steps = vec![(ConfChangeType::RemoveNode, peer)];
         if members.voters.len() == 3 && members.voters.contains(&peer) && !self.allows_two {
             let other = members.voters.iter().find(|id| **id != own && **id != peer);
@@ -114,9 +116,9 @@ impl Membership {
     /// Proposes a change. One of several steps is completed by another one that has none.
     fn change(
         &self,
-        raw: &mut RawNode<Tail>,
+        raw: &mut RawNode<LogTail>,
         members: &Members,
-        steps: &[Step],
+        steps: &[ConfChangeStep],
     ) -> Result<(), ProposeError> {
         if raw.raft.state != StateRole::Leader {
             return Err(ProposeError::not_leader(raw.raft.leader_id));
@@ -145,7 +147,7 @@ impl Membership {
     }
 
     /// Whether a majority knows of the last change, and has for a while.
-    fn is_settled(&self, raw: &RawNode<Tail>, members: &Members) -> bool {
+    fn is_settled(&self, raw: &RawNode<LogTail>, members: &Members) -> bool {
         let (index, at) = self.last;
         if index == 0 || (members.voters.len() < 2 && !members.are_joint()) {
             return true;
@@ -157,13 +159,13 @@ impl Membership {
         let most_know = |voters: &[u64]| {
             voters.is_empty() || voters.iter().filter(knows).count() * 2 > voters.len()
         };
-        self.now >= at + APART_TICKS
+        self.now >= at + CHANGE_INTERVAL_TICKS
             && most_know(&members.voters)
             && most_know(&members.voters_outgoing)
     }
 
     /// A tick passed: completes a change of several steps, and lets learners vote that have kept up for long enough.
-    pub(super) fn tick(&mut self, raw: &mut RawNode<Tail>, members: &Members) {
+    pub(super) fn tick(&mut self, raw: &mut RawNode<LogTail>, members: &Members) {
         self.now += 1;
         if raw.raft.state != StateRole::Leader {
             self.learners.clear();
@@ -178,7 +180,7 @@ impl Membership {
         let mut due = Vec::new();
         for id in &members.learners {
             let matched = raw.raft.prs().get(*id).map_or(0, |progress| progress.matched);
-            let new = Round { goal: last, begun: now, kept_up_since: now };
+            let new = CatchUpRound { goal: last, begun: now, kept_up_since: now };
             let round = self.learners.entry(*id).or_insert(new);
             if matched >= round.goal {
                 (round.goal, round.begun) = (last, now);
@@ -191,7 +193,8 @@ impl Membership {
             }
         }
         let promoted = self.promoted(members, &due);
-        let steps: Vec<Step> = promoted.iter().map(|id| (ConfChangeType::AddNode, *id)).collect();
+        let steps: Vec<ConfChangeStep> =
+            promoted.iter().map(|id| (ConfChangeType::AddNode, *id)).collect();
         if !steps.is_empty() && self.change(raw, members, &steps).is_ok() {
             let peers: Vec<PeerId> = promoted.iter().copied().map(PeerId).collect();
             tracing::info!(?peers, "learners have kept up and are to vote");
@@ -208,7 +211,7 @@ impl Membership {
     }
 }
 
-fn single(&(kind, peer): &Step) -> ConfChangeSingle {
+fn single(&(kind, peer): &ConfChangeStep) -> ConfChangeSingle {
     let mut single = ConfChangeSingle { node_id: peer, ..ConfChangeSingle::default() };
     single.set_change_type(kind);
     single

@@ -1,53 +1,58 @@
 //! The sync core around raft-rs: inputs in, outputs out; no thread, clock, disk or random source.
 
+mod commit_notify;
 mod elections;
+#[cfg(test)]
+mod fuzz_tests;
 mod inbound;
 mod io;
 mod logger;
 mod membership;
-#[cfg(test)]
-mod nonsense;
 mod probes;
 mod proposals;
 mod reads;
 mod ready;
-mod shared;
-mod sound;
+mod replicated_prefix;
 mod tail;
-mod told;
+mod validation;
 
 use std::{collections::VecDeque, sync::Arc};
 
 use raft::{RawNode, StateRole, eraftpb::Message};
 use runyard_planted::{Bug, planted};
 
-pub use io::{Answer, Applicable, Body, CoreConfig, CoreStatus, Envelope, Input, Outputs, Role};
-pub(crate) use io::{Boot, Write};
-pub use membership::Change;
+pub use io::{
+    ApplyItem, CoreConfig, CoreStatus, EntryPayload, OutboundMessage, RaftInput, RaftOutputs,
+    RaftResponse, RaftRole,
+};
+pub(crate) use io::{InitialState, LogWrite};
+pub use membership::MembershipChange;
 
 use self::{
-    elections::Elections, membership::Membership, probes::Probes, proposals::Proposals,
-    reads::Reads, tail::Tail, told::Told,
+    commit_notify::CommitNotifier, elections::ElectionTimer, membership::MembershipTracker,
+    probes::ProbeThrottle, proposals::ProposalTracker, reads::ReadIndexQueue, tail::LogTail,
 };
-use crate::{error::Fatal, ids::PeerId, log::Item, members::Members, snapshot::SnapshotMark};
+use crate::{
+    error::FatalError, ids::PeerId, log::WalItem, members::Members, snapshot::SnapshotMeta,
+};
 
-/// One peer's consensus. See [`Input`] and [`Outputs`] for its contract.
-pub struct Core {
-    raw: RawNode<Tail>,
+/// One peer's consensus. See [`RaftInput`] and [`RaftOutputs`] for its contract.
+pub struct RaftCore {
+    raw: RawNode<LogTail>,
     config: CoreConfig,
-    elections: Elections,
-    probes: Probes,
-    told: Told,
-    proposals: Proposals,
-    reads: Reads,
+    elections: ElectionTimer,
+    probes: ProbeThrottle,
+    told: CommitNotifier,
+    proposals: ProposalTracker,
+    reads: ReadIndexQueue,
     members: Arc<Members>,
-    membership: Membership,
+    membership: MembershipTracker,
     /// The number of the last write handed out.
     written: u64,
     /// The number of the last write that is durable.
     synced: u64,
     /// Readies whose writes are not durable yet, with what may be said only then.
-    unsynced: VecDeque<Unsynced>,
+    unsynced: VecDeque<UnsyncedWrite>,
     /// What they hold in memory.
     unsynced_bytes: u64,
     /// The highest term that is durable.
@@ -57,7 +62,7 @@ pub struct Core {
     /// Raft's vote as it was last handed out to be written.
     vote_written: (u64, u64),
     /// A snapshot that a leader offers and whose file is being fetched.
-    offered: Option<(SnapshotMark, Message)>,
+    offered: Option<(SnapshotMeta, Message)>,
     /// Messages that no member would send.
     refused: u64,
     /// Ticks since the start.
@@ -90,7 +95,7 @@ const HAND_OVER_TICKS: u64 = 20;
 /// Of so many ticks, those that count for a leader which waits for most others: it steps down after 0.75 to 1.5 s.
 const QUORUM_TICKS: (u64, u64) = (2, 5);
 
-struct Unsynced {
+struct UnsyncedWrite {
     write: u64,
     ready: u64,
     /// Raft's term as of that write.
@@ -98,22 +103,22 @@ struct Unsynced {
     /// Of entries and messages.
     bytes: u64,
     messages: Vec<Message>,
-    restore: Option<SnapshotMark>,
+    restore: Option<SnapshotMeta>,
 }
 
-impl std::fmt::Debug for Core {
+impl std::fmt::Debug for RaftCore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Core").field("status", &self.status()).finish_non_exhaustive()
+        f.debug_struct("RaftCore").field("status", &self.status()).finish_non_exhaustive()
     }
 }
 
-impl Core {
+impl RaftCore {
     /// A peer that begins where `boot` says. A group of one is led at once.
-    pub(crate) fn new(config: CoreConfig, boot: Boot) -> Result<Self, Fatal> {
+    pub(crate) fn new(config: CoreConfig, boot: InitialState) -> Result<Self, FatalError> {
         let raft = raft::Config {
             id: config.peer.0,
             election_tick: config.election_ticks,
-            max_election_tick: Elections::limit(config.election_ticks),
+            max_election_tick: ElectionTimer::limit(config.election_ticks),
             heartbeat_tick: config.heartbeat_ticks,
             applied: boot.applied,
             max_size_per_msg: config.max_append_bytes,
@@ -128,17 +133,17 @@ impl Core {
         };
         let (applied, term, vote) = (boot.applied, boot.term, boot.vote);
         let members = Arc::new(boot.members.clone());
-        let tail = Tail::new(boot);
+        let tail = LogTail::new(boot);
         let raw = RawNode::new(&raft, tail, &logger::to_tracing())
-            .map_err(|error| Fatal::Broken(format!("raft does not start: {error}")))?;
+            .map_err(|error| FatalError::Broken(format!("raft does not start: {error}")))?;
         let mut core = Self {
             raw,
-            elections: Elections::new(config.seed, config.peer.0, config.election_ticks),
-            probes: Probes::default(),
-            told: Told::default(),
-            proposals: Proposals::default(),
-            reads: Reads::new(config.peer.0, config.incarnation, config.election_ticks),
-            membership: Membership::new(config.promote_ticks),
+            elections: ElectionTimer::new(config.seed, config.peer.0, config.election_ticks),
+            probes: ProbeThrottle::default(),
+            told: CommitNotifier::default(),
+            proposals: ProposalTracker::default(),
+            reads: ReadIndexQueue::new(config.peer.0, config.incarnation, config.election_ticks),
+            membership: MembershipTracker::new(config.promote_ticks),
             config,
             members,
             written: 0,
@@ -164,15 +169,16 @@ impl Core {
             backlog: VecDeque::new(),
         };
         core.settle();
-        core.lead_alone()
-            .map_err(|error| Fatal::Broken(format!("a group of one has no leader: {error}")))?;
+        core.lead_alone().map_err(|error| {
+            FatalError::Broken(format!("a group of one has no leader: {error}"))
+        })?;
         Ok(core)
     }
 
     /// Takes the inputs in order, then says what is to be done. Many inputs in one call become
     /// one write and one message per peer: group commit.
-    pub fn step(&mut self, inputs: impl IntoIterator<Item = Input>) -> Outputs {
-        let mut out = Outputs::default();
+    pub fn step(&mut self, inputs: impl IntoIterator<Item = RaftInput>) -> RaftOutputs {
+        let mut out = RaftOutputs::default();
         for input in inputs {
             self.take(input, &mut out);
             // Raft draws election timeouts from a random source of its own; ours replay.
@@ -204,7 +210,7 @@ impl Core {
         !self.alone()
     }
 
-    /// Whether others are to hear what is committed: by [`Input::Tell`], unless entries go to them before.
+    /// Whether others are to hear what is committed: by [`RaftInput::Tell`], unless entries go to them before.
     pub fn has_to_tell(&self) -> bool {
         self.told.lack(&self.raw.raft).next().is_some()
     }
@@ -215,11 +221,11 @@ impl Core {
     }
 
     /// This peer's part.
-    pub fn role(&self) -> Role {
+    pub fn role(&self) -> RaftRole {
         match self.raw.raft.state {
-            StateRole::Leader => Role::Leader,
-            StateRole::Follower => Role::Follower,
-            StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
+            StateRole::Leader => RaftRole::Leader,
+            StateRole::Follower => RaftRole::Follower,
+            StateRole::Candidate | StateRole::PreCandidate => RaftRole::Candidate,
         }
     }
 
@@ -299,9 +305,9 @@ impl Core {
         log.persisted == log.last_index()
     }
 
-    fn take(&mut self, input: Input, out: &mut Outputs) {
+    fn take(&mut self, input: RaftInput, out: &mut RaftOutputs) {
         match input {
-            Input::Tick => {
+            RaftInput::Tick => {
                 self.ticks += 1;
                 if self.leads() || self.may_stand() {
                     self.raw.tick();
@@ -318,52 +324,52 @@ impl Core {
                 self.membership.tick(&mut self.raw, &self.members);
                 self.tell();
             }
-            Input::Tell => self.tell(),
-            Input::Message(bytes) => self.message(&bytes, out),
-            Input::Propose { id, data } => {
+            RaftInput::Tell => self.tell(),
+            RaftInput::Message(bytes) => self.message(&bytes, out),
+            RaftInput::Propose { id, data } => {
                 let limit = self.config.max_entry_bytes;
                 if let Err(error) = self.proposals.propose(&mut self.raw, id, data, limit) {
-                    out.answers.push(Answer::Refused { id, error });
+                    out.answers.push(RaftResponse::Refused { id, error });
                 }
             }
-            Input::Change { id, change } => {
+            RaftInput::Change { id, change } => {
                 let (raw, proposals) = (&mut self.raw, &mut self.proposals);
                 let proposed = self.membership.propose(raw, proposals, &self.members, id, change);
                 if let Err(error) = proposed {
-                    out.answers.push(Answer::Refused { id, error });
+                    out.answers.push(RaftResponse::Refused { id, error });
                 }
             }
-            Input::Read { id } if planted(Bug::StaleRead) && self.leads() => {
-                out.answers.push(Answer::ReadAt { id, index: self.applied });
+            RaftInput::Read { id } if planted(Bug::StaleRead) && self.leads() => {
+                out.answers.push(RaftResponse::ReadAt { id, index: self.applied });
             }
-            Input::Read { id } => self.reads.add(id, &mut out.answers),
-            Input::Synced { write } => self.synced(write, out),
-            Input::Applied { index } => self.applied(index),
-            Input::SnapshotSaved(mark) => {
+            RaftInput::Read { id } => self.reads.add(id, &mut out.answers),
+            RaftInput::Synced { write } => self.synced(write, out),
+            RaftInput::Applied { index } => self.applied(index),
+            RaftInput::SnapshotSaved(mark) => {
                 self.raw.mut_store().snapshot_saved(&mark);
                 // What is committed and not yet in a write must not be named before it is.
                 let log = &self.raw.raft.raft_log;
-                let commit = Item::Commit(log.committed.min(log.persisted));
-                let mut items = vec![commit, Item::Snapshot(mark)];
+                let commit = WalItem::Commit(log.committed.min(log.persisted));
+                let mut items = vec![commit, WalItem::Snapshot(mark)];
                 if planted(Bug::SnapshotBeyondLog) {
                     items.remove(0);
                 }
                 self.write(items, out);
             }
-            Input::SnapshotReceived { index } => {
+            RaftInput::SnapshotReceived { index } => {
                 if let Some((mark, message)) = self.offered.take_if(|(mark, _)| mark.index == index)
                     && self.can_follow(&mark)
                 {
                     self.step_raft(message);
                 }
             }
-            Input::SnapshotLost { index } => {
+            RaftInput::SnapshotLost { index } => {
                 self.offered.take_if(|(mark, _)| mark.index == index);
             }
-            Input::SnapshotDamaged { index } => {
+            RaftInput::SnapshotDamaged { index } => {
                 out.snapshot_damaged |= self.raw.mut_store().snapshot_damaged(index);
             }
-            Input::SnapshotSent { to, arrived } => {
+            RaftInput::SnapshotSent { to, arrived } => {
                 let status = if arrived {
                     raft::SnapshotStatus::Finish
                 } else {
@@ -371,20 +377,20 @@ impl Core {
                 };
                 self.raw.report_snapshot(to.0, status);
             }
-            Input::Unreachable(peer) => self.unreachable(peer),
-            Input::Gone(peer) => {
+            RaftInput::Unreachable(peer) => self.unreachable(peer),
+            RaftInput::Gone(peer) => {
                 self.unreachable(peer);
                 self.elections.give_up(&mut self.raw.raft, peer.0);
             }
-            Input::Abstain(abstains) => self.abstains = abstains,
-            Input::AllowTwo(allows) => self.membership.allow_two(allows),
-            Input::HandOver => self.begin_to_hand_over(None),
-            Input::HandOverTo(peer) => self.begin_to_hand_over(Some(peer.0)),
+            RaftInput::Abstain(abstains) => self.abstains = abstains,
+            RaftInput::AllowTwo(allows) => self.membership.allow_two(allows),
+            RaftInput::HandOver => self.begin_to_hand_over(None),
+            RaftInput::HandOverTo(peer) => self.begin_to_hand_over(Some(peer.0)),
         }
     }
 }
 
 /// Reads are confirmed only by a leader that has committed an entry of its own term.
-fn leads_new_term(raw: &RawNode<Tail>) -> bool {
+fn leads_new_term(raw: &RawNode<LogTail>) -> bool {
     raw.raft.state == StateRole::Leader && raw.raft.commit_to_current_term()
 }

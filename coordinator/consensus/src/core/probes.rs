@@ -14,17 +14,17 @@ const BYTES_PER_TICK: u64 = 3_200;
 
 /// The last large message to each peer.
 #[derive(Debug, Default)]
-pub(super) struct Probes(BTreeMap<u64, Probe>);
+pub(super) struct ProbeThrottle(BTreeMap<u64, SentProbe>);
 
 #[derive(Debug)]
-struct Probe {
+struct SentProbe {
     /// The term in which it was sent, and the index that its entries follow.
     place: (u64, u64),
     /// Up to this tick it may be on its way.
     until: u64,
 }
 
-impl Probes {
+impl ProbeThrottle {
     /// Whether a message would only repeat one that is on its way still; if not, it is now.
     pub(super) fn is_under_way(&mut self, message: &Message, tick: u64) -> bool {
         let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
@@ -36,7 +36,7 @@ impl Probes {
             return true;
         }
         let until = tick + bytes as u64 / BYTES_PER_TICK;
-        self.0.insert(message.to, Probe { place, until });
+        self.0.insert(message.to, SentProbe { place, until });
         false
     }
 
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn f16_a_large_entry_is_not_said_again_while_it_is_on_its_way() {
-        let mut probes = Probes::default();
+        let mut probes = ProbeThrottle::default();
         let large = probe(7, 320_000);
         assert!(!probes.is_under_way(&large, 10));
         assert!(probes.is_under_way(&large, 12) && probes.is_under_way(&large, 109));

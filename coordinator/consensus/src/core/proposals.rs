@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 
 use raft::{RawNode, StateRole};
 
-use super::{io::Answer, tail::Tail};
+use super::{io::RaftResponse, tail::LogTail};
 use crate::error::ProposeError;
 
 /// Raft gives proposals no id; but a leader's entry is known by its index and term.
 #[derive(Debug, Default)]
-pub(super) struct Proposals {
+pub(super) struct ProposalTracker {
     /// By index: term and proposal.
     pending: BTreeMap<u64, (u64, u64)>,
     term: u64,
 }
 
-impl Proposals {
+impl ProposalTracker {
     pub(super) fn propose(
         &mut self,
-        raw: &mut RawNode<Tail>,
+        raw: &mut RawNode<LogTail>,
         id: u64,
         data: Vec<u8>,
         limit: usize,
@@ -38,7 +38,7 @@ impl Proposals {
     }
 
     /// The newest entry is the proposal `id`.
-    pub(super) fn proposed(&mut self, raw: &RawNode<Tail>, id: u64) {
+    pub(super) fn proposed(&mut self, raw: &RawNode<LogTail>, id: u64) {
         self.term = raw.raft.term;
         self.pending.insert(raw.raft.raft_log.last_index(), (self.term, id));
     }
@@ -50,12 +50,19 @@ impl Proposals {
     }
 
     /// A leader that is none any more, or leads anew, cannot know what became of its entries.
-    pub(super) fn fail_if_deposed(&mut self, term: u64, leads: bool, answers: &mut Vec<Answer>) {
+    pub(super) fn fail_if_deposed(
+        &mut self,
+        term: u64,
+        leads: bool,
+        answers: &mut Vec<RaftResponse>,
+    ) {
         if leads && term == self.term {
             return;
         }
         let failed = std::mem::take(&mut self.pending).into_values();
-        answers.extend(failed.map(|(_, id)| Answer::Refused { id, error: ProposeError::Unknown }));
+        answers.extend(
+            failed.map(|(_, id)| RaftResponse::Refused { id, error: ProposeError::Unknown }),
+        );
     }
 
     pub(super) fn count(&self) -> usize {

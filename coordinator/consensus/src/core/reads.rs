@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::{RawNode, ReadState, StateRole};
 
-use super::{io::Answer, leads_new_term, tail::Tail};
+use super::{io::RaftResponse, leads_new_term, tail::LogTail};
 use crate::error::ReadError;
 
 /// Reads that may wait for a leader or a majority at once.
 const READS_MAX: usize = 10_000;
 
 /// Ticks that a read may wait for a leader.
-const PATIENCE: u64 = 60;
+const READ_TIMEOUT_TICKS: u64 = 60;
 
 /// The reads that wait.
 #[derive(Debug)]
-pub(super) struct Reads {
+pub(super) struct ReadIndexQueue {
     peer: u64,
     incarnation: u64,
     election_ticks: u64,
@@ -24,7 +24,7 @@ pub(super) struct Reads {
     /// Not asked yet: (read, tick).
     waiting: VecDeque<(u64, u64)>,
     /// Asked, by counter. An answer is one to all questions up to its own, too.
-    asked: BTreeMap<u64, Question>,
+    asked: BTreeMap<u64, ReadIndexRequest>,
     /// A question had no answer for as long as an election waits: one of the messages may be lost, or the link is long.
     is_late: bool,
     count: usize,
@@ -32,12 +32,12 @@ pub(super) struct Reads {
 }
 
 #[derive(Debug)]
-struct Question {
+struct ReadIndexRequest {
     reads: Vec<(u64, u64)>,
     at: u64,
 }
 
-impl Reads {
+impl ReadIndexQueue {
     pub(super) fn new(peer: u64, incarnation: u64, election_ticks: usize) -> Self {
         Self {
             peer,
@@ -53,9 +53,9 @@ impl Reads {
         }
     }
 
-    pub(super) fn add(&mut self, id: u64, answers: &mut Vec<Answer>) {
+    pub(super) fn add(&mut self, id: u64, answers: &mut Vec<RaftResponse>) {
         if self.count >= READS_MAX {
-            answers.push(Answer::ReadRefused { id, error: ReadError::Busy });
+            answers.push(RaftResponse::ReadRefused { id, error: ReadError::Busy });
             return;
         }
         self.count += 1;
@@ -66,7 +66,7 @@ impl Reads {
     /// when the leader is new or unknown, so it is asked only when it can be heard, and again
     /// when the term changed or no answer came. The first answer that comes counts, whichever it is:
     /// over a long link it comes later than the next question.
-    pub(super) fn ask(&mut self, raw: &mut RawNode<Tail>) {
+    pub(super) fn ask(&mut self, raw: &mut RawNode<LogTail>) {
         let raft = &raw.raft;
         if raft.term != self.term {
             self.term = raft.term;
@@ -81,11 +81,11 @@ impl Reads {
         self.is_late = false;
         self.counter += 1;
         let reads = std::mem::take(&mut self.waiting).into();
-        self.asked.insert(self.counter, Question { reads, at: self.now });
+        self.asked.insert(self.counter, ReadIndexRequest { reads, at: self.now });
         raw.read_index(self.context(self.counter));
     }
 
-    pub(super) fn confirmed(&mut self, states: Vec<ReadState>, answers: &mut Vec<Answer>) {
+    pub(super) fn confirmed(&mut self, states: Vec<ReadState>, answers: &mut Vec<RaftResponse>) {
         for state in states {
             let Some(counter) = self.counter_of(&state.request_ctx) else { continue };
             let later = self.asked.split_off(&(counter + 1));
@@ -94,25 +94,25 @@ impl Reads {
                 std::mem::replace(&mut self.asked, later).into_values().flat_map(|q| q.reads)
             {
                 self.count -= 1;
-                answers.push(Answer::ReadAt { id, index });
+                answers.push(RaftResponse::ReadAt { id, index });
             }
         }
     }
 
-    pub(super) fn tick(&mut self, answers: &mut Vec<Answer>) {
+    pub(super) fn tick(&mut self, answers: &mut Vec<RaftResponse>) {
         self.now += 1;
         let unheard = self.now.saturating_sub(self.election_ticks);
         for question in self.asked.values_mut().filter(|question| question.at < unheard) {
             question.at = self.now;
             self.is_late = true;
         }
-        let oldest = self.now.saturating_sub(PATIENCE);
+        let oldest = self.now.saturating_sub(READ_TIMEOUT_TICKS);
         let mut refused = 0;
         let mut waits = |(id, since): &(u64, u64)| {
             let late = *since < oldest;
             if late {
                 refused += 1;
-                answers.push(Answer::ReadRefused { id: *id, error: ReadError::Timeout });
+                answers.push(RaftResponse::ReadRefused { id: *id, error: ReadError::Timeout });
             }
             !late
         };

@@ -6,11 +6,11 @@ use protobuf::Message as _;
 use raft::ProgressState;
 use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType, Message, MessageType};
 
-use super::{Applicable, Body, Core, Outputs, Unsynced, Write, tail};
-use crate::{log::Item, members::Members};
+use super::{ApplyItem, EntryPayload, LogWrite, RaftCore, RaftOutputs, UnsyncedWrite, tail};
+use crate::{log::WalItem, members::Members};
 
-impl Core {
-    pub(super) fn ready(&mut self, out: &mut Outputs) {
+impl RaftCore {
+    pub(super) fn ready(&mut self, out: &mut RaftOutputs) {
         let mut ready = self.raw.ready();
         for message in ready.take_messages() {
             match message.get_msg_type() {
@@ -28,7 +28,7 @@ impl Core {
         if let Some(state) = ready.hs() {
             if self.vote_written != (state.term, state.vote) {
                 // The term goes first: no entry may be of a later term than the one on disk.
-                items.push(Item::Vote { term: state.term, vote: state.vote });
+                items.push(WalItem::Vote { term: state.term, vote: state.vote });
                 self.vote_written = (state.term, state.vote);
             }
             self.commit_unwritten = true;
@@ -41,17 +41,17 @@ impl Core {
                 self.members = Arc::new(mark.members.clone());
                 self.handed_to_apply = mark.index;
                 self.restoring = Some(mark.index);
-                items.push(Item::Snapshot(mark.clone()));
+                items.push(WalItem::Snapshot(mark.clone()));
                 restore = Some(mark);
             }
         }
         let entries = ready.take_entries();
         let mut bytes: u64 = entries.iter().map(size).sum();
         self.raw.mut_store().append(&entries);
-        items.extend(entries.into_iter().map(Item::Entry));
+        items.extend(entries.into_iter().map(WalItem::Entry));
         // A commit index alone is not worth a write: a restart finds it again.
         if !items.is_empty() && std::mem::take(&mut self.commit_unwritten) {
-            items.push(Item::Commit(self.raw.raft.raft_log.committed));
+            items.push(WalItem::Commit(self.raw.raft.raft_log.committed));
         }
         if !items.is_empty() {
             self.write(items, out);
@@ -66,7 +66,7 @@ impl Core {
         }
         self.raw.advance_append_async(ready);
         bytes += (messages.len() * size_of::<Message>()) as u64;
-        self.hold(Unsynced {
+        self.hold(UnsyncedWrite {
             write: self.written,
             ready: number,
             term: self.vote_written.0,
@@ -85,7 +85,7 @@ impl Core {
     }
 
     /// Keeps what has to wait for a write. Where a disk stands still, heartbeats go on: they must make no queue.
-    fn hold(&mut self, next: Unsynced) {
+    fn hold(&mut self, next: UnsyncedWrite) {
         self.unsynced_bytes += next.bytes;
         match self.unsynced.back_mut() {
             Some(last) if last.write == next.write && next.restore.is_none() => {
@@ -98,7 +98,7 @@ impl Core {
     }
 
     /// What promises nothing waits for no disk: a leader whose followers are busy writing must hear that they live.
-    fn say_at_once(&self, message: &mut Message, out: &mut Outputs) -> bool {
+    fn say_at_once(&self, message: &mut Message, out: &mut RaftOutputs) -> bool {
         match message.get_msg_type() {
             // How far it has committed counts for changes of membership, and there only if a restart finds it again.
             MessageType::MsgHeartbeatResponse => message.commit = 0,
@@ -111,18 +111,18 @@ impl Core {
         true
     }
 
-    pub(super) fn write(&mut self, items: Vec<Item>, out: &mut Outputs) {
+    pub(super) fn write(&mut self, items: Vec<WalItem>, out: &mut RaftOutputs) {
         self.written += 1;
-        out.writes.push(Write { number: self.written, items });
+        out.writes.push(LogWrite { number: self.written, items });
     }
 
-    pub(super) fn synced(&mut self, write: u64, out: &mut Outputs) {
+    pub(super) fn synced(&mut self, write: u64, out: &mut RaftOutputs) {
         self.synced = self.synced.max(write);
         self.release(out);
     }
 
     /// Tells raft, and others, what is durable by now.
-    fn release(&mut self, out: &mut Outputs) {
+    fn release(&mut self, out: &mut RaftOutputs) {
         let mut restore = None;
         while self.unsynced.front().is_some_and(|first| first.write <= self.synced) {
             if let Some(first) = self.unsynced.pop_front() {
@@ -137,10 +137,10 @@ impl Core {
         }
         // The memory is swapped only once the log says so. What is committed behind the snapshot comes after it: that is
         // persisted later. Of several that came while the disk stood still the last has all, and the files of others may be gone.
-        out.apply.extend(restore.map(Applicable::Restore));
+        out.apply.extend(restore.map(ApplyItem::Restore));
     }
 
-    fn apply(&mut self, entries: Vec<Entry>, out: &mut Outputs) {
+    fn apply(&mut self, entries: Vec<Entry>, out: &mut RaftOutputs) {
         for entry in entries {
             let proposal = self.proposals.committed(entry.index, entry.term);
             let bytes = entry.data.len() as u64;
@@ -148,17 +148,17 @@ impl Core {
             self.backlog_bytes += bytes;
             self.backlog.push_back((entry.index, bytes));
             let body = match entry.entry_type {
-                EntryType::EntryNormal if entry.data.is_empty() => Body::Nothing,
-                EntryType::EntryNormal => Body::Command(entry.data),
+                EntryType::EntryNormal if entry.data.is_empty() => EntryPayload::Nothing,
+                EntryType::EntryNormal => EntryPayload::Command(entry.data),
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                     self.change_members(&entry);
                     // Whoever starts again must not take itself for a member of an older group.
-                    self.write(vec![Item::Commit(entry.index)], out);
-                    Body::Members(Members::clone(&self.members))
+                    self.write(vec![WalItem::Commit(entry.index)], out);
+                    EntryPayload::Members(Members::clone(&self.members))
                 }
             };
             let (index, term) = (entry.index, entry.term);
-            out.apply.push(Applicable::Entry { index, term, proposal, body });
+            out.apply.push(ApplyItem::Entry { index, term, proposal, body });
         }
     }
 
@@ -223,17 +223,17 @@ mod tests {
 
     use super::*;
     use crate::{
-        core::{Answer, Boot, CoreConfig, Input, Role},
+        core::{CoreConfig, InitialState, RaftInput, RaftResponse, RaftRole},
         error::ProposeError,
         ids::PeerId,
-        snapshot::SnapshotMark,
+        snapshot::SnapshotMeta,
     };
 
     const BEHIND: u64 = 500;
 
     /// Peer 1 of a group, with entries behind the first one.
-    fn one_of(voters: Vec<u64>, entries: Vec<Entry>) -> Core {
-        let boot = Boot {
+    fn one_of(voters: Vec<u64>, entries: Vec<Entry>) -> RaftCore {
+        let boot = InitialState {
             term: 1,
             vote: 0,
             commit: 1,
@@ -244,10 +244,10 @@ mod tests {
             snapshot: None,
         };
         let config = CoreConfig { max_backlog_bytes: 100_000, ..CoreConfig::new(PeerId(1), 1) };
-        Core::new(config, boot).expect("it starts")
+        RaftCore::new(config, boot).expect("it starts")
     }
 
-    fn follower() -> Core {
+    fn follower() -> RaftCore {
         one_of(vec![1, 2, 3], Vec::new())
     }
 
@@ -261,23 +261,23 @@ mod tests {
         entry
     }
 
-    fn said(message: &Message) -> Input {
-        Input::Message(message.write_to_bytes().expect("it has all fields"))
+    fn said(message: &Message) -> RaftInput {
+        RaftInput::Message(message.write_to_bytes().expect("it has all fields"))
     }
 
-    fn last_write(out: &Outputs) -> Input {
-        Input::Synced { write: out.writes.last().expect("something is written").number }
+    fn last_write(out: &RaftOutputs) -> RaftInput {
+        RaftInput::Synced { write: out.writes.last().expect("something is written").number }
     }
 
     /// What a leader of term 2 says after the entry with index 1.
-    fn from_leader(kind: MessageType, entries: Vec<Entry>) -> Input {
+    fn from_leader(kind: MessageType, entries: Vec<Entry>) -> RaftInput {
         let mut message = Message { from: 2, to: 1, term: 2, ..Message::default() };
         message.set_msg_type(kind);
         if !entries.is_empty() {
             (message.index, message.log_term) = (1, 1);
             message.set_entries(entries.into());
         }
-        Input::Message(message.write_to_bytes().expect("it has all fields"))
+        RaftInput::Message(message.write_to_bytes().expect("it has all fields"))
     }
 
     #[test]
@@ -292,7 +292,7 @@ mod tests {
         let [envelope] = &out.messages[..] else { panic!("{:?}", out.messages) };
         answer.merge_from_bytes(&envelope.bytes).expect("a message");
         assert_eq!((answer.get_msg_type(), answer.commit), (MessageType::MsgHeartbeatResponse, 0));
-        assert_eq!(core.step([Input::Synced { write }]).messages.len(), 1, "the promise");
+        assert_eq!(core.step([RaftInput::Synced { write }]).messages.len(), 1, "the promise");
     }
 
     #[test]
@@ -310,7 +310,7 @@ mod tests {
         message.set_msg_type(MessageType::MsgAppend);
         (message.index, message.log_term) = (4, 1);
         message.set_entries(entries.clone().into());
-        let mut out = Outputs::default();
+        let mut out = RaftOutputs::default();
         out.send_append(message.clone(), bytes_max);
         let (mut before, mut came) = ((4, 1), Vec::new());
         for envelope in &out.messages {
@@ -324,7 +324,7 @@ mod tests {
         assert_eq!(came, entries);
 
         message.index = 8;
-        let mut out = Outputs::default();
+        let mut out = RaftOutputs::default();
         out.send_append(message, bytes_max);
         assert!(out.messages.is_empty(), "they do not follow upon what it names");
     }
@@ -342,7 +342,7 @@ mod tests {
     fn f9_a_follower_whose_disk_stands_still_takes_only_so_much() {
         let mut core = follower();
         let (mut taken, mut last) = (0, 1);
-        let mut append = |core: &mut Core| {
+        let mut append = |core: &mut RaftCore| {
             let data = vec![0; 1_000].into();
             let mut message =
                 Message { from: 2, to: 1, term: 2, index: last, ..Message::default() };
@@ -363,7 +363,7 @@ mod tests {
         }
         assert!((50..=100).contains(&taken), "{taken}");
         assert!(core.unsynced.len() <= taken, "{}", core.unsynced.len());
-        core.step([Input::Synced { write: core.written }]);
+        core.step([RaftInput::Synced { write: core.written }]);
         assert_eq!(append(&mut core).writes.len(), 1, "it takes more as soon as the disk does");
     }
 
@@ -376,10 +376,10 @@ mod tests {
         message.set_entries(vec![Entry { index: 3, term: 2, ..Entry::default() }].into());
         let out = core.step([said(&message)]);
         assert!(core.alone());
-        core.step([Input::Applied { index: 2 }]);
-        assert_eq!(core.status().role, Role::Follower);
+        core.step([RaftInput::Applied { index: 2 }]);
+        assert_eq!(core.status().role, RaftRole::Follower);
         core.step([last_write(&out)]);
-        assert_eq!(core.status().role, Role::Leader);
+        assert_eq!(core.status().role, RaftRole::Leader);
     }
 
     #[test]
@@ -387,23 +387,23 @@ mod tests {
         let mut core = one_of(vec![1, 2, 3], vec![removal(2, 1)]);
         let mut answer = Message { from: 2, to: 1, ..Message::default() };
         // Until it asks whether it would be elected.
-        while core.step([Input::Tick]).messages.is_empty() {}
+        while core.step([RaftInput::Tick]).messages.is_empty() {}
         answer.term = 2;
         for kind in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {
             answer.set_msg_type(kind);
             let out = core.step([said(&answer)]);
             core.step([last_write(&out)]);
         }
-        assert_eq!((core.status().role, core.status().last_index), (Role::Leader, 3));
-        let out = core.step([Input::Propose { id: 7, data: b"more".to_vec() }]);
+        assert_eq!((core.status().role, core.status().last_index), (RaftRole::Leader, 3));
+        let out = core.step([RaftInput::Propose { id: 7, data: b"more".to_vec() }]);
         answer.set_msg_type(MessageType::MsgAppendResponse);
         answer.index = 3;
         let committed = core.step([said(&answer)]);
         assert!(!core.members.has(PeerId(1)));
-        let refused = Answer::Refused { id: 7, error: ProposeError::Unknown };
+        let refused = RaftResponse::Refused { id: 7, error: ProposeError::Unknown };
         let after = core.step([last_write(&out)]);
         assert!(committed.answers.iter().chain(&after.answers).any(|answer| *answer == refused));
-        assert_eq!(core.status().role, Role::Follower);
+        assert_eq!(core.status().role, RaftRole::Follower);
     }
 
     #[test]
@@ -412,7 +412,7 @@ mod tests {
         const TICKS: usize = 9;
         let mut core = one_of(vec![1, 2], Vec::new());
         let mut answer = Message { from: 2, to: 1, ..Message::default() };
-        while core.step([Input::Tick]).messages.is_empty() {}
+        while core.step([RaftInput::Tick]).messages.is_empty() {}
         answer.term = 2;
         for kind in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {
             answer.set_msg_type(kind);
@@ -424,11 +424,11 @@ mod tests {
         core.step([said(&answer)]);
 
         let mut under_way = VecDeque::new();
-        let mut inputs = vec![Input::Read { id: 7 }];
+        let mut inputs = vec![RaftInput::Read { id: 7 }];
         let answered = (0..4 * TICKS).any(|_| {
             let out = core.step(std::mem::take(&mut inputs));
             under_way.push_back(out.messages);
-            inputs.push(Input::Tick);
+            inputs.push(RaftInput::Tick);
             let arrived = (under_way.len() > TICKS).then(|| under_way.pop_front()).flatten();
             for envelope in arrived.into_iter().flatten() {
                 let mut heard = Message::default();
@@ -438,34 +438,34 @@ mod tests {
                 answer.context = heard.context;
                 inputs.push(said(&answer));
             }
-            out.answers.contains(&Answer::ReadAt { id: 7, index: 2 })
+            out.answers.contains(&RaftResponse::ReadAt { id: 7, index: 2 })
         });
         assert!(answered, "the answer came, and nobody took it");
-        assert_eq!(core.status().role, Role::Leader);
+        assert_eq!(core.status().role, RaftRole::Leader);
     }
 
     /// A follower to which a leader has sent a snapshot that is far ahead, with the file here.
-    fn receiving() -> (Core, Outputs) {
+    fn receiving() -> (RaftCore, RaftOutputs) {
         let mut core = follower();
         let out = receive(&mut core, BEHIND);
         (core, out)
     }
 
     /// The same of one at that index.
-    fn receive(core: &mut Core, index: u64) -> Outputs {
-        let mark = SnapshotMark::of(index, 2, Members::of_voters(vec![1, 2, 3]), b"state");
+    fn receive(core: &mut RaftCore, index: u64) -> RaftOutputs {
+        let mark = SnapshotMeta::of(index, 2, Members::of_voters(vec![1, 2, 3]), b"state");
         let mut message = Message { from: 2, to: 1, term: 2, ..Message::default() };
         message.set_msg_type(MessageType::MsgSnapshot);
         message.set_snapshot(tail::name(&mark));
         let bytes = message.write_to_bytes().expect("it has all fields");
-        let out = core.step([Input::Message(bytes)]);
+        let out = core.step([RaftInput::Message(bytes)]);
         assert!(out.fetch_snapshot.is_some() && out.apply.is_empty());
-        core.step([Input::SnapshotReceived { index }])
+        core.step([RaftInput::SnapshotReceived { index }])
     }
 
-    fn long(core: &mut Core) {
+    fn long(core: &mut RaftCore) {
         for _ in 0..100 {
-            core.step([Input::Tick]);
+            core.step([RaftInput::Tick]);
         }
     }
 
@@ -474,12 +474,12 @@ mod tests {
         let (mut core, out) = receiving();
         let write = out.writes.last().expect("it is written");
         assert!(
-            write.items.iter().any(|item| matches!(item, Item::Snapshot(mark) if mark.received))
+            write.items.iter().any(|item| matches!(item, WalItem::Snapshot(mark) if mark.received))
         );
         assert!(out.apply.is_empty(), "its name is not durable yet");
         assert_eq!(core.status().applied, 1);
-        let out = core.step([Input::Synced { write: write.number }]);
-        assert!(matches!(&out.apply[..], [Applicable::Restore(mark)] if mark.index == BEHIND));
+        let out = core.step([RaftInput::Synced { write: write.number }]);
+        assert!(matches!(&out.apply[..], [ApplyItem::Restore(mark)] if mark.index == BEHIND));
     }
 
     #[test]
@@ -487,9 +487,9 @@ mod tests {
         let mut core = follower();
         let [_, _, last] = [0, 10, 20].map(|later| receive(&mut core, BEHIND + later));
         let write = last.writes.last().expect("it is written").number;
-        let out = core.step([Input::Synced { write }]);
-        assert!(matches!(&out.apply[..], [Applicable::Restore(mark)] if mark.index == BEHIND + 20));
-        core.step([Input::Applied { index: BEHIND + 20 }]);
+        let out = core.step([RaftInput::Synced { write }]);
+        assert!(matches!(&out.apply[..], [ApplyItem::Restore(mark)] if mark.index == BEHIND + 20));
+        core.step([RaftInput::Applied { index: BEHIND + 20 }]);
         assert_eq!(core.status().applied, BEHIND + 20);
     }
 
@@ -498,14 +498,15 @@ mod tests {
         let (mut core, out) = receiving();
         // The leader is silent from here on. While the state is swapped nobody stands for election…
         long(&mut core);
-        let out = core.step([Input::Synced { write: out.writes.last().expect("written").number }]);
+        let out =
+            core.step([RaftInput::Synced { write: out.writes.last().expect("written").number }]);
         assert_eq!(out.apply.len(), 1);
         long(&mut core);
-        assert_eq!((core.status().role, core.status().applied), (Role::Follower, 1));
+        assert_eq!((core.status().role, core.status().applied), (RaftRole::Follower, 1));
         // …and then it does, though no entry has come since.
-        core.step([Input::Applied { index: BEHIND }]);
+        core.step([RaftInput::Applied { index: BEHIND }]);
         assert_eq!(core.status().applied, BEHIND);
         long(&mut core);
-        assert_eq!(core.status().role, Role::Candidate);
+        assert_eq!(core.status().role, RaftRole::Candidate);
     }
 }

@@ -8,25 +8,25 @@ use raft::{
     eraftpb::{Entry, HardState, Snapshot},
 };
 
-use super::io::Boot;
-use crate::{ids::PeerId, log::codec::Reader, members::Members, snapshot::SnapshotMark};
+use super::io::InitialState;
+use crate::{ids::PeerId, log::codec::FieldReader, members::Members, snapshot::SnapshotMeta};
 
 /// The entries behind a certain one. Bounded by what lies between two snapshots; a peer that is
 /// further behind gets a snapshot.
 #[derive(Debug)]
-pub(super) struct Tail {
+pub(super) struct LogTail {
     start: HardState,
     start_members: Members,
     /// The entry before the first.
     before: (u64, u64),
     entries: VecDeque<Entry>,
-    snapshot: Option<SnapshotMark>,
+    snapshot: Option<SnapshotMeta>,
     /// Somebody asked for a snapshot that is not there yet.
     snapshot_wanted: Cell<bool>,
 }
 
-impl Tail {
-    pub(super) fn new(boot: Boot) -> Self {
+impl LogTail {
+    pub(super) fn new(boot: InitialState) -> Self {
         let start = HardState {
             term: boot.term,
             vote: boot.vote,
@@ -74,7 +74,7 @@ impl Tail {
     }
 
     /// Entries up to the snapshot before this one go: whoever needs them gets this one.
-    pub(super) fn snapshot_saved(&mut self, mark: &SnapshotMark) {
+    pub(super) fn snapshot_saved(&mut self, mark: &SnapshotMeta) {
         // One that was received meanwhile may be newer.
         if self.snapshot.as_ref().is_some_and(|known| known.index >= mark.index) {
             return;
@@ -91,14 +91,14 @@ impl Tail {
     }
 
     /// The log begins anew behind a received snapshot.
-    pub(super) fn restore(&mut self, mark: &SnapshotMark) {
+    pub(super) fn restore(&mut self, mark: &SnapshotMeta) {
         self.entries.clear();
         self.before = (mark.index, mark.term);
         self.snapshot = Some(mark.clone());
     }
 }
 
-impl Storage for Tail {
+impl Storage for LogTail {
     fn initial_state(&self) -> Result<RaftState> {
         Ok(RaftState::new(self.start.clone(), self.start_members.to_raft()))
     }
@@ -151,7 +151,7 @@ impl Storage for Tail {
 
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         // It must know its addressee, and the entries behind it must be here.
-        let serves = |mark: &&SnapshotMark| {
+        let serves = |mark: &&SnapshotMeta| {
             mark.index >= request_index.max(self.before.0) && mark.members.has(PeerId(to))
         };
         match self.snapshot.as_ref().filter(serves) {
@@ -165,7 +165,7 @@ impl Storage for Tail {
 }
 
 /// Raft's message about a snapshot: the mark, not the bytes.
-pub(super) fn name(mark: &SnapshotMark) -> Snapshot {
+pub(super) fn name(mark: &SnapshotMeta) -> Snapshot {
     let mut bytes = Vec::new();
     mark.encode(&mut bytes);
     let mut snapshot = Snapshot { data: Bytes::from(bytes), ..Snapshot::default() };
@@ -177,8 +177,8 @@ pub(super) fn name(mark: &SnapshotMark) -> Snapshot {
 }
 
 /// The mark in such a message; `None` if it is garbled or contradicts itself.
-pub(super) fn mark_of(snapshot: &Snapshot) -> Option<SnapshotMark> {
-    let mut mark = SnapshotMark::decode(&mut Reader::new(&snapshot.data)).ok()?;
+pub(super) fn mark_of(snapshot: &Snapshot) -> Option<SnapshotMeta> {
+    let mut mark = SnapshotMeta::decode(&mut FieldReader::new(&snapshot.data)).ok()?;
     let metadata = snapshot.get_metadata();
     let members = Members::from_raft(metadata.get_conf_state());
     let same =

@@ -21,8 +21,8 @@ const LOCK_FILE: &str = "lock";
 
 /// How long the log waits for a descriptor when the process has none left. Then it is given up, like a disk that
 /// fails: a start anew frees them all.
-const DESCRIPTOR_WITHIN: Duration = Duration::from_secs(60);
-const DESCRIPTOR_AGAIN: Duration = Duration::from_millis(50);
+const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(60);
+const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Opens something, when there is a descriptor for it: that others hold too many says nothing of the disk. It must fail
 /// with the system's own errors: fs-err's have no number.
@@ -31,7 +31,7 @@ fn open_soon<T>(within: Duration, open: impl Fn() -> io::Result<T>) -> io::Resul
     loop {
         match open() {
             Err(error) if lacks_descriptor(&error) && begun.elapsed() < within => {
-                thread::sleep(DESCRIPTOR_AGAIN);
+                thread::sleep(DESCRIPTOR_RETRY_INTERVAL);
             }
             opened => return opened,
         }
@@ -98,14 +98,14 @@ impl Disk for OsDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        let file = open_soon(DESCRIPTOR_WITHIN, || options.open(path))?;
+        let file = open_soon(DESCRIPTOR_TIMEOUT, || options.open(path))?;
         Ok(Box::new(OsFile(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let mut options = File::options();
         options.read(true).write(true);
-        let file = open_soon(DESCRIPTOR_WITHIN, || options.open(path))?;
+        let file = open_soon(DESCRIPTOR_TIMEOUT, || options.open(path))?;
         Ok(Box::new(OsFile(file)))
     }
 
@@ -119,7 +119,7 @@ impl Disk for OsDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in open_soon(DESCRIPTOR_WITHIN, || dir.read_dir())? {
+        for entry in open_soon(DESCRIPTOR_TIMEOUT, || dir.read_dir())? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort();
@@ -127,7 +127,7 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        open_soon(DESCRIPTOR_WITHIN, || File::options().read(true).open(dir))?.sync_all()
+        open_soon(DESCRIPTOR_TIMEOUT, || File::options().read(true).open(dir))?.sync_all()
     }
 }
 

@@ -10,7 +10,7 @@
 //!   record before has returned. So a power cut can tear only the last record. It was torn if a
 //!   sector of it still has the marker zero: it was never acknowledged, and is cut. Any other
 //!   damage is rot, and refused.
-//! * One preallocated segment is kept in reserve, see [`Reserve`].
+//! * One preallocated segment is kept in reserve, see [`ReserveState`].
 
 pub(crate) mod codec;
 pub(crate) mod open;
@@ -22,7 +22,7 @@ pub(crate) mod segment;
 pub(crate) mod writer;
 
 pub(crate) use open::{OpenedLog, create, open};
-pub(crate) use record::Item;
-pub(crate) use recovered::{Head, Recovered};
+pub(crate) use record::WalItem;
+pub(crate) use recovered::{RecoveredWal, WalMetadata};
 pub(crate) use segment::make_reserve;
-pub(crate) use writer::{AppendError, Reserve, Room, Writer};
+pub(crate) use writer::{AppendError, ReserveState, WalCapacity, WalWriter};

@@ -3,16 +3,16 @@
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
 use super::{
-    Item, Recovered, Writer,
-    scan::{self, End, Scanned},
+    RecoveredWal, WalItem, WalWriter,
+    scan::{self, ScannedSegment, SegmentEnd},
     sector::SECTOR,
-    segment::{self, BadHeader, SegmentHeader},
+    segment::{self, SegmentHeader, SegmentHeaderError},
     writer::SegmentInUse,
 };
 use crate::{
     disk::{self, Disk, DiskFile},
     error::StartError,
-    ids::{GroupId, PeerId},
+    ids::{ClusterId, PeerId},
 };
 
 const FIRST_TEMP: &str = "first.tmp";
@@ -20,8 +20,8 @@ const FIRST_TEMP: &str = "first.tmp";
 /// A log that was read and can be written.
 #[derive(Debug)]
 pub(crate) struct OpenedLog {
-    pub(crate) writer: Writer,
-    pub(crate) recovered: Recovered,
+    pub(crate) writer: WalWriter,
+    pub(crate) recovered: RecoveredWal,
     /// What was found odd and put right.
     pub(crate) notes: Vec<String>,
 }
@@ -31,10 +31,10 @@ pub(crate) struct OpenedLog {
 pub(crate) fn create(
     disk: &dyn Disk,
     dir: &Path,
-    group: GroupId,
+    group: ClusterId,
     peer: PeerId,
     segment_bytes: u64,
-    items: &[Item],
+    items: &[WalItem],
 ) -> Result<(), StartError> {
     let io = |what, path: &Path| {
         let path = path.to_owned();
@@ -85,10 +85,10 @@ pub(crate) fn open(
     let Some((&last, _)) = sequences.split_last() else {
         return Err(StartError::Empty { dir: dir.to_owned() });
     };
-    let mut recovered = Recovered::default();
+    let mut recovered = RecoveredWal::default();
     let mut notes = Vec::new();
     let mut segments = VecDeque::new();
-    let mut before: Option<(SegmentHeader, Scanned)> = None;
+    let mut before: Option<(SegmentHeader, ScannedSegment)> = None;
     let mut end = None;
     for sequence in sequences {
         let path = dir.join(segment::file_name(sequence));
@@ -97,20 +97,20 @@ pub(crate) fn open(
         let rot = |offset, what| StartError::corrupt(&path, offset, what);
         let scanned = scan::scan(&read.bytes, read.header.previous_crc, read.header.first_record)
             .map_err(|found| rot(found.offset, found.what))?;
-        if sequence != last && scanned.tail != End::Clean {
+        if sequence != last && scanned.tail != SegmentEnd::Clean {
             return Err(rot(scanned.end, "a record is torn although the log goes on after it"));
         }
         let mut last_index = 0;
         let mut scanned = scanned;
         for (offset, item) in std::mem::take(&mut scanned.items) {
-            if let Item::Entry(entry) = &item {
+            if let WalItem::Entry(entry) = &item {
                 last_index = last_index.max(entry.index);
             }
             recovered.add(item).map_err(|what| rot(offset, what))?;
         }
         segments.push_back(SegmentInUse { sequence, last_index });
         if sequence == last {
-            if let End::Torn { until } = scanned.tail {
+            if let SegmentEnd::Torn { until } = scanned.tail {
                 notes.push(format!(
                     "{}: a write that was never acknowledged was cut off at byte {}",
                     path.display(),
@@ -133,7 +133,7 @@ pub(crate) fn open(
         }
     }
     let (read, at, crc, next_record) = end.expect("the last segment was read");
-    let writer = Writer {
+    let writer = WalWriter {
         disk: disk.clone(),
         dir: dir.to_owned(),
         group: read.header.group,
@@ -152,21 +152,21 @@ pub(crate) fn open(
 }
 
 /// A segment in memory.
-struct Read {
+struct LoadedSegment {
     file: Box<dyn DiskFile>,
     bytes: Vec<u8>,
     header: SegmentHeader,
 }
 
 /// Reads a segment and its header.
-fn read(disk: &dyn Disk, path: &Path) -> Result<Read, StartError> {
+fn read(disk: &dyn Disk, path: &Path) -> Result<LoadedSegment, StartError> {
     let io = |source| StartError::Io { what: "reading", path: path.to_owned(), source };
     let file = disk.open(path).map_err(io)?;
     let bytes = disk::read_all(file.as_ref()).map_err(io)?;
     let first = &bytes[..bytes.len().min(SECTOR)];
     let header = SegmentHeader::decode(first).map_err(|bad| match bad {
-        BadHeader::Damaged(what) => StartError::corrupt(path, 0, what),
-        BadHeader::Newer(found) => {
+        SegmentHeaderError::Damaged(what) => StartError::corrupt(path, 0, what),
+        SegmentHeaderError::Newer(found) => {
             StartError::NewerFormat { file: path.to_owned(), found, known: segment::FORMAT }
         }
     })?;
@@ -177,14 +177,14 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Read, StartError> {
             "its size is not the one it was made with",
         ));
     }
-    Ok(Read { file, bytes, header })
+    Ok(LoadedSegment { file, bytes, header })
 }
 
 fn check_header(
-    read: &Read,
+    read: &LoadedSegment,
     path: &Path,
     sequence: u64,
-    before: Option<&(SegmentHeader, Scanned)>,
+    before: Option<&(SegmentHeader, ScannedSegment)>,
 ) -> Result<(), StartError> {
     let header = &read.header;
     let wrong = |what| Err(StartError::corrupt(path, 0, what));
@@ -212,7 +212,12 @@ fn zero(file: &dyn DiskFile, from: usize, until: usize) -> std::io::Result<()> {
 /// What was read may still be in memory only: after a kill it was never synced, after a failed
 /// sync it even counts as clean. So the last record, the only one that can be so, is written once
 /// more before anything is built on it.
-fn settle(disk: &dyn Disk, dir: &Path, read: &Read, scanned: &Scanned) -> std::io::Result<()> {
+fn settle(
+    disk: &dyn Disk,
+    dir: &Path,
+    read: &LoadedSegment,
+    scanned: &ScannedSegment,
+) -> std::io::Result<()> {
     if let Some(last) = scanned.last {
         read.file.write_at(last as u64, &read.bytes[last..scanned.end])?;
     }
@@ -221,7 +226,10 @@ fn settle(disk: &dyn Disk, dir: &Path, read: &Read, scanned: &Scanned) -> std::i
 }
 
 /// A segment's header and items, without mending anything.
-pub(crate) fn peek(disk: &dyn Disk, path: &Path) -> Result<(SegmentHeader, Vec<Item>), StartError> {
+pub(crate) fn peek(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<(SegmentHeader, Vec<WalItem>), StartError> {
     let read = read(disk, path)?;
     let scanned = scan::scan(&read.bytes, read.header.previous_crc, read.header.first_record)
         .map_err(|found| StartError::corrupt(path, found.offset, found.what))?;

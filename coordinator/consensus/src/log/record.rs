@@ -4,14 +4,14 @@ use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::{
-    codec::{Malformed, Reader, put_bytes, put_u32, put_u64},
+    codec::{FieldReader, MalformedRecord, put_bytes, put_u32, put_u64},
     sector,
 };
-use crate::{members::Members, snapshot::SnapshotMark};
+use crate::{members::Members, snapshot::SnapshotMeta};
 
 /// One fact in the log. Later items overrule earlier ones.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Item {
+pub(crate) enum WalItem {
     /// The group begins: its founding members, as if by an entry at index 1 of term 1.
     Genesis(Members),
     /// This peer was started for the so-many-th time.
@@ -25,7 +25,7 @@ pub(crate) enum Item {
     /// All entries up to here are committed.
     Commit(u64),
     /// A snapshot is durable in a file of its own.
-    Snapshot(SnapshotMark),
+    Snapshot(SnapshotMeta),
 }
 
 const GENESIS: u8 = 1;
@@ -39,7 +39,7 @@ const SNAPSHOT: u8 = 7;
 /// Bytes an entry takes beyond its data and context.
 pub(crate) const ENTRY_OVERHEAD: usize = 1 + 1 + 8 + 8 + 4 + 4;
 
-impl Item {
+impl WalItem {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Genesis(members) => {
@@ -95,7 +95,7 @@ impl Item {
         }
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn decode(from: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
         Ok(match from.u8()? {
             GENESIS => Self::Genesis(Members::decode(from)?),
             STARTED => Self::Started { incarnation: from.u64()? },
@@ -106,7 +106,7 @@ impl Item {
                     0 => EntryType::EntryNormal,
                     1 => EntryType::EntryConfChange,
                     2 => EntryType::EntryConfChangeV2,
-                    _ => return Err(Malformed("an entry is of an unknown type")),
+                    _ => return Err(MalformedRecord("an entry is of an unknown type")),
                 };
                 Self::Entry(Entry {
                     entry_type,
@@ -118,8 +118,10 @@ impl Item {
                 })
             }
             COMMIT => Self::Commit(from.u64()?),
-            SNAPSHOT => Self::Snapshot(SnapshotMark::decode(from)?),
-            _ => return Err(Malformed("an item is of a kind that this version does not know")),
+            SNAPSHOT => Self::Snapshot(SnapshotMeta::decode(from)?),
+            _ => {
+                return Err(MalformedRecord("an item is of a kind that this version does not know"));
+            }
         })
     }
 }
@@ -138,7 +140,7 @@ pub(crate) struct RecordHeader {
 impl RecordHeader {
     /// `None` if the header's own checksum is wrong, so that a rotten length is never believed.
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
-        let mut from = Reader::new(payload);
+        let mut from = FieldReader::new(payload);
         let length = from.u32().ok()? as usize;
         let sequence = from.u64().ok()?;
         let crc = from.u32().ok()?;
@@ -158,7 +160,7 @@ pub(crate) fn rolling_crc(previous: u32, sequence: u64, body: &[u8]) -> u32 {
 }
 
 /// Packs items into the sectors of one record; returns them with the record's checksum.
-pub(crate) fn pack(items: &[Item], sequence: u64, previous_crc: u32) -> (Vec<u8>, u32) {
+pub(crate) fn pack(items: &[WalItem], sequence: u64, previous_crc: u32) -> (Vec<u8>, u32) {
     let mut payload = vec![0; RECORD_HEADER];
     for item in items {
         item.encode(&mut payload);
@@ -176,11 +178,11 @@ pub(crate) fn pack(items: &[Item], sequence: u64, previous_crc: u32) -> (Vec<u8>
 }
 
 /// The items of a record whose checksum is right.
-pub(crate) fn items(body: &[u8]) -> Result<Vec<Item>, Malformed> {
-    let mut from = Reader::new(body);
+pub(crate) fn items(body: &[u8]) -> Result<Vec<WalItem>, MalformedRecord> {
+    let mut from = FieldReader::new(body);
     let mut items = Vec::new();
     while !from.is_empty() {
-        items.push(Item::decode(&mut from)?);
+        items.push(WalItem::decode(&mut from)?);
     }
     Ok(items)
 }
@@ -199,13 +201,13 @@ mod tests {
             ..Entry::default()
         };
         let all = vec![
-            Item::Genesis(Members::of_voters(vec![1, 2])),
-            Item::Started { incarnation: 4 },
-            Item::Generation(9),
-            Item::Vote { term: 3, vote: 2 },
-            Item::Entry(entry),
-            Item::Commit(6),
-            Item::Snapshot(SnapshotMark {
+            WalItem::Genesis(Members::of_voters(vec![1, 2])),
+            WalItem::Started { incarnation: 4 },
+            WalItem::Generation(9),
+            WalItem::Vote { term: 3, vote: 2 },
+            WalItem::Entry(entry),
+            WalItem::Commit(6),
+            WalItem::Snapshot(SnapshotMeta {
                 index: 5,
                 term: 2,
                 bytes: 10,

@@ -3,8 +3,8 @@
 use raft::eraftpb::Entry;
 use runyard_planted::{Bug, planted};
 
-use super::Item;
-use crate::{members::Members, snapshot::SnapshotMark};
+use super::WalItem;
+use crate::{members::Members, snapshot::SnapshotMeta};
 
 /// The entry that stands for the founding of the group: no log begins before it.
 pub(crate) const GENESIS_INDEX: u64 = 1;
@@ -14,7 +14,7 @@ pub(crate) const GENESIS_TERM: u64 = 1;
 /// All that the log says except its entries. It is repeated at the beginning of each segment, so
 /// that older segments can go.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Head {
+pub(crate) struct WalMetadata {
     pub(crate) genesis: Option<Members>,
     pub(crate) incarnation: u64,
     pub(crate) generation: u64,
@@ -22,26 +22,26 @@ pub(crate) struct Head {
     pub(crate) vote: u64,
     pub(crate) commit: u64,
     /// The last two snapshots, the newer one last.
-    pub(crate) snapshots: Vec<SnapshotMark>,
+    pub(crate) snapshots: Vec<SnapshotMeta>,
 }
 
 /// How many snapshots are kept.
 const SNAPSHOTS: usize = 2;
 
-impl Head {
-    pub(crate) fn note(&mut self, item: &Item) {
+impl WalMetadata {
+    pub(crate) fn note(&mut self, item: &WalItem) {
         match item {
-            Item::Genesis(members) => {
+            WalItem::Genesis(members) => {
                 self.genesis = Some(members.clone());
                 self.term = self.term.max(GENESIS_TERM);
                 self.commit = self.commit.max(GENESIS_INDEX);
             }
-            Item::Started { incarnation } => self.incarnation = *incarnation,
-            Item::Generation(generation) => self.generation = *generation,
-            Item::Vote { term, vote } => (self.term, self.vote) = (*term, *vote),
-            Item::Entry(_) => {}
-            Item::Commit(index) => self.commit = self.commit.max(*index),
-            Item::Snapshot(mark) => {
+            WalItem::Started { incarnation } => self.incarnation = *incarnation,
+            WalItem::Generation(generation) => self.generation = *generation,
+            WalItem::Vote { term, vote } => (self.term, self.vote) = (*term, *vote),
+            WalItem::Entry(_) => {}
+            WalItem::Commit(index) => self.commit = self.commit.max(*index),
+            WalItem::Snapshot(mark) => {
                 let same = self.snapshots.iter_mut().find(|known| known.index == mark.index);
                 if let Some(known) = same {
                     // The file was damaged, and saved anew.
@@ -56,13 +56,13 @@ impl Head {
     }
 
     /// Items that say the same.
-    pub(crate) fn items(&self) -> Vec<Item> {
-        let mut items: Vec<Item> = self.genesis.iter().cloned().map(Item::Genesis).collect();
-        items.push(Item::Started { incarnation: self.incarnation });
-        items.push(Item::Generation(self.generation));
-        items.push(Item::Vote { term: self.term, vote: self.vote });
-        items.push(Item::Commit(self.commit));
-        items.extend(self.snapshots.iter().cloned().map(Item::Snapshot));
+    pub(crate) fn items(&self) -> Vec<WalItem> {
+        let mut items: Vec<WalItem> = self.genesis.iter().cloned().map(WalItem::Genesis).collect();
+        items.push(WalItem::Started { incarnation: self.incarnation });
+        items.push(WalItem::Generation(self.generation));
+        items.push(WalItem::Vote { term: self.term, vote: self.vote });
+        items.push(WalItem::Commit(self.commit));
+        items.extend(self.snapshots.iter().cloned().map(WalItem::Snapshot));
         items
     }
 
@@ -77,21 +77,21 @@ impl Head {
 
 /// The whole log.
 #[derive(Debug, Default)]
-pub(crate) struct Recovered {
-    pub(crate) head: Head,
+pub(crate) struct RecoveredWal {
+    pub(crate) head: WalMetadata,
     /// Contiguous; may begin before the snapshots.
     pub(crate) entries: Vec<Entry>,
     /// The index of a received snapshot that all entries are behind, else 0.
     floor: u64,
 }
 
-impl Recovered {
+impl RecoveredWal {
     /// Adds an item; the error says what is impossible about it.
-    pub(crate) fn add(&mut self, item: Item) -> Result<(), &'static str> {
+    pub(crate) fn add(&mut self, item: WalItem) -> Result<(), &'static str> {
         // Each segment repeats the marks of the one before. Only the first time that a received one is
         // met, the log began anew behind it: also where entries of another term went further.
         let received = match &item {
-            Item::Snapshot(mark) if mark.received && !self.head.snapshots.contains(mark) => {
+            WalItem::Snapshot(mark) if mark.received && !self.head.snapshots.contains(mark) => {
                 Some(mark.index)
             }
             _ => None,
@@ -102,7 +102,7 @@ impl Recovered {
             self.entries.clear();
         }
         match item {
-            Item::Entry(entry) => self.add_entry(entry),
+            WalItem::Entry(entry) => self.add_entry(entry),
             _ => Ok(()),
         }
     }
@@ -154,13 +154,13 @@ impl Recovered {
 mod tests {
     use super::*;
 
-    fn entry(index: u64, term: u64) -> Item {
-        Item::Entry(Entry { index, term, ..Entry::default() })
+    fn entry(index: u64, term: u64) -> WalItem {
+        WalItem::Entry(Entry { index, term, ..Entry::default() })
     }
 
     #[test]
     fn an_entry_replaces_all_from_its_index_on() {
-        let mut log = Recovered::default();
+        let mut log = RecoveredWal::default();
         for item in [entry(2, 1), entry(3, 1), entry(4, 1), entry(3, 2)] {
             log.add(item).expect("possible");
         }
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn what_is_replaced_may_begin_in_a_segment_that_is_gone() {
-        let mut log = Recovered::default();
+        let mut log = RecoveredWal::default();
         for item in [entry(250, 1), entry(251, 1), entry(249, 2), entry(250, 2)] {
             log.add(item).expect("possible");
         }
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn gaps_and_terms_that_go_back_are_refused() {
         for items in [[entry(2, 1), entry(4, 1)], [entry(2, 2), entry(3, 1)]] {
-            let mut log = Recovered::default();
+            let mut log = RecoveredWal::default();
             let added: Result<Vec<()>, _> = items.into_iter().map(|item| log.add(item)).collect();
             assert!(added.is_err());
         }
@@ -189,37 +189,41 @@ mod tests {
 
     #[test]
     fn the_head_repeats_itself() {
-        let mut head = Head::default();
-        head.note(&Item::Genesis(Members::of_voters(vec![3])));
+        let mut head = WalMetadata::default();
+        head.note(&WalItem::Genesis(Members::of_voters(vec![3])));
         for index in [4, 8, 12] {
             let members = Members::of_voters(vec![3]);
-            head.note(&Item::Snapshot(SnapshotMark { index, members, ..SnapshotMark::default() }));
+            head.note(&WalItem::Snapshot(SnapshotMeta {
+                index,
+                members,
+                ..SnapshotMeta::default()
+            }));
         }
         assert_eq!(head.cut(), 8);
-        let mut again = Head::default();
+        let mut again = WalMetadata::default();
         head.items().iter().for_each(|item| again.note(item));
         assert_eq!(again, head);
     }
 
-    fn received(index: u64, term: u64) -> Item {
+    fn received(index: u64, term: u64) -> WalItem {
         let members = Members::of_voters(vec![3]);
-        Item::Snapshot(SnapshotMark {
+        WalItem::Snapshot(SnapshotMeta {
             index,
             term,
             members,
             received: true,
-            ..SnapshotMark::default()
+            ..SnapshotMeta::default()
         })
     }
 
-    fn indexes(log: &Recovered) -> Vec<(u64, u64)> {
+    fn indexes(log: &RecoveredWal) -> Vec<(u64, u64)> {
         log.entries.iter().map(|entry| (entry.index, entry.term)).collect()
     }
 
     #[test]
     fn a_received_snapshot_that_a_later_head_repeats_is_no_beginning() {
         // The first segment that is kept begins long after the entry behind the snapshot.
-        let mut log = Recovered::default();
+        let mut log = RecoveredWal::default();
         for item in [received(100, 2), entry(600, 2), received(100, 2), entry(601, 2)] {
             log.add(item).expect("possible");
         }
@@ -230,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_received_snapshot_ends_what_another_term_had_behind_it() {
-        let mut log = Recovered::default();
+        let mut log = RecoveredWal::default();
         for item in [entry(2, 1), entry(3, 1), entry(4, 1), received(3, 2)] {
             log.add(item).expect("possible");
         }

@@ -1,13 +1,13 @@
 //! Reads one segment's records and tells a torn end from rot.
 
 use super::{
-    record::{self, Item, RECORD_HEADER, RecordHeader},
-    sector::{self, Marker, PAYLOAD, SECTOR},
+    record::{self, RECORD_HEADER, RecordHeader, WalItem},
+    sector::{self, PAYLOAD, SECTOR, SectorMarker},
 };
 
 /// Where a segment's records end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum SegmentEnd {
     /// Behind the last record there is nothing.
     Clean,
     /// Behind the last record lie pieces of one that was never completely written; the last of
@@ -17,36 +17,48 @@ pub(crate) enum End {
 
 /// The records of one segment.
 #[derive(Debug)]
-pub(crate) struct Scanned {
+pub(crate) struct ScannedSegment {
     /// Each with the offset of its record.
-    pub(crate) items: Vec<(usize, Item)>,
+    pub(crate) items: Vec<(usize, WalItem)>,
     /// The offset behind the last record.
     pub(crate) end: usize,
     /// The offset of the last record, if there is one.
     pub(crate) last: Option<usize>,
-    pub(crate) tail: End,
+    pub(crate) tail: SegmentEnd,
     pub(crate) crc: u32,
     pub(crate) next_record: u64,
 }
 
 /// Damage that no power cut explains.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Rot {
+pub(crate) struct Corruption {
     pub(crate) offset: usize,
     pub(crate) what: &'static str,
 }
 
 /// Reads the records of `segment`, whose header says that they go on from `crc` and `next_record`.
-pub(crate) fn scan(segment: &[u8], crc: u32, next_record: u64) -> Result<Scanned, Rot> {
-    let mut at =
-        Scanned { items: Vec::new(), end: SECTOR, last: None, tail: End::Clean, crc, next_record };
+pub(crate) fn scan(
+    segment: &[u8],
+    crc: u32,
+    next_record: u64,
+) -> Result<ScannedSegment, Corruption> {
+    let mut at = ScannedSegment {
+        items: Vec::new(),
+        end: SECTOR,
+        last: None,
+        tail: SegmentEnd::Clean,
+        crc,
+        next_record,
+    };
     while let Some(first) = segment.get(at.end..at.end + SECTOR) {
-        let rot = |what| Err(Rot { offset: at.end, what });
-        match Marker::of(first) {
-            Marker::Unwritten => break,
-            Marker::First => {}
-            Marker::Header | Marker::Continued => return rot("a record begins in its middle"),
-            Marker::Unknown => return rot("a sector's marker is damaged"),
+        let rot = |what| Err(Corruption { offset: at.end, what });
+        match SectorMarker::of(first) {
+            SectorMarker::Unwritten => break,
+            SectorMarker::First => {}
+            SectorMarker::Header | SectorMarker::Continued => {
+                return rot("a record begins in its middle");
+            }
+            SectorMarker::Unknown => return rot("a sector's marker is damaged"),
         }
         // The first sector is there, so its header must be right: a wrong one is rot, and its
         // length must not decide which sectors belong to the record.
@@ -85,15 +97,15 @@ pub(crate) fn scan(segment: &[u8], crc: u32, next_record: u64) -> Result<Scanned
 }
 
 /// Whether all sectors of a record were written.
-fn complete(sectors: &[u8], offset: usize) -> Result<bool, Rot> {
+fn complete(sectors: &[u8], offset: usize) -> Result<bool, Corruption> {
     let mut complete = true;
     for (number, sector) in sectors.chunks_exact(SECTOR).enumerate().skip(1) {
-        match Marker::of(sector) {
-            Marker::Continued => {}
-            Marker::Unwritten => complete = false,
-            Marker::First | Marker::Header | Marker::Unknown => {
+        match SectorMarker::of(sector) {
+            SectorMarker::Continued => {}
+            SectorMarker::Unwritten => complete = false,
+            SectorMarker::First | SectorMarker::Header | SectorMarker::Unknown => {
                 let offset = offset + number * SECTOR;
-                return Err(Rot { offset, what: "a sector inside a record is damaged" });
+                return Err(Corruption { offset, what: "a sector inside a record is damaged" });
             }
         }
     }
@@ -102,29 +114,32 @@ fn complete(sectors: &[u8], offset: usize) -> Result<bool, Rot> {
 
 /// Looks at what lies from `end` on. A record begins only after the one before was synced, so
 /// the beginning of another one back there means that a synced sector is gone.
-fn tail(segment: &[u8], end: usize) -> Result<End, Rot> {
+fn tail(segment: &[u8], end: usize) -> Result<SegmentEnd, Corruption> {
     let mut until = None;
     for (number, sector) in segment[end..].chunks(SECTOR).enumerate() {
         let offset = end + number * SECTOR;
-        match Marker::of(sector) {
-            Marker::First if offset == end => {}
-            Marker::Continued | Marker::Unwritten if offset != end => {}
-            Marker::Unwritten => {}
-            Marker::First => {
-                return Err(Rot {
+        match SectorMarker::of(sector) {
+            SectorMarker::First if offset == end => {}
+            SectorMarker::Continued | SectorMarker::Unwritten if offset != end => {}
+            SectorMarker::Unwritten => {}
+            SectorMarker::First => {
+                return Err(Corruption {
                     offset: end,
                     what: "a record is gone, and a later one is there",
                 });
             }
-            Marker::Continued | Marker::Header | Marker::Unknown => {
-                return Err(Rot { offset, what: "what lies behind the last record is damaged" });
+            SectorMarker::Continued | SectorMarker::Header | SectorMarker::Unknown => {
+                return Err(Corruption {
+                    offset,
+                    what: "what lies behind the last record is damaged",
+                });
             }
         }
         if !sector::is_zero(sector) {
             until = Some(offset + sector.len());
         }
     }
-    Ok(until.map_or(End::Clean, |until| End::Torn { until }))
+    Ok(until.map_or(SegmentEnd::Clean, |until| SegmentEnd::Torn { until }))
 }
 
 #[cfg(test)]
@@ -135,8 +150,8 @@ mod tests {
         let mut bytes = vec![0; SECTOR];
         let (mut crc, mut starts) = (7, Vec::new());
         for (number, entries) in records.iter().enumerate() {
-            let items: Vec<Item> =
-                (0..*entries).map(|n| Item::Vote { term: n as u64 + 1, vote: 3 }).collect();
+            let items: Vec<WalItem> =
+                (0..*entries).map(|n| WalItem::Vote { term: n as u64 + 1, vote: 3 }).collect();
             let (sectors, next) = record::pack(&items, number as u64 + 5, crc);
             starts.push(bytes.len());
             bytes.extend_from_slice(&sectors);
@@ -174,7 +189,7 @@ mod tests {
             let found = scan(&torn, 7, 5).unwrap_or_else(|rot| panic!("kept {kept:b}: {rot:?}"));
             let all = kept + 1 == 1 << sectors;
             assert_eq!(found.items.len(), if all { 133 } else { 3 });
-            let torn_end = matches!(found.tail, End::Torn { .. });
+            let torn_end = matches!(found.tail, SegmentEnd::Torn { .. });
             assert_eq!(torn_end, !all && kept != 0, "kept {kept:b}");
         }
     }

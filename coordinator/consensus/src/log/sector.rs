@@ -14,7 +14,7 @@ const CONTINUED: u8 = 0x5a;
 
 /// What a sector's last byte says of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Marker {
+pub(crate) enum SectorMarker {
     /// Never written, or not to its end.
     Unwritten,
     /// A segment's header.
@@ -27,7 +27,7 @@ pub(crate) enum Marker {
     Unknown,
 }
 
-impl Marker {
+impl SectorMarker {
     pub(crate) fn of(sector: &[u8]) -> Self {
         match sector.last() {
             Some(0) => Self::Unwritten,
@@ -93,8 +93,9 @@ mod tests {
             assert_eq!(&back[..length], &payload[..]);
             assert!(is_zero(&back[length..]), "padding is zero");
             for (number, sector) in sectors.chunks(SECTOR).enumerate() {
-                let expected = if number == 0 { Marker::First } else { Marker::Continued };
-                assert_eq!(Marker::of(sector), expected);
+                let expected =
+                    if number == 0 { SectorMarker::First } else { SectorMarker::Continued };
+                assert_eq!(SectorMarker::of(sector), expected);
             }
         }
     }
@@ -114,7 +115,7 @@ mod tests {
     fn one_flipped_bit_never_turns_a_marker_into_another_or_into_zero() {
         for marker in [HEADER, FIRST, CONTINUED] {
             for bit in 0..8 {
-                assert_eq!(Marker::of(&[marker ^ (1 << bit)]), Marker::Unknown);
+                assert_eq!(SectorMarker::of(&[marker ^ (1 << bit)]), SectorMarker::Unknown);
             }
         }
     }

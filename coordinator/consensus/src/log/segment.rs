@@ -6,12 +6,12 @@ use std::{
 };
 
 use super::{
-    codec::{Reader, put_u32, put_u64},
-    sector::{self, Marker, SECTOR},
+    codec::{FieldReader, put_u32, put_u64},
+    sector::{self, SECTOR, SectorMarker},
 };
 use crate::{
     disk::Disk,
-    ids::{GroupId, PeerId},
+    ids::{ClusterId, PeerId},
 };
 
 /// Raised when older binaries could not read what this one writes.
@@ -23,7 +23,7 @@ const RESERVE_TEMP: &str = "reserve.tmp";
 /// The first sector of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
-    pub(crate) group: GroupId,
+    pub(crate) group: ClusterId,
     pub(crate) peer: PeerId,
     /// 1 for the first segment of the log, then one more each time.
     pub(crate) sequence: u64,
@@ -37,7 +37,7 @@ pub(crate) struct SegmentHeader {
 
 /// Why a segment's first sector is not a header to go by.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum BadHeader {
+pub(crate) enum SegmentHeaderError {
     Damaged(&'static str),
     Newer(u32),
 }
@@ -57,21 +57,21 @@ impl SegmentHeader {
         sector::pack_header(&out)
     }
 
-    pub(crate) fn decode(first: &[u8]) -> Result<Self, BadHeader> {
-        let damaged = BadHeader::Damaged;
-        if first.len() != SECTOR || Marker::of(first) != Marker::Header {
+    pub(crate) fn decode(first: &[u8]) -> Result<Self, SegmentHeaderError> {
+        let damaged = SegmentHeaderError::Damaged;
+        if first.len() != SECTOR || SectorMarker::of(first) != SectorMarker::Header {
             return Err(damaged("its first sector is not a segment's header"));
         }
-        let mut from = Reader::new(first);
+        let mut from = FieldReader::new(first);
         if from.take(MAGIC.len()) != Ok(MAGIC) {
             return Err(damaged("it does not begin as a segment does"));
         }
         let format = from.u32().map_err(|e| damaged(e.0))?;
         // The checksum comes first: a rotten format number must not pass for a newer format.
         // Newer formats keep the header's layout up to here and its checksum's place.
-        let parse = |from: &mut Reader<'_>| {
+        let parse = |from: &mut FieldReader<'_>| {
             let header = Self {
-                group: GroupId(from.u128()?),
+                group: ClusterId(from.u128()?),
                 peer: PeerId(from.u64()?),
                 sequence: from.u64()?,
                 bytes: from.u64()?,
@@ -80,12 +80,13 @@ impl SegmentHeader {
             };
             Ok((header, from.u32()?))
         };
-        let (header, crc) = parse(&mut from).map_err(|e: super::codec::Malformed| damaged(e.0))?;
+        let (header, crc) =
+            parse(&mut from).map_err(|e: super::codec::MalformedRecord| damaged(e.0))?;
         if crc != crc32c::crc32c(&first[..HEADER_BYTES]) {
             return Err(damaged("its header's checksum is wrong"));
         }
         if format != FORMAT {
-            return Err(BadHeader::Newer(format));
+            return Err(SegmentHeaderError::Newer(format));
         }
         Ok(header)
     }
@@ -139,7 +140,7 @@ mod tests {
     #[test]
     fn the_header_comes_back_and_every_flipped_bit_is_seen() {
         let header = SegmentHeader {
-            group: GroupId(77),
+            group: ClusterId(77),
             peer: PeerId(5),
             sequence: 3,
             bytes: 1 << 20,
@@ -152,7 +153,7 @@ mod tests {
             let mut rotten = sector.clone();
             rotten[bit / 8] ^= 1 << (bit % 8);
             assert!(
-                matches!(SegmentHeader::decode(&rotten), Err(BadHeader::Damaged(_))),
+                matches!(SegmentHeader::decode(&rotten), Err(SegmentHeaderError::Damaged(_))),
                 "bit {bit}"
             );
         }

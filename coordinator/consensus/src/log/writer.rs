@@ -5,29 +5,29 @@ use std::{collections::VecDeque, io, path::PathBuf, sync::Arc};
 use runyard_planted::{Bug, planted};
 
 use super::{
-    Head, Item,
+    WalItem, WalMetadata,
     record::{self, RECORD_HEADER},
     sector::{PAYLOAD, SECTOR, sectors_for},
     segment::{self, SegmentHeader},
 };
 use crate::{
     disk::{Disk, DiskFile},
-    error::Fatal,
-    ids::{GroupId, PeerId},
+    error::FatalError,
+    ids::{ClusterId, PeerId},
 };
 
 /// How much the log can still take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct WalCapacity {
     /// What is behind the segment in use.
-    pub(crate) reserve: Reserve,
+    pub(crate) reserve: ReserveState,
     /// Bytes left in the segment in use.
     pub(crate) segment_left: u64,
 }
 
 /// The segment that the log goes on in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reserve {
+pub(crate) enum ReserveState {
     /// It is there.
     Ready,
     /// It is being made; whether there is room for it is not known yet.
@@ -47,7 +47,7 @@ pub(crate) enum AppendError {
         written: usize,
     },
     #[error(transparent)]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalError),
 }
 
 /// Records aim at this many bytes; one entry may be larger.
@@ -63,14 +63,14 @@ pub(crate) struct SegmentInUse {
 
 /// The end of the log.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct WalWriter {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
-    pub(crate) group: GroupId,
+    pub(crate) group: ClusterId,
     pub(crate) peer: PeerId,
     /// The size of segments made from now on.
     pub(crate) segment_bytes: u64,
-    pub(crate) head: Head,
+    pub(crate) head: WalMetadata,
     /// Oldest first, never empty; the last is the one being written.
     pub(crate) segments: VecDeque<SegmentInUse>,
     pub(crate) file: Box<dyn DiskFile>,
@@ -81,10 +81,10 @@ pub(crate) struct Writer {
     pub(crate) reserve: bool,
 }
 
-impl Writer {
+impl WalWriter {
     /// Makes the items durable, in order, in one record if they fit. `NoRoom` is the only error
     /// after which the writer may be used again.
-    pub(crate) fn append(&mut self, items: &[Item]) -> Result<(), AppendError> {
+    pub(crate) fn append(&mut self, items: &[WalItem]) -> Result<(), AppendError> {
         let mut written = 0;
         while written < items.len() {
             let count = batch(&items[written..], self.record_target());
@@ -98,8 +98,8 @@ impl Writer {
         Ok(())
     }
 
-    fn append_record(&mut self, items: &[Item]) -> Result<(), AppendError> {
-        let size: usize = items.iter().map(Item::size_max).sum();
+    fn append_record(&mut self, items: &[WalItem]) -> Result<(), AppendError> {
+        let size: usize = items.iter().map(WalItem::size_max).sum();
         let sectors = (sectors_for(RECORD_HEADER + size) * SECTOR) as u64;
         // The power may have gone between a segment and its first record.
         let is_empty = self.at == SECTOR as u64;
@@ -130,7 +130,7 @@ impl Writer {
         let segment = self.segments.back_mut().expect("a log has a segment");
         for item in items {
             self.head.note(item);
-            if let Item::Entry(entry) = item {
+            if let WalItem::Entry(entry) = item {
                 segment.last_index = segment.last_index.max(entry.index);
             }
         }
@@ -146,7 +146,7 @@ impl Writer {
         let sequence = self.sequence() + 1;
         let reserve = segment::reserve_path(&self.dir);
         let path = self.dir.join(segment::file_name(sequence));
-        let fatal = |what, e| Fatal::new(what, &path, e);
+        let fatal = |what, e| FatalError::new(what, &path, e);
         let file = self.disk.open(&reserve).map_err(|e| fatal("opening the reserve for", e))?;
         let bytes = file.size().map_err(|e| fatal("opening the reserve for", e))?;
         let header = SegmentHeader {
@@ -180,46 +180,46 @@ impl Writer {
 
     /// Removes segments that hold nothing but entries the kept snapshots have. Returns whether
     /// any went.
-    pub(crate) fn cut(&mut self) -> Result<bool, Fatal> {
+    pub(crate) fn cut(&mut self) -> Result<bool, FatalError> {
         let upto = self.head.cut();
         let mut cut = false;
         // From the oldest on and never past one that stays: what is left has no gap.
         while self.segments.len() > 1 && self.segments[0].last_index <= upto {
             let path = self.dir.join(segment::file_name(self.segments[0].sequence));
-            self.disk.remove(&path).map_err(|e| Fatal::new("removing", &path, e))?;
+            self.disk.remove(&path).map_err(|e| FatalError::new("removing", &path, e))?;
             self.segments.pop_front();
             cut = true;
         }
         if cut {
-            self.disk.sync_dir(&self.dir).map_err(|e| Fatal::new("syncing", &self.dir, e))?;
+            self.disk.sync_dir(&self.dir).map_err(|e| FatalError::new("syncing", &self.dir, e))?;
         }
         Ok(cut)
     }
 
     /// Makes the reserve segment now, if there is none. `false`: there is no room for it.
-    pub(crate) fn ensure_reserve(&mut self) -> Result<bool, Fatal> {
+    pub(crate) fn ensure_reserve(&mut self) -> Result<bool, FatalError> {
         if !self.reserve {
             match segment::make_reserve(self.disk.as_ref(), &self.dir, self.segment_bytes) {
                 Ok(()) => self.reserve = true,
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
-                Err(error) => return Err(Fatal::new("making a segment in", &self.dir, error)),
+                Err(error) => return Err(FatalError::new("making a segment in", &self.dir, error)),
             }
         }
         Ok(self.reserve)
     }
 
-    pub(crate) fn room(&self) -> Room {
-        let reserve = if self.reserve { Reserve::Ready } else { Reserve::Refused };
-        Room { reserve, segment_left: self.file_bytes - self.at }
+    pub(crate) fn room(&self) -> WalCapacity {
+        let reserve = if self.reserve { ReserveState::Ready } else { ReserveState::Refused };
+        WalCapacity { reserve, segment_left: self.file_bytes - self.at }
     }
 
-    fn fatal(&self, what: &'static str, error: io::Error) -> Fatal {
-        Fatal::new(what, &self.dir.join(segment::file_name(self.sequence())), error)
+    fn fatal(&self, what: &'static str, error: io::Error) -> FatalError {
+        FatalError::new(what, &self.dir.join(segment::file_name(self.sequence())), error)
     }
 }
 
 /// How many of the items go into one record.
-fn batch(items: &[Item], target: usize) -> usize {
+fn batch(items: &[WalItem], target: usize) -> usize {
     let mut size = 0;
     let fit = items.iter().take_while(|item| {
         size += item.size_max();

@@ -7,23 +7,23 @@ use std::{
 };
 
 use super::{
-    driver::{Raft, ToRaft},
-    helper::{Helper, Panicked},
+    driver::{DriverHandle, DriverMessage},
+    helper::{HelperPanicked, HelperThread},
     inbox::Inbox,
     pending::{PendingProposal, PendingRead},
 };
 use crate::{
     applier::Applier,
-    config::Config,
-    core::{Applicable, Input},
+    config::RaftConfig,
+    core::{ApplyItem, RaftInput},
     disk::Disk,
-    error::Fatal,
+    error::FatalError,
     machine::StateMachine,
-    snapshot::SnapshotMark,
+    snapshot::SnapshotMeta,
 };
 
-pub(super) enum ToApply<R> {
-    Batch(VecDeque<(Applicable, Option<PendingProposal<R>>)>),
+pub(super) enum ApplyMessage<R> {
+    Batch(VecDeque<(ApplyItem, Option<PendingProposal<R>>)>),
     Read {
         id: u64,
         index: u64,
@@ -33,35 +33,35 @@ pub(super) enum ToApply<R> {
     SnapshotNow {
         anew: bool,
     },
-    SnapshotSaved(Result<Option<SnapshotMark>, Fatal>),
+    SnapshotSaved(Result<Option<SnapshotMeta>, FatalError>),
 }
 
 /// Entries are applied for this long before others see them and replies go out.
 const SLICE: Duration = Duration::from_millis(5);
 
 /// How often a full disk is asked for room for a snapshot: writing one takes time and bandwidth.
-const SAVE_AGAIN: Duration = Duration::from_secs(5);
+const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct ApplyThread<S: StateMachine> {
     pub(super) applier: Applier<S>,
-    pub(super) inbox: Inbox<ToApply<S::Reply>>,
-    pub(super) raft: Raft<S::Reply>,
+    pub(super) inbox: Inbox<ApplyMessage<S::Reply>>,
+    pub(super) raft: DriverHandle<S::Reply>,
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) config: Config,
+    pub(super) config: RaftConfig,
     pub(super) reads: BTreeMap<u64, PendingRead>,
     /// The applied index from which on the peer is ready.
     pub(super) ready_at: u64,
-    pub(super) saving: Option<Helper>,
+    pub(super) saving: Option<HelperThread>,
     /// When a snapshot that found no room is tried again.
     pub(super) save_again_at: Option<Instant>,
 }
 
-type Waiting<R> = VecDeque<(Applicable, Option<PendingProposal<R>>)>;
+type ApplyQueue<R> = VecDeque<(ApplyItem, Option<PendingProposal<R>>)>;
 
 impl<S: StateMachine> ApplyThread<S> {
     /// Until the inbox is closed and all in it is applied.
-    pub(super) fn run(mut self) -> Result<(), Fatal> {
-        let mut waiting: Waiting<S::Reply> = VecDeque::new();
+    pub(super) fn run(mut self) -> Result<(), FatalError> {
+        let mut waiting: ApplyQueue<S::Reply> = VecDeque::new();
         loop {
             // With work at hand, only look what else came; reads must not wait for a long batch.
             if waiting.is_empty() || self.inbox.has_items() {
@@ -78,31 +78,31 @@ impl<S: StateMachine> ApplyThread<S> {
 
     fn take(
         &mut self,
-        item: ToApply<S::Reply>,
-        waiting: &mut Waiting<S::Reply>,
-    ) -> Result<(), Fatal> {
+        item: ApplyMessage<S::Reply>,
+        waiting: &mut ApplyQueue<S::Reply>,
+    ) -> Result<(), FatalError> {
         match item {
-            ToApply::Batch(batch) => waiting.extend(batch),
-            ToApply::Read { id, index, pending } => {
+            ApplyMessage::Batch(batch) => waiting.extend(batch),
+            ApplyMessage::Read { id, index, pending } => {
                 self.applier.wait(index, id);
                 self.reads.insert(id, pending);
             }
-            ToApply::SnapshotNow { anew } => {
+            ApplyMessage::SnapshotNow { anew } => {
                 if anew {
                     self.applier.not_kept();
                 }
                 self.save_snapshot();
             }
-            ToApply::SnapshotSaved(saved) => {
+            ApplyMessage::SnapshotSaved(saved) => {
                 self.saving = None;
                 match saved? {
                     Some(mark) => {
                         self.applier.saved(mark.bytes);
-                        self.raft.leave(ToRaft::Input(Input::SnapshotSaved(mark)));
+                        self.raft.leave(DriverMessage::Input(RaftInput::SnapshotSaved(mark)));
                     }
                     None => {
                         self.applier.not_saved();
-                        self.save_again_at = Some(Instant::now() + SAVE_AGAIN);
+                        self.save_again_at = Some(Instant::now() + SNAPSHOT_RETRY_INTERVAL);
                     }
                 }
             }
@@ -110,7 +110,7 @@ impl<S: StateMachine> ApplyThread<S> {
         Ok(())
     }
 
-    fn slice(&mut self, waiting: &mut Waiting<S::Reply>) -> Result<(), Fatal> {
+    fn slice(&mut self, waiting: &mut ApplyQueue<S::Reply>) -> Result<(), FatalError> {
         let until = Instant::now() + SLICE;
         let before = self.applier.applied();
         let mut replies = Vec::new();
@@ -145,7 +145,7 @@ impl<S: StateMachine> ApplyThread<S> {
             return Err(fatal);
         }
         if applied > before {
-            self.raft.bring([ToRaft::Input(Input::Applied { index: applied })]);
+            self.raft.bring([DriverMessage::Input(RaftInput::Applied { index: applied })]);
         }
         let again = self.save_again_at.is_none_or(|at| Instant::now() >= at);
         if again {
@@ -165,16 +165,17 @@ impl<S: StateMachine> ApplyThread<S> {
         let Some(capture) = self.applier.capture() else { return };
         let (disk, dir, inbox) = (self.disk.clone(), self.config.dir.clone(), self.inbox.clone());
         let save = move || capture.save(disk.as_ref(), &dir);
-        let done = move |saved: Result<Result<_, Fatal>, Panicked>| {
-            let saved = saved.unwrap_or_else(|panicked| Err(Fatal::Broken(panicked.to_string())));
-            inbox.push(ToApply::SnapshotSaved(saved));
+        let done = move |saved: Result<Result<_, FatalError>, HelperPanicked>| {
+            let saved =
+                saved.unwrap_or_else(|panicked| Err(FatalError::Broken(panicked.to_string())));
+            inbox.push(ApplyMessage::SnapshotSaved(saved));
         };
-        match Helper::spawn("snapshot", save, done) {
+        match HelperThread::spawn("snapshot", save, done) {
             Ok(helper) => self.saving = Some(helper),
             Err(error) => {
                 tracing::warn!(%error, "no thread to save a snapshot; trying again");
                 self.applier.not_saved();
-                self.save_again_at = Some(Instant::now() + SAVE_AGAIN);
+                self.save_again_at = Some(Instant::now() + SNAPSHOT_RETRY_INTERVAL);
             }
         }
     }

@@ -16,7 +16,7 @@ use std::{
 const ROUNDS_MAX: usize = 2;
 
 /// What takes the items. It never blocks, for it runs on the threads of others.
-pub(super) trait Worker {
+pub(super) trait CombinerWorker {
     type Item;
 
     /// Takes all that has come, in order; that may be nothing. Answers when it needs a round though nothing comes.
@@ -25,18 +25,18 @@ pub(super) trait Worker {
 
 /// A round has panicked, and the worker is gone.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Broken;
+pub(super) struct WorkerPanicked;
 
-/// The way to a [`Worker`]. Its queue has no bound, as that of an [`Inbox`](super::inbox::Inbox).
-pub(super) struct Combiner<W: Worker>(Arc<Shared<W>>);
+/// The way to a [`CombinerWorker`]. Its queue has no bound, as that of an [`Inbox`](super::inbox::Inbox).
+pub(super) struct Combiner<W: CombinerWorker>(Arc<CombinerShared<W>>);
 
-struct Shared<W: Worker> {
-    state: Mutex<State<W>>,
+struct CombinerShared<W: CombinerWorker> {
+    state: Mutex<CombinerState<W>>,
     /// What [`Combiner::serve`] waits for.
     needed: Condvar,
 }
 
-struct State<W: Worker> {
+struct CombinerState<W: CombinerWorker> {
     items: VecDeque<W::Item>,
     /// The worker, between two rounds.
     free: Option<Box<W>>,
@@ -50,24 +50,24 @@ struct State<W: Worker> {
     is_broken: bool,
 }
 
-type Guard<'a, W> = MutexGuard<'a, State<W>>;
+type CombinerGuard<'a, W> = MutexGuard<'a, CombinerState<W>>;
 
-impl<W: Worker> std::fmt::Debug for Combiner<W> {
+impl<W: CombinerWorker> std::fmt::Debug for Combiner<W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Combiner").finish_non_exhaustive()
     }
 }
 
-impl<W: Worker> Clone for Combiner<W> {
+impl<W: CombinerWorker> Clone for Combiner<W> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<W: Worker> Combiner<W> {
+impl<W: CombinerWorker> Combiner<W> {
     /// Keeps what comes until a worker is [served](Self::serve).
     pub(super) fn new() -> Self {
-        let state = Mutex::new(State {
+        let state = Mutex::new(CombinerState {
             items: VecDeque::new(),
             free: None,
             taken_by: None,
@@ -76,7 +76,7 @@ impl<W: Worker> Combiner<W> {
             closed: false,
             is_broken: false,
         });
-        Self(Arc::new(Shared { state, needed: Condvar::new() }))
+        Self(Arc::new(CombinerShared { state, needed: Condvar::new() }))
     }
 
     /// Has the items worked on, by this thread if the worker is free: the caller holds no lock that a round may need.
@@ -108,7 +108,7 @@ impl<W: Worker> Combiner<W> {
 
     /// Does the rounds that nobody else does, the first of all too, until this is closed and all is taken. Then the worker is
     /// dropped.
-    pub(super) fn serve(&self, worker: W) -> Result<(), Broken> {
+    pub(super) fn serve(&self, worker: W) -> Result<(), WorkerPanicked> {
         let mut state = self.state();
         (state.free, state.due) = (Some(Box::new(worker)), Some(Instant::now()));
         while !state.is_broken {
@@ -129,7 +129,7 @@ impl<W: Worker> Combiner<W> {
                 }
             };
         }
-        Err(Broken)
+        Err(WorkerPanicked)
     }
 
     /// Lets nothing in any more; what is in is still worked on.
@@ -144,7 +144,7 @@ impl<W: Worker> Combiner<W> {
     }
 
     /// `None` if it is closed.
-    fn put<const N: usize>(&self, items: [W::Item; N]) -> Option<Guard<'_, W>> {
+    fn put<const N: usize>(&self, items: [W::Item; N]) -> Option<CombinerGuard<'_, W>> {
         let mut state = self.state();
         if state.closed {
             drop(state);
@@ -155,7 +155,11 @@ impl<W: Worker> Combiner<W> {
     }
 
     /// One round, without the lock.
-    fn round<'a>(&'a self, mut state: Guard<'a, W>, mut worker: Box<W>) -> Guard<'a, W> {
+    fn round<'a>(
+        &'a self,
+        mut state: CombinerGuard<'a, W>,
+        mut worker: Box<W>,
+    ) -> CombinerGuard<'a, W> {
         state.taken_by = Some(thread::current().id());
         let items = std::mem::take(&mut state.items);
         drop(state);
@@ -174,7 +178,11 @@ impl<W: Worker> Combiner<W> {
         self.state()
     }
 
-    fn sleep<'a>(&'a self, mut state: Guard<'a, W>, until: Option<Instant>) -> Guard<'a, W> {
+    fn sleep<'a>(
+        &'a self,
+        mut state: CombinerGuard<'a, W>,
+        until: Option<Instant>,
+    ) -> CombinerGuard<'a, W> {
         state.alarm = until;
         let needed = &self.0.needed;
         match until.map(|until| until.saturating_duration_since(Instant::now())) {
@@ -186,7 +194,7 @@ impl<W: Worker> Combiner<W> {
     }
 
     /// Nobody runs foreign code while holding the lock, so a poisoned state is still whole.
-    fn state(&self) -> Guard<'_, W> {
+    fn state(&self) -> CombinerGuard<'_, W> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -207,9 +215,9 @@ mod tests {
     type Job = Box<dyn FnOnce() -> Option<Instant> + Send>;
 
     /// Tells of rounds in which nothing came.
-    struct Jobs(Sender<()>);
+    struct TestWorker(Sender<()>);
 
-    impl Worker for Jobs {
+    impl CombinerWorker for TestWorker {
         type Item = Job;
 
         fn round(&mut self, items: VecDeque<Job>) -> Option<Instant> {
@@ -220,30 +228,30 @@ mod tests {
         }
     }
 
-    struct Served {
-        combiner: Combiner<Jobs>,
-        thread: JoinHandle<Result<(), Broken>>,
+    struct CombinerFixture {
+        combiner: Combiner<TestWorker>,
+        thread: JoinHandle<Result<(), WorkerPanicked>>,
         empty_rounds: Receiver<()>,
     }
 
-    impl Served {
+    impl CombinerFixture {
         /// With a worker that is free.
         fn new() -> Self {
             let (combiner, (tell, empty_rounds)) = (Combiner::new(), channel());
             let served = combiner.clone();
-            let thread = thread::spawn(move || served.serve(Jobs(tell)));
+            let thread = thread::spawn(move || served.serve(TestWorker(tell)));
             empty_rounds.recv_timeout(PATIENCE).expect("the first round");
             until(&combiner, |state| state.free.is_some());
             Self { combiner, thread, empty_rounds }
         }
 
-        fn end(self) -> Result<(), Broken> {
+        fn end(self) -> Result<(), WorkerPanicked> {
             self.combiner.close();
             self.thread.join().expect("no panic leaves a round")
         }
     }
 
-    fn until(combiner: &Combiner<Jobs>, holds: impl Fn(&State<Jobs>) -> bool) {
+    fn until(combiner: &Combiner<TestWorker>, holds: impl Fn(&CombinerState<TestWorker>) -> bool) {
         let give_up = Instant::now() + PATIENCE;
         while !holds(&combiner.state()) {
             assert!(Instant::now() < give_up, "it never comes to that");
@@ -266,7 +274,7 @@ mod tests {
 
     #[test]
     fn what_is_brought_is_done_by_the_caller_and_what_is_left_by_the_serving_thread() {
-        let (served, (tell, told)) = (Served::new(), channel());
+        let (served, (tell, told)) = (CombinerFixture::new(), channel());
         served.combiner.bring([telling(&tell)]);
         assert_eq!(told.try_recv(), Ok(thread::current().id()));
         served.combiner.leave(telling(&tell));
@@ -276,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_caller_is_not_kept_by_work_that_has_no_end() {
-        fn again(combiner: Combiner<Jobs>, tell: Sender<ThreadId>, times: usize) -> Job {
+        fn again(combiner: Combiner<TestWorker>, tell: Sender<ThreadId>, times: usize) -> Job {
             job(move || {
                 assert!(combiner.is_here());
                 tell.send(thread::current().id()).expect("it is waited for");
@@ -285,7 +293,7 @@ mod tests {
                 }
             })
         }
-        let (served, (tell, told)) = (Served::new(), channel());
+        let (served, (tell, told)) = (CombinerFixture::new(), channel());
         served.combiner.bring([again(served.combiner.clone(), tell, 10)]);
         assert!(!served.combiner.is_here());
         let by = || told.recv_timeout(PATIENCE).expect("it goes on");
@@ -296,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_time_that_the_round_of_a_caller_sets_is_kept() {
-        let served = Served::new();
+        let served = CombinerFixture::new();
         let at = |after| -> Job { Box::new(move || Some(Instant::now() + after)) };
         served.combiner.leave(at(10 * PATIENCE));
         until(&served.combiner, |state| state.alarm.is_some());
@@ -307,7 +315,7 @@ mod tests {
 
     #[test]
     fn what_is_closed_during_the_round_of_a_caller_ends_after_it() {
-        let served = Served::new();
+        let served = CombinerFixture::new();
         served.combiner.leave(Box::new(|| Some(Instant::now() + 10 * PATIENCE)));
         until(&served.combiner, |state| state.alarm.is_some());
         let combiner = served.combiner.clone();
@@ -323,7 +331,7 @@ mod tests {
     #[test]
     fn what_many_bring_is_done_once_and_in_the_order_of_each() {
         const EACH: usize = 5_000;
-        let (served, (tell, told)) = (Served::new(), channel());
+        let (served, (tell, told)) = (CombinerFixture::new(), channel());
         thread::scope(|scope| {
             for caller in 0..4 {
                 let (combiner, tell) = (&served.combiner, &tell);
@@ -352,7 +360,7 @@ mod tests {
 
     #[test]
     fn a_panic_ends_the_serving_thread_and_not_the_caller_and_nobody_waits_for_ever() {
-        let (served, (tell, told)) = (Served::new(), channel());
+        let (served, (tell, told)) = (CombinerFixture::new(), channel());
         let (combiner, waits) = (served.combiner.clone(), telling(&tell));
         served.combiner.bring([job(move || {
             combiner.bring([waits]);
@@ -361,6 +369,6 @@ mod tests {
         served.combiner.bring([telling(&tell)]);
         drop(tell);
         assert!(told.recv().is_err(), "both are dropped");
-        assert_eq!(served.thread.join().expect("no panic leaves a round"), Err(Broken));
+        assert_eq!(served.thread.join().expect("no panic leaves a round"), Err(WorkerPanicked));
     }
 }

@@ -7,32 +7,35 @@ use std::{
 };
 
 use super::{
-    apply_thread::ToApply,
-    combiner::{Combiner, Worker},
+    apply_thread::ApplyMessage,
+    combiner::{Combiner, CombinerWorker},
     inbox::Inbox,
-    log_thread::ToLog,
+    log_thread::LogThreadMessage,
     pending::{PendingChange, PendingProposal, PendingRead},
-    status::Board,
+    status::SharedStatus,
 };
 use crate::{
-    config::Config,
-    core::{Answer, Applicable, Body, Change, Core, Input, Outputs, Role},
+    config::RaftConfig,
+    core::{
+        ApplyItem, EntryPayload, MembershipChange, RaftCore, RaftInput, RaftOutputs, RaftResponse,
+        RaftRole,
+    },
     disk::Disk,
+    disk_admission::{self, DiskAdmission, DiskState, SLOW_DISK},
     error::ProposeError,
     ids::PeerId,
-    log::{Item, Room, writer::entry_cost},
-    room::{self, Admission, DiskState, SLOW_DISK},
-    transfer::SnapshotDownload,
+    log::{WalCapacity, WalItem, writer::entry_cost},
+    snapshot_transfer::SnapshotDownload,
 };
 
-pub(super) enum ToRaft<R> {
-    Input(Input),
+pub(super) enum DriverMessage<R> {
+    Input(RaftInput),
     Propose {
         data: Vec<u8>,
         pending: PendingProposal<R>,
     },
     Change {
-        change: Change,
+        change: MembershipChange,
         pending: PendingChange,
     },
     Read {
@@ -40,7 +43,7 @@ pub(super) enum ToRaft<R> {
     },
     /// Said by the log before each `Synced`.
     Room {
-        room: Room,
+        room: WalCapacity,
         stuck: bool,
     },
     /// The log names a snapshot of this index.
@@ -51,30 +54,30 @@ pub(super) enum ToRaft<R> {
 
 /// After a change others are told that it is committed, unless a further one has told them. Whoever makes one change after the
 /// other is back sooner.
-const TELL_AFTER: Duration = Duration::from_millis(5);
+const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(5);
 
 /// Ticks that may be taken together, where nothing is to be done in between.
 const TICKS_AT_ONCE: u32 = 3;
 
 /// The way to the core.
-pub(super) type Raft<R> = Combiner<Driver<R>>;
+pub(super) type DriverHandle<R> = Combiner<RaftDriver<R>>;
 
-pub(super) struct Driver<R: Send + 'static> {
-    pub(super) core: Core,
-    pub(super) own: Raft<R>,
-    pub(super) log: Inbox<ToLog>,
-    pub(super) apply: Inbox<ToApply<R>>,
-    pub(super) board: Board,
-    pub(super) config: Config,
+pub(super) struct RaftDriver<R: Send + 'static> {
+    pub(super) core: RaftCore,
+    pub(super) own: DriverHandle<R>,
+    pub(super) log: Inbox<LogThreadMessage>,
+    pub(super) apply: Inbox<ApplyMessage<R>>,
+    pub(super) board: SharedStatus,
+    pub(super) config: RaftConfig,
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) room: Room,
+    pub(super) room: WalCapacity,
     /// The applied index from which on the peer is ready.
     pub(super) ready_at: u64,
-    pub(super) state: Running<R>,
+    pub(super) state: PendingRequests<R>,
 }
 
 /// What is under way.
-pub(super) struct Running<R> {
+pub(super) struct PendingRequests<R> {
     next_id: u64,
     proposals: BTreeMap<u64, PendingProposal<R>>,
     changes: BTreeMap<u64, PendingChange>,
@@ -97,7 +100,7 @@ pub(super) struct Running<R> {
     told: Option<(u64, Option<PeerId>)>,
 }
 
-impl<R> Running<R> {
+impl<R> PendingRequests<R> {
     pub(super) fn new() -> Self {
         Self {
             next_id: 0,
@@ -117,25 +120,25 @@ impl<R> Running<R> {
     }
 }
 
-impl<R: Send + 'static> Worker for Driver<R> {
-    type Item = ToRaft<R>;
+impl<R: Send + 'static> CombinerWorker for RaftDriver<R> {
+    type Item = DriverMessage<R>;
 
     /// One step of the core, and all that it asks for. Of itself it needs one for its next tick, or to tell what is committed.
-    fn round(&mut self, work: VecDeque<ToRaft<R>>) -> Option<Instant> {
+    fn round(&mut self, work: VecDeque<DriverMessage<R>>) -> Option<Instant> {
         let mut inputs = Vec::with_capacity(work.len() + 1);
         for item in work {
             self.take(item, &mut inputs);
         }
         let ticks = self.ticks(&inputs);
         // Of time that passed before a heartbeat came, nothing counts after it. A leader first hears who still follows.
-        let at = if self.core.role() == Role::Follower { 0 } else { inputs.len() };
+        let at = if self.core.role() == RaftRole::Follower { 0 } else { inputs.len() };
         inputs.splice(at..at, ticks);
         if self.state.tell_at.take_if(|at| Instant::now() >= *at).is_some() {
-            inputs.push(Input::Tell);
+            inputs.push(RaftInput::Tell);
         }
         let outputs = self.core.step(inputs);
         if self.core.has_to_tell() {
-            self.state.tell_at.get_or_insert_with(|| Instant::now() + TELL_AFTER);
+            self.state.tell_at.get_or_insert_with(|| Instant::now() + COMMIT_NOTIFY_DELAY);
         } else {
             self.state.tell_at = None;
         }
@@ -145,7 +148,7 @@ impl<R: Send + 'static> Worker for Driver<R> {
     }
 }
 
-impl<R: Send + 'static> Driver<R> {
+impl<R: Send + 'static> RaftDriver<R> {
     /// When the core needs a tick. A group of one sleeps until somebody wants something; a leader, until its next
     /// heartbeat is due; who follows, until that should have come.
     fn next_tick(&mut self) -> Option<Instant> {
@@ -157,23 +160,23 @@ impl<R: Send + 'static> Driver<R> {
         let at = *self.state.next_tick.get_or_insert_with(|| Instant::now() + tick);
         let role = self.core.role();
         Some(match self.state.heard {
-            _ if role == Role::Leader && self.state.unsynced.is_empty() => at + tick,
-            Some(heard) if role == Role::Follower => at.max(heard + tick * 5 / 2),
+            _ if role == RaftRole::Leader && self.state.unsynced.is_empty() => at + tick,
+            Some(heard) if role == RaftRole::Follower => at.max(heard + tick * 5 / 2),
             _ => at,
         })
     }
 
     /// The ticks that are due, as inputs beside these.
-    fn ticks(&mut self, inputs: &[Input]) -> Vec<Input> {
+    fn ticks(&mut self, inputs: &[RaftInput]) -> Vec<RaftInput> {
         let (now, tick) = (Instant::now(), self.config.tick);
         let mut due = Vec::new();
-        if inputs.iter().any(|input| matches!(input, Input::Message(_))) {
+        if inputs.iter().any(|input| matches!(input, RaftInput::Message(_))) {
             self.state.heard = Some(now);
         }
         if let Some(mut at) = self.state.next_tick.filter(|at| now >= *at) {
             for _ in 0..TICKS_AT_ONCE {
                 if now >= at {
-                    due.push(Input::Tick);
+                    due.push(RaftInput::Tick);
                     at += tick;
                 }
             }
@@ -181,57 +184,59 @@ impl<R: Send + 'static> Driver<R> {
             self.state.next_tick = Some(if now >= at { now + tick } else { at });
             let oldest = self.state.unsynced.front();
             if oldest.is_some_and(|(_, _, since)| now.duration_since(*since) > SLOW_DISK) {
-                due.push(Input::HandOver);
+                due.push(RaftInput::HandOver);
             }
         }
         due
     }
 
-    fn take(&mut self, item: ToRaft<R>, inputs: &mut Vec<Input>) {
+    fn take(&mut self, item: DriverMessage<R>, inputs: &mut Vec<RaftInput>) {
         match item {
-            ToRaft::Input(input) => {
-                if let Input::Synced { write } = &input {
+            DriverMessage::Input(input) => {
+                if let RaftInput::Synced { write } = &input {
                     self.synced(*write);
                 }
                 inputs.push(input);
             }
-            ToRaft::Propose { data, pending } => {
+            DriverMessage::Propose { data, pending } => {
                 self.state.deferred.push_back((data, pending));
                 self.propose(inputs);
             }
-            ToRaft::Change { change, pending } => {
+            DriverMessage::Change { change, pending } => {
                 let id = self.id();
                 self.state.changes.insert(id, pending);
-                inputs.push(Input::Change { id, change });
+                inputs.push(RaftInput::Change { id, change });
             }
-            ToRaft::Read { pending } => {
+            DriverMessage::Read { pending } => {
                 let id = self.id();
                 self.state.reads.insert(id, pending);
-                inputs.push(Input::Read { id });
+                inputs.push(RaftInput::Read { id });
             }
-            ToRaft::Room { room, stuck } => {
+            DriverMessage::Room { room, stuck } => {
                 (self.room, self.state.stuck) = (room, stuck);
                 self.propose(inputs);
             }
-            ToRaft::Named { index } => self.board.update(|status| status.snapshot_index = index),
+            DriverMessage::Named { index } => {
+                self.board.update(|status| status.snapshot_index = index)
+            }
         }
     }
 
     /// Proposes what waits, in order: a small one never overtakes a large one that has to wait.
-    fn propose(&mut self, inputs: &mut Vec<Input>) {
+    fn propose(&mut self, inputs: &mut Vec<RaftInput>) {
         while let Some((data, pending)) = self.state.deferred.pop_front() {
             // Those admitted in the same round are in no write yet, and count as well.
             let queued = self.state.queued + self.state.admitted;
-            match room::admits(self.room, queued, self.config.segment_bytes, data.len()) {
+            match disk_admission::admits(self.room, queued, self.config.segment_bytes, data.len()) {
                 _ if self.state.stuck => pending.answer(Err(ProposeError::DiskFull)),
-                Admission::No => pending.answer(Err(ProposeError::DiskFull)),
-                Admission::Yes => {
+                DiskAdmission::No => pending.answer(Err(ProposeError::DiskFull)),
+                DiskAdmission::Yes => {
                     self.state.admitted += entry_cost(data.len());
                     let id = self.id();
                     self.state.proposals.insert(id, pending);
-                    inputs.push(Input::Propose { id, data });
+                    inputs.push(RaftInput::Propose { id, data });
                 }
-                Admission::Wait => {
+                DiskAdmission::Wait => {
                     self.state.deferred.push_front((data, pending));
                     return;
                 }
@@ -252,20 +257,20 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    fn hand_to_apply(&mut self, all: Vec<Applicable>) {
+    fn hand_to_apply(&mut self, all: Vec<ApplyItem>) {
         if !all.is_empty() {
             let batch = all.into_iter().map(|what| self.with_pending(what)).collect();
-            self.apply.push(ToApply::Batch(batch));
+            self.apply.push(ApplyMessage::Batch(batch));
         }
     }
 
-    fn carry_out(&mut self, outputs: Outputs) {
+    fn carry_out(&mut self, outputs: RaftOutputs) {
         self.state.admitted = 0;
         // Each thread that is woken may take this one's place for a while. So whoever waits for an answer comes first, then the other
         // peers, who have the longest way; what they are told stands on no write that is not durable yet. At a follower the log
         // comes before what is applied: the leader waits for it.
         let mut apply = outputs.apply;
-        if self.core.role() == Role::Leader {
+        if self.core.role() == RaftRole::Leader {
             self.hand_to_apply(std::mem::take(&mut apply));
         }
         if let Some(transport) = &self.config.transport {
@@ -277,24 +282,24 @@ impl<R: Send + 'static> Driver<R> {
             let bytes = write.items.iter().map(cost).sum();
             self.state.unsynced.push_back((write.number, bytes, Instant::now()));
             self.state.queued += bytes;
-            self.log.push(ToLog::Write(write));
+            self.log.push(LogThreadMessage::Write(write));
         }
         self.hand_to_apply(apply);
         for answer in outputs.answers {
             match answer {
-                Answer::Refused { id, error } => {
+                RaftResponse::Refused { id, error } => {
                     if let Some(pending) = self.state.proposals.remove(&id) {
                         pending.answer(Err(error));
                     } else if let Some(pending) = self.state.changes.remove(&id) {
                         pending.answer(Err(error));
                     }
                 }
-                Answer::ReadAt { id, index } => {
+                RaftResponse::ReadAt { id, index } => {
                     if let Some(pending) = self.state.reads.remove(&id) {
-                        self.apply.push(ToApply::Read { id, index, pending });
+                        self.apply.push(ApplyMessage::Read { id, index, pending });
                     }
                 }
-                Answer::ReadRefused { id, error } => {
+                RaftResponse::ReadRefused { id, error } => {
                     if let Some(pending) = self.state.reads.remove(&id) {
                         pending.answer(Err(error));
                     }
@@ -303,7 +308,7 @@ impl<R: Send + 'static> Driver<R> {
         }
         if let Some((from, mark)) = outputs.fetch_snapshot {
             let own = self.own.clone();
-            let tell = Box::new(move |input| own.leave(ToRaft::Input(input)));
+            let tell = Box::new(move |input| own.leave(DriverMessage::Input(input)));
             let (disk, dir) = (self.disk.clone(), self.config.dir.clone());
             // Without a transport nobody could have offered one; dropped, it counts as lost.
             let download = SnapshotDownload::new(mark, disk, dir, tell);
@@ -312,21 +317,23 @@ impl<R: Send + 'static> Driver<R> {
             }
         }
         if outputs.snapshot_wanted || outputs.snapshot_damaged {
-            self.apply.push(ToApply::SnapshotNow { anew: outputs.snapshot_damaged });
+            self.apply.push(ApplyMessage::SnapshotNow { anew: outputs.snapshot_damaged });
         }
     }
 
     /// Puts what is committed and who waits for it together. A change of membership is done by now.
-    fn with_pending(&mut self, what: Applicable) -> (Applicable, Option<PendingProposal<R>>) {
+    fn with_pending(&mut self, what: ApplyItem) -> (ApplyItem, Option<PendingProposal<R>>) {
         let pending = match &what {
-            Applicable::Entry { proposal: Some(id), body: Body::Members(members), .. } => {
+            ApplyItem::Entry {
+                proposal: Some(id), body: EntryPayload::Members(members), ..
+            } => {
                 if let Some(pending) = self.state.changes.remove(id) {
                     pending.answer(Ok(members.clone()));
                 }
                 None
             }
-            Applicable::Entry { proposal: Some(id), .. } => self.state.proposals.remove(id),
-            Applicable::Entry { .. } | Applicable::Restore(_) => None,
+            ApplyItem::Entry { proposal: Some(id), .. } => self.state.proposals.remove(id),
+            ApplyItem::Entry { .. } | ApplyItem::Restore(_) => None,
         };
         (what, pending)
     }
@@ -341,7 +348,7 @@ impl<R: Send + 'static> Driver<R> {
         let disk = if self.state.stuck {
             DiskState::ReadOnly
         } else {
-            room::state(self.room, self.state.queued, self.config.segment_bytes)
+            disk_admission::state(self.room, self.state.queued, self.config.segment_bytes)
         };
         self.board.update(|status| {
             status.ready |= core.applied >= self.ready_at;
@@ -352,9 +359,9 @@ impl<R: Send + 'static> Driver<R> {
 }
 
 /// Bytes of log that an item takes at most.
-fn cost(item: &Item) -> u64 {
+fn cost(item: &WalItem) -> u64 {
     match item {
-        Item::Entry(entry) => entry_cost(entry.data.len() + entry.context.len()),
+        WalItem::Entry(entry) => entry_cost(entry.data.len() + entry.context.len()),
         other => other.size_max() as u64,
     }
 }

@@ -7,15 +7,15 @@ use std::{
 };
 
 /// An unbounded queue whose senders are bounded elsewhere: proposals by
-/// [`Inflight`](super::pending::Inflight), all else by what the core has under way.
-pub(super) struct Inbox<T>(Arc<Shared<T>>);
+/// [`Inflight`](super::pending::InflightLimiter), all else by what the core has under way.
+pub(super) struct Inbox<T>(Arc<InboxShared<T>>);
 
-struct Shared<T> {
-    queue: Mutex<Queue<T>>,
+struct InboxShared<T> {
+    queue: Mutex<InboxQueue<T>>,
     filled: Condvar,
 }
 
-struct Queue<T> {
+struct InboxQueue<T> {
     items: VecDeque<T>,
     closed: bool,
 }
@@ -34,8 +34,8 @@ impl<T> Clone for Inbox<T> {
 
 impl<T> Inbox<T> {
     pub(super) fn new() -> Self {
-        let queue = Mutex::new(Queue { items: VecDeque::new(), closed: false });
-        Self(Arc::new(Shared { queue, filled: Condvar::new() }))
+        let queue = Mutex::new(InboxQueue { items: VecDeque::new(), closed: false });
+        Self(Arc::new(InboxShared { queue, filled: Condvar::new() }))
     }
 
     /// Puts an item in. A closed inbox drops it, which answers whoever waits for it.
@@ -86,7 +86,7 @@ impl<T> Inbox<T> {
     }
 
     /// Nobody runs foreign code while holding the lock, so a poisoned queue is still whole.
-    fn queue(&self) -> MutexGuard<'_, Queue<T>> {
+    fn queue(&self) -> MutexGuard<'_, InboxQueue<T>> {
         self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

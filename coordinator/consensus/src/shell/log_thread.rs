@@ -7,34 +7,34 @@ use std::{
 };
 
 use super::{
-    driver::{Raft, ToRaft},
-    helper::{Helper, Panicked},
+    driver::{DriverHandle, DriverMessage},
+    helper::{HelperPanicked, HelperThread},
     inbox::Inbox,
 };
 use crate::{
     config::WriteHook,
-    core::{Input, Write},
-    error::Fatal,
-    log::{self, AppendError, Item, Reserve, Writer},
+    core::{LogWrite, RaftInput},
+    error::FatalError,
+    log::{self, AppendError, ReserveState, WalItem, WalWriter},
     snapshot,
 };
 
-pub(super) enum ToLog {
-    Write(Write),
+pub(super) enum LogThreadMessage {
+    Write(LogWrite),
     ReserveMade(io::Result<()>),
 }
 
 /// How often a full disk is asked for room again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct LogThread<R: Send + 'static> {
-    pub(super) log: Writer,
-    pub(super) inbox: Inbox<ToLog>,
-    pub(super) raft: Raft<R>,
-    pub(super) held: VecDeque<Item>,
+    pub(super) log: WalWriter,
+    pub(super) inbox: Inbox<LogThreadMessage>,
+    pub(super) raft: DriverHandle<R>,
+    pub(super) held: VecDeque<WalItem>,
     /// The last write whose items are in `held`.
     pub(super) held_to: u64,
-    pub(super) making_reserve: Option<Helper>,
+    pub(super) making_reserve: Option<HelperThread>,
     /// Whether the last attempt at a reserve found no room.
     pub(super) refused: bool,
     pub(super) retry_at: Option<Instant>,
@@ -43,9 +43,9 @@ pub(super) struct LogThread<R: Send + 'static> {
 
 impl<R: Send + 'static> LogThread<R> {
     pub(super) fn new(
-        log: Writer,
-        inbox: Inbox<ToLog>,
-        raft: Raft<R>,
+        log: WalWriter,
+        inbox: Inbox<LogThreadMessage>,
+        raft: DriverHandle<R>,
         on_write: Option<WriteHook>,
     ) -> Self {
         let (held, held_to) = (VecDeque::new(), 0);
@@ -63,7 +63,7 @@ impl<R: Send + 'static> LogThread<R> {
     }
 
     /// Until the inbox is closed and all that fits is written.
-    pub(super) fn run(mut self) -> Result<(), Fatal> {
+    pub(super) fn run(mut self) -> Result<(), FatalError> {
         self.make_reserve();
         while let Some(work) = self.inbox.take(self.retry_at) {
             if self.retry_at.is_some_and(|at| Instant::now() >= at) {
@@ -72,11 +72,11 @@ impl<R: Send + 'static> LogThread<R> {
             }
             for item in work {
                 match item {
-                    ToLog::Write(write) => {
+                    LogThreadMessage::Write(write) => {
                         self.held_to = write.number;
                         self.held.extend(write.items);
                     }
-                    ToLog::ReserveMade(made) => self.reserve_made(made)?,
+                    LogThreadMessage::ReserveMade(made) => self.reserve_made(made)?,
                 }
             }
             self.write()?;
@@ -84,9 +84,9 @@ impl<R: Send + 'static> LogThread<R> {
         Ok(())
     }
 
-    fn write(&mut self) -> Result<(), Fatal> {
+    fn write(&mut self) -> Result<(), FatalError> {
         if !self.held.is_empty() {
-            let named = self.held.iter().any(|item| matches!(item, Item::Snapshot(_)));
+            let named = self.held.iter().any(|item| matches!(item, WalItem::Snapshot(_)));
             let begun = Instant::now();
             match self.log.append(self.held.make_contiguous()) {
                 Ok(()) => {
@@ -94,7 +94,7 @@ impl<R: Send + 'static> LogThread<R> {
                         hook(begun.elapsed());
                     }
                     self.held.clear();
-                    let synced = ToRaft::Input(Input::Synced { write: self.held_to });
+                    let synced = DriverMessage::Input(RaftInput::Synced { write: self.held_to });
                     self.raft.bring([self.room(), synced]);
                 }
                 Err(AppendError::Fatal(fatal)) => return Err(fatal),
@@ -112,15 +112,20 @@ impl<R: Send + 'static> LogThread<R> {
     }
 
     /// A snapshot is named: what is behind the one before it goes.
-    fn tidy(&mut self) -> Result<(), Fatal> {
+    fn tidy(&mut self) -> Result<(), FatalError> {
         if self.log.cut()? {
             self.retry_at = None;
         }
         let snapshots = &self.log.head.snapshots;
-        snapshot::prune(self.log.disk.as_ref(), &self.log.dir, snapshots, snapshot::Prune::Older)
-            .map_err(|e| Fatal::new("tidying", &self.log.dir, e))?;
+        snapshot::prune(
+            self.log.disk.as_ref(),
+            &self.log.dir,
+            snapshots,
+            snapshot::PruneMode::Older,
+        )
+        .map_err(|e| FatalError::new("tidying", &self.log.dir, e))?;
         if let Some(newest) = snapshots.last() {
-            self.raft.leave(ToRaft::Named { index: newest.index });
+            self.raft.leave(DriverMessage::Named { index: newest.index });
         }
         Ok(())
     }
@@ -133,29 +138,29 @@ impl<R: Send + 'static> LogThread<R> {
         let (disk, dir) = (self.log.disk.clone(), self.log.dir.clone());
         let (bytes, inbox) = (self.log.segment_bytes, self.inbox.clone());
         let make = move || log::make_reserve(disk.as_ref(), &dir, bytes);
-        let done = move |made: Result<io::Result<()>, Panicked>| {
+        let done = move |made: Result<io::Result<()>, HelperPanicked>| {
             let made = made.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
-            inbox.push(ToLog::ReserveMade(made));
+            inbox.push(LogThreadMessage::ReserveMade(made));
         };
-        match Helper::spawn("log-reserve", make, done) {
+        match HelperThread::spawn("log-reserve", make, done) {
             Ok(helper) => self.making_reserve = Some(helper),
             Err(error) => {
                 tracing::warn!(%error, "no thread to make the next log segment; trying again");
-                self.retry_at = Some(Instant::now() + RETRY);
+                self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
             }
         }
     }
 
-    fn reserve_made(&mut self, made: io::Result<()>) -> Result<(), Fatal> {
+    fn reserve_made(&mut self, made: io::Result<()>) -> Result<(), FatalError> {
         self.making_reserve = None;
         match made {
             Ok(()) => (self.log.reserve, self.refused) = (true, false),
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 tracing::error!(dir = %self.log.dir.display(), "no room for the next log segment");
                 self.refused = true;
-                self.retry_at = Some(Instant::now() + RETRY);
+                self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
             }
-            Err(error) => return Err(Fatal::new("making a segment in", &self.log.dir, error)),
+            Err(error) => return Err(FatalError::new("making a segment in", &self.log.dir, error)),
         }
         self.say_room();
         Ok(())
@@ -165,13 +170,13 @@ impl<R: Send + 'static> LogThread<R> {
         self.raft.leave(self.room());
     }
 
-    fn room(&self) -> ToRaft<R> {
+    fn room(&self) -> DriverMessage<R> {
         let mut room = self.log.room();
-        if room.reserve == Reserve::Refused && !self.refused {
-            room.reserve = Reserve::Making;
+        if room.reserve == ReserveState::Refused && !self.refused {
+            room.reserve = ReserveState::Making;
         }
         // What is held and cannot be written now leaves no room for anything else.
         let stuck = self.refused && !self.held.is_empty();
-        ToRaft::Room { room, stuck }
+        DriverMessage::Room { room, stuck }
     }
 }

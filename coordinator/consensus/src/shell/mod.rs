@@ -11,6 +11,6 @@ mod log_thread;
 mod pending;
 mod status;
 
-pub use handle::{Handle, Inlet, start};
-pub use pending::{ChangeDone, ProposeDone, ReadDone};
-pub use status::Status;
+pub use handle::{RaftHandle, RaftInputSender, start};
+pub use pending::{ChangeCallback, ProposeCallback, ReadCallback};
+pub use status::RaftStatus;

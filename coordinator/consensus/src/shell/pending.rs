@@ -12,36 +12,36 @@ use crate::{
 
 /// Called with the reply of a proposal, on one of consensus's threads or on one that steps the core: it must be quick and not
 /// block.
-pub type ProposeDone<R> = Box<dyn FnOnce(Result<R, ProposeError>) + Send>;
+pub type ProposeCallback<R> = Box<dyn FnOnce(Result<R, ProposeError>) + Send>;
 
-/// Called when a change of membership is committed, with the members since. Like [`ProposeDone`].
-pub type ChangeDone = Box<dyn FnOnce(Result<Members, ProposeError>) + Send>;
+/// Called when a change of membership is committed, with the members since. Like [`ProposeCallback`].
+pub type ChangeCallback = Box<dyn FnOnce(Result<Members, ProposeError>) + Send>;
 
-/// Called when a read may be served, with the index applied by then. Like [`ProposeDone`].
-pub type ReadDone = Box<dyn FnOnce(Result<u64, ReadError>) + Send>;
+/// Called when a read may be served, with the index applied by then. Like [`ProposeCallback`].
+pub type ReadCallback = Box<dyn FnOnce(Result<u64, ReadError>) + Send>;
 
 /// Bounds what proposers have under way.
 #[derive(Debug, Default)]
-pub(super) struct Inflight {
+pub(super) struct InflightLimiter {
     count: AtomicUsize,
     bytes: AtomicUsize,
 }
 
 /// A proposer that waits. Dropped unanswered, it is told that this peer stops.
 pub(super) struct PendingProposal<R> {
-    done: Option<ProposeDone<R>>,
-    inflight: Arc<Inflight>,
+    done: Option<ProposeCallback<R>>,
+    inflight: Arc<InflightLimiter>,
     bytes: usize,
 }
 
 impl<R> PendingProposal<R> {
     /// Counts the proposal, or gives `done` back if there are too many.
     pub(super) fn admit(
-        inflight: &Arc<Inflight>,
+        inflight: &Arc<InflightLimiter>,
         bytes: usize,
         (count_max, bytes_max): (usize, usize),
-        done: ProposeDone<R>,
-    ) -> Result<Self, ProposeDone<R>> {
+        done: ProposeCallback<R>,
+    ) -> Result<Self, ProposeCallback<R>> {
         let count = inflight.count.fetch_add(1, Ordering::Relaxed) + 1;
         let sum = inflight.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         // One proposal may always be under way, however large.
@@ -71,38 +71,38 @@ impl<R> Drop for PendingProposal<R> {
     }
 }
 
-impl Inflight {
+impl InflightLimiter {
     fn release(&self, bytes: usize) {
         self.count.fetch_sub(1, Ordering::Relaxed);
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 
-type Done<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
+type ResultCallback<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
 /// Somebody who waits. Dropped unanswered, he is told that this peer stops.
-pub(super) struct Pending<T, E: Stopped>(Option<Done<T, E>>);
+pub(super) struct PendingResponse<T, E: StoppedError>(Option<ResultCallback<T, E>>);
 
 /// Waits for a read.
-pub(super) type PendingRead = Pending<u64, ReadError>;
+pub(super) type PendingRead = PendingResponse<u64, ReadError>;
 /// Waits for a change of membership.
-pub(super) type PendingChange = Pending<Members, ProposeError>;
+pub(super) type PendingChange = PendingResponse<Members, ProposeError>;
 
 /// The answer of a peer that stops.
-pub(super) trait Stopped {
+pub(super) trait StoppedError {
     const STOPPED: Self;
 }
 
-impl Stopped for ReadError {
+impl StoppedError for ReadError {
     const STOPPED: Self = Self::Stopped;
 }
 
-impl Stopped for ProposeError {
+impl StoppedError for ProposeError {
     const STOPPED: Self = Self::Stopped;
 }
 
-impl<T, E: Stopped> Pending<T, E> {
-    pub(super) fn new(done: Done<T, E>) -> Self {
+impl<T, E: StoppedError> PendingResponse<T, E> {
+    pub(super) fn new(done: ResultCallback<T, E>) -> Self {
         Self(Some(done))
     }
 
@@ -117,7 +117,7 @@ impl<T, E: Stopped> Pending<T, E> {
     }
 }
 
-impl<T, E: Stopped> Drop for Pending<T, E> {
+impl<T, E: StoppedError> Drop for PendingResponse<T, E> {
     fn drop(&mut self) {
         self.finish(Err(E::STOPPED));
     }

@@ -6,19 +6,19 @@ use std::{
 };
 
 use crate::{
-    core::{CoreStatus, Role},
-    ids::{Identity, PeerId},
+    core::{CoreStatus, RaftRole},
+    disk_admission::DiskState,
+    ids::{PeerId, PeerIdentity},
     members::Members,
-    room::DiskState,
 };
 
 /// A peer's state at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
+pub struct RaftStatus {
     /// Who it is.
-    pub identity: Identity,
+    pub identity: PeerIdentity,
     /// Its part in the group.
-    pub role: Role,
+    pub role: RaftRole,
     /// Raft's term.
     pub term: u64,
     /// The highest term that is durable here: what others may be told.
@@ -47,7 +47,7 @@ pub struct Status {
     pub notes: Vec<String>,
 }
 
-impl Status {
+impl RaftStatus {
     pub(super) fn set_core(&mut self, core: CoreStatus) {
         self.role = core.role;
         self.term = core.term;
@@ -63,19 +63,19 @@ impl Status {
 
 /// The status as the threads keep it and others read it.
 #[derive(Debug, Clone)]
-pub(super) struct Board(Arc<(Mutex<Status>, Condvar)>);
+pub(super) struct SharedStatus(Arc<(Mutex<RaftStatus>, Condvar)>);
 
-impl Board {
-    pub(super) fn new(status: Status) -> Self {
+impl SharedStatus {
+    pub(super) fn new(status: RaftStatus) -> Self {
         Self(Arc::new((Mutex::new(status), Condvar::new())))
     }
 
-    pub(super) fn get(&self) -> Status {
+    pub(super) fn get(&self) -> RaftStatus {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Changes the status; wakes who waits for `ready` or `stopped` when one of them changed.
-    pub(super) fn update(&self, change: impl FnOnce(&mut Status)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut RaftStatus)) {
         let mut status = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = (status.ready, status.stopped);
         change(&mut status);

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::world::{PendingWrite, SimFile, World, put};
+use super::file_system::{PendingWrite, SimFile, SimFileSystem, put};
 use crate::log::sector::SECTOR;
 
 /// A power cut. Unsynced writes are numbered in the order they were made, over all files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Crash {
+pub enum CrashMode {
     /// Nothing unsynced survives, names neither.
     KeepNothing,
     /// All of it survives. Also what a kill -9 of the process leaves.
@@ -32,17 +32,17 @@ pub(super) fn pieces(write: &PendingWrite) -> impl Iterator<Item = (usize, &[u8]
     })
 }
 
-pub(super) fn after(world: &World, plan: &Crash) -> World {
-    let mut coin = Coin(match plan {
-        Crash::Seeded(seed) => *seed,
+pub(super) fn after(world: &SimFileSystem, plan: &CrashMode) -> SimFileSystem {
+    let mut coin = CrashRng(match plan {
+        CrashMode::Seeded(seed) => *seed,
         _ => 0,
     });
     let mut names = world.durable_names.clone();
     for op in &world.name_ops {
         let keep = match plan {
-            Crash::KeepNothing => false,
-            Crash::Seeded(_) => coin.toss(),
-            Crash::KeepAll | Crash::Bytes(_) | Crash::Sectors(_) => true,
+            CrashMode::KeepNothing => false,
+            CrashMode::Seeded(_) => coin.toss(),
+            CrashMode::KeepAll | CrashMode::Bytes(_) | CrashMode::Sectors(_) => true,
         };
         if keep {
             op.apply(&mut names);
@@ -62,12 +62,12 @@ pub(super) fn after(world: &World, plan: &Crash) -> World {
         let file = bytes.get_mut(&id).expect("made from the same files");
         for (offset, piece) in pieces(write) {
             let keep = match plan {
-                Crash::KeepNothing => 0,
-                Crash::KeepAll => piece.len(),
-                Crash::Bytes(count) => count.saturating_sub(passed).min(piece.len()),
-                Crash::Sectors(mask) if sector < 64 && mask >> sector & 1 == 1 => piece.len(),
-                Crash::Sectors(_) => 0,
-                Crash::Seeded(_) => piece.len() * usize::from(coin.toss()),
+                CrashMode::KeepNothing => 0,
+                CrashMode::KeepAll => piece.len(),
+                CrashMode::Bytes(count) => count.saturating_sub(passed).min(piece.len()),
+                CrashMode::Sectors(mask) if sector < 64 && mask >> sector & 1 == 1 => piece.len(),
+                CrashMode::Sectors(_) => 0,
+                CrashMode::Seeded(_) => piece.len() * usize::from(coin.toss()),
             };
             if keep > 0 {
                 put(file, offset, &piece[..keep]);
@@ -80,10 +80,10 @@ pub(super) fn after(world: &World, plan: &Crash) -> World {
 }
 
 fn survivors(
-    world: &World,
+    world: &SimFileSystem,
     names: BTreeMap<std::path::PathBuf, u64>,
     mut bytes: BTreeMap<u64, Vec<u8>>,
-) -> World {
+) -> SimFileSystem {
     let named: BTreeSet<u64> = names.values().copied().collect();
     bytes.retain(|id, _| named.contains(id));
     let files = bytes
@@ -93,7 +93,7 @@ fn survivors(
             (id, SimFile { durable, current, pending: Vec::new() })
         })
         .collect();
-    World {
+    SimFileSystem {
         files,
         durable_names: names.clone(),
         names,
@@ -101,14 +101,14 @@ fn survivors(
         capacity: world.capacity,
         next_file: world.next_file,
         next_write: world.next_write,
-        ..World::default()
+        ..SimFileSystem::default()
     }
 }
 
 /// SplitMix64 (Steele, Lea, Flood 2014): enough to scatter survivors, and the same everywhere.
-struct Coin(u64);
+struct CrashRng(u64);
 
-impl Coin {
+impl CrashRng {
     fn toss(&mut self) -> bool {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

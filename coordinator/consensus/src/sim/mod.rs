@@ -3,10 +3,10 @@
 //! It has no clock and no random source: the same calls and the same plan give the same bytes.
 //! What was written and not synced is kept apart from what is durable; [`SimDisk::crash`] decides
 //! what of it a power cut leaves, down to the sector, and [`SimDisk::fail`] makes one operation
-//! fail. A kill -9 without a power cut is [`Crash::KeepAll`].
+//! fail. A kill -9 without a power cut is [`CrashMode::KeepAll`].
 
 mod crash;
-mod world;
+mod file_system;
 
 use std::{
     io,
@@ -14,14 +14,14 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-pub use crash::Crash;
-use world::{NameOp, World};
+pub use crash::CrashMode;
+use file_system::{NameOp, SimFileSystem};
 
 use crate::disk::{DirLock, Disk, DiskFile, LockError};
 
 /// What happens to one operation instead of its effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum DiskFault {
     /// The power goes: this operation and all later ones fail without effect.
     PowerCut,
     /// The operation fails with an I/O error. If it is a sync, what was written before it is lost
@@ -33,7 +33,7 @@ pub enum Fault {
 
 /// The simulated disk. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct SimDisk(Arc<Mutex<World>>);
+pub struct SimDisk(Arc<Mutex<SimFileSystem>>);
 
 impl SimDisk {
     /// An empty disk without faults.
@@ -48,7 +48,7 @@ impl SimDisk {
     }
 
     /// Makes the operation with number `operation` fail.
-    pub fn fail(&self, operation: u64, fault: Fault) {
+    pub fn fail(&self, operation: u64, fault: DiskFault) {
         self.world().faults.insert(operation, fault);
     }
 
@@ -70,7 +70,7 @@ impl SimDisk {
     /// The disk as it is found when the power is back. This one stays as it is, so that many
     /// plans can be tried on one history.
     #[must_use]
-    pub fn crash(&self, plan: &Crash) -> Self {
+    pub fn crash(&self, plan: &CrashMode) -> Self {
         Self(Arc::new(Mutex::new(crash::after(&self.world(), plan))))
     }
 
@@ -106,7 +106,7 @@ impl SimDisk {
         self.overwrite(path, bytes)
     }
 
-    fn world(&self) -> MutexGuard<'_, World> {
+    fn world(&self) -> MutexGuard<'_, SimFileSystem> {
         self.0.lock().expect("no thread panics while it holds the simulated disk")
     }
 }

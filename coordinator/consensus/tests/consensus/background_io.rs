@@ -14,8 +14,8 @@ use std::{
 
 use crate::common::{GROUP, Ledger, PEER, config, dir, entry, found, founding};
 use runyard_consensus::{
-    Config, DirLock, Disk, DiskFile, Handle, LockError, OsDisk, ProposeError, RestoreError,
-    Serialise, StateMachine, init, sim::SimDisk, start,
+    DirLock, Disk, DiskFile, LockError, OsDisk, ProposeError, RaftConfig, RaftHandle, RestoreError,
+    SnapshotSerializer, StateMachine, init, sim::SimDisk, start,
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -68,20 +68,20 @@ impl Disk for Moody {
     }
 }
 
-fn propose<R: Send + 'static>(handle: &Handle<R>, data: Vec<u8>) -> Result<R, ProposeError> {
+fn propose<R: Send + 'static>(handle: &RaftHandle<R>, data: Vec<u8>) -> Result<R, ProposeError> {
     let (answer, answered) = mpsc::channel();
     handle.propose(data, Box::new(move |reply| drop(answer.send(reply))));
     answered.recv_timeout(PATIENCE).expect("every proposal is answered")
 }
 
 /// The configuration, and what its hook is told.
-fn heard(config: Config) -> (Config, mpsc::Receiver<String>) {
+fn heard(config: RaftConfig) -> (RaftConfig, mpsc::Receiver<String>) {
     let (said, heard) = mpsc::channel();
     let said = Mutex::new(said);
-    let on_fatal = Arc::new(move |fatal: &runyard_consensus::Fatal| {
+    let on_fatal = Arc::new(move |fatal: &runyard_consensus::FatalError| {
         drop(said.lock().expect("no panic").send(fatal.to_string()));
     });
-    (Config { on_fatal, ..config }, heard)
+    (RaftConfig { on_fatal, ..config }, heard)
 }
 
 #[test]
@@ -111,7 +111,7 @@ struct Unwritable;
 impl StateMachine for Unwritable {
     type Reply = ();
     fn apply(&mut self, _: u64, _: &[u8]) {}
-    fn snapshot(&self) -> Serialise {
+    fn snapshot(&self) -> SnapshotSerializer {
         Box::new(|| panic!("no words for it"))
     }
     fn restore(&mut self, _: &[u8]) -> Result<(), RestoreError> {
@@ -137,7 +137,7 @@ fn a_panic_while_a_snapshot_is_saved_stops_the_peer() {
 #[test]
 fn a_panic_while_a_segment_is_made_stops_the_peer() {
     let disk = Moody::new();
-    let config = Config { snapshot_every_entries: 10_000, ..config(&dir(), PEER) };
+    let config = RaftConfig { snapshot_every_entries: 10_000, ..config(&dir(), PEER) };
     let (config, heard) = heard(config);
     let handle = start(config, Arc::new(disk.clone()), Ledger::default()).expect("started");
     propose(&handle, entry(0)).expect("all is well");
@@ -157,8 +157,8 @@ fn a_lock_into_which_no_pid_can_be_written_is_a_lock() {
     // Writing there fails for want of room.
     std::fs::remove_file(dir.join("lock")).expect("it is there");
     std::os::unix::fs::symlink("/dev/full", dir.join("lock")).expect("made");
-    let config = || Config::new(dir.clone(), GROUP, PEER);
-    let config = || Config { segment_bytes: 32 << 10, max_entry_bytes: 8 << 10, ..config() };
+    let config = || RaftConfig::new(dir.clone(), GROUP, PEER);
+    let config = || RaftConfig { segment_bytes: 32 << 10, max_entry_bytes: 8 << 10, ..config() };
     let handle = start(config(), Arc::new(OsDisk), Ledger::default()).expect("started");
     assert!(handle.wait_ready(PATIENCE));
     start(config(), Arc::new(OsDisk), Ledger::default()).expect_err("it is held");

@@ -19,8 +19,8 @@ use crate::common::{
     wire::{HalfWay, Peers, Wire},
 };
 use runyard_consensus::{
-    Change, Config, DirLock, Disk, DiskFile, Founding, Handle, LockError, PeerId, ProposeError,
-    Role, enter, init, sim::SimDisk, start,
+    BootstrapConfig, DirLock, Disk, DiskFile, LockError, MembershipChange, PeerId, ProposeError,
+    RaftConfig, RaftHandle, RaftRole, init, init_joining, sim::SimDisk, start,
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -106,7 +106,7 @@ impl Group {
         make(&dir, &disk);
         let (peers, half_way) = (self.peers.clone(), self.half_way.clone());
         let wire = Wire { own: peer, peers, half_way };
-        let config = Config {
+        let config = RaftConfig {
             tick: Duration::from_millis(20),
             transport: Some(Arc::new(wire)),
             ..config(&dir, peer)
@@ -116,7 +116,7 @@ impl Group {
         self.disks.insert(peer, disk);
     }
 
-    fn peer(&self, peer: PeerId) -> Arc<Handle<usize>> {
+    fn peer(&self, peer: PeerId) -> Arc<RaftHandle<usize>> {
         self.peers.lock().expect("no panic")[&peer].clone()
     }
 
@@ -134,7 +134,7 @@ impl Group {
 
     fn leader(&self, other_than: Option<PeerId>) -> PeerId {
         self.until("a leader", || {
-            let leads = |id: &&PeerId| self.peer(**id).status().role == Role::Leader;
+            let leads = |id: &&PeerId| self.peer(**id).status().role == RaftRole::Leader;
             self.disks.keys().filter(|id| Some(**id) != other_than).find(leads).copied()
         })
     }
@@ -283,13 +283,13 @@ fn a_peer_that_enters_fetches_a_snapshot_and_comes_to_vote() {
         group.propose(first, number).expect("alone it leads");
     }
     group.begin(second, |dir, disk| {
-        enter(dir, disk, &Founding { peer: second, ..founding(second, &[first]) })
+        init_joining(dir, disk, &BootstrapConfig { peer: second, ..founding(second, &[first]) })
             .expect("entered");
     });
     group.peer(first).allow_two(true);
     let (send, receive) = mpsc::channel();
     let done = Box::new(move |changed| send.send(changed).expect("waited for"));
-    group.peer(first).change_members(Change::Add(second), done);
+    group.peer(first).change_members(MembershipChange::Add(second), done);
     let members = receive.recv_timeout(PATIENCE).expect("an answer").expect("changed");
     assert_eq!((members.voters, members.learners), (vec![first.0], vec![second.0]));
     group.until("its vote", || {
@@ -300,7 +300,7 @@ fn a_peer_that_enters_fetches_a_snapshot_and_comes_to_vote() {
     assert!(entries > 30, "{entries}");
     group.until("another leader", || {
         group.peer(leader).hand_over();
-        (group.peer(leader).status().role != Role::Leader).then_some(())
+        (group.peer(leader).status().role != RaftRole::Leader).then_some(())
     });
     assert!(group.done(31, None).1 > entries);
 }

@@ -7,8 +7,8 @@ use crate::common::{
     start_with,
 };
 use runyard_consensus::{
-    Config, DiskState, Input, PeerId, ProposeError, StartError, init,
-    sim::{Crash, SimDisk},
+    DiskState, PeerId, ProposeError, RaftConfig, RaftInput, StartError, init,
+    sim::{CrashMode, SimDisk},
 };
 
 const ENTRIES: usize = 65;
@@ -40,7 +40,7 @@ fn f5_a_thousand_flipped_bits_are_refused_or_harmless_never_a_silent_loss() {
             continue;
         }
         let (byte, bit) = (numbers.below(*size as u64) as usize, numbers.below(8) as u8);
-        let rotten = disk.crash(&Crash::KeepAll);
+        let rotten = disk.crash(&CrashMode::KeepAll);
         rotten.flip(path, byte, bit).expect("the byte is there");
         let before = rotten.bytes(path).expect("the file is there");
         let what = format!("round {round}: {} byte {byte} bit {bit}", path.display());
@@ -80,7 +80,7 @@ fn f5_every_bit_of_the_last_synced_record_counts() {
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("written") + 1;
     let start_of_last = end - 512;
     for bit in 0..512 * 8 {
-        let rotten = disk.crash(&Crash::KeepAll);
+        let rotten = disk.crash(&CrashMode::KeepAll);
         rotten.flip(&segment, start_of_last + bit / 8, (bit % 8) as u8).expect("there");
         let error = start(&rotten).err().unwrap_or_else(|| panic!("bit {bit} went unnoticed"));
         assert!(matches!(error, StartError::Corrupt { .. }), "bit {bit}: {error}");
@@ -115,7 +115,7 @@ fn f5_the_log_is_kept_behind_the_older_of_the_two_snapshots() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     // More than a segment lies between two snapshots, so that a cut behind the newer one shows.
-    let settings = || Config { snapshot_every_entries: 60, ..config(&dir(), PEER) };
+    let settings = || RaftConfig { snapshot_every_entries: 60, ..config(&dir(), PEER) };
     let mut peer = start_with(&disk, settings()).expect("started");
     let entries = 200;
     for number in 0..entries {
@@ -147,7 +147,7 @@ fn f5_a_snapshot_beyond_the_logs_end_proves_a_loss() {
 fn long_log(peer: PeerId) -> SimDisk {
     let disk = SimDisk::new();
     init(&dir(), &disk, &founding(peer, &[peer])).expect("founded");
-    let config = Config { snapshot_every_entries: 1_000_000, ..config(&dir(), peer) };
+    let config = RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), peer) };
     let mut running = start_with(&disk, config).expect("started");
     for number in 0..100 {
         propose(&mut running, number..number + 1).expect("works");
@@ -170,21 +170,21 @@ fn f6_swapped_stale_foreign_and_missing_segments_are_refused() {
     let names = segments(&disk);
     let bytes = |disk: &SimDisk, path: &Path| disk.bytes(path).expect("there");
 
-    let swapped = disk.crash(&Crash::KeepAll);
+    let swapped = disk.crash(&CrashMode::KeepAll);
     let (first, second) = (bytes(&disk, &names[1]), bytes(&disk, &names[2]));
     swapped.overwrite(&names[1], second).expect("there");
     swapped.overwrite(&names[2], first).expect("there");
     assert_refused(&swapped, &names[1], "swapped");
 
-    let foreign = disk.crash(&Crash::KeepAll);
+    let foreign = disk.crash(&CrashMode::KeepAll);
     foreign.overwrite(&names[1], bytes(&long_log(PeerId(8)), &names[1])).expect("there");
     assert_refused(&foreign, &names[1], "another peer's");
 
-    let missing = disk.crash(&Crash::KeepAll);
+    let missing = disk.crash(&CrashMode::KeepAll);
     runyard_consensus::Disk::remove(&missing, &names[1]).expect("there");
     assert_refused(&missing, &names[2], "missing");
 
-    let stale = disk.crash(&Crash::KeepAll);
+    let stale = disk.crash(&CrashMode::KeepAll);
     let mut earlier = bytes(&disk, &names[1]);
     let cut = earlier.len() / 1024 * 512;
     earlier[cut..].fill(0);
@@ -196,7 +196,7 @@ fn f6_swapped_stale_foreign_and_missing_segments_are_refused() {
         other => panic!("stale: {other:?}"),
     }
 
-    let short = disk.crash(&Crash::KeepAll);
+    let short = disk.crash(&CrashMode::KeepAll);
     let mut bytes = bytes(&disk, &names[3]);
     bytes.truncate(bytes.len() - 512);
     short.overwrite(&names[3], bytes).expect("there");
@@ -226,10 +226,10 @@ fn a_directory_with_something_in_it_is_not_founded() {
 #[test]
 fn a_generation_goes_up_and_never_back() {
     let disk = history();
-    let raised = Config { generation: Some(4), ..config(&dir(), PEER) };
+    let raised = RaftConfig { generation: Some(4), ..config(&dir(), PEER) };
     assert_eq!(start_with(&disk, raised).expect("raised").identity().generation, 4);
     assert_eq!(start(&disk).expect("kept").identity().generation, 4);
-    let lower = Config { generation: Some(3), ..config(&dir(), PEER) };
+    let lower = RaftConfig { generation: Some(3), ..config(&dir(), PEER) };
     let error = start_with(&disk, lower).expect_err("lower");
     assert!(matches!(error, StartError::OldGeneration { found: 4, asked: 3, .. }));
     let identity = runyard_consensus::identity(&dir(), &disk).expect("readable");
@@ -240,7 +240,7 @@ fn a_generation_goes_up_and_never_back() {
 fn f8_the_reserve_then_read_only_then_healed() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
-    let no_snapshots = || Config { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
+    let no_snapshots = || RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
     let mut peer = start_with(&disk, no_snapshots()).expect("started");
     assert_eq!(peer.disk_state(), DiskState::Ready);
     disk.set_capacity(Some(disk.used() + 1_000));
@@ -262,7 +262,7 @@ fn f8_the_reserve_then_read_only_then_healed() {
     // Whether a small entry would still have fitted decides if the state says so already.
     assert_eq!(seen[..2], [DiskState::Ready, DiskState::Reserve]);
     assert!(acked > 30, "{acked}");
-    let read = peer.step([Input::Read { id: 3 }]).expect("reads go on");
+    let read = peer.step([RaftInput::Read { id: 3 }]).expect("reads go on");
     assert!(matches!(read.reads[..], [(3, Ok(_))]));
 
     drop(peer);
@@ -286,7 +286,7 @@ fn f8_a_snapshot_frees_room_by_itself() {
     for number in 0..entries {
         let mut small = entry(number);
         small.truncate(20);
-        let effects = peer.step([Input::Propose { id: 1, data: small }]).expect("works");
+        let effects = peer.step([RaftInput::Propose { id: 1, data: small }]).expect("works");
         assert!(
             matches!(effects.replies[..], [(1, Ok(_))]),
             "entry {number}: {:?}",
@@ -301,6 +301,6 @@ fn f8_no_room_at_a_write_stops_the_peer() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let mut peer = start(&disk).expect("started");
-    disk.fail(disk.operations(), runyard_consensus::sim::Fault::NoSpace);
+    disk.fail(disk.operations(), runyard_consensus::sim::DiskFault::NoSpace);
     propose(&mut peer, 0..1).expect_err("a preallocated segment had no room");
 }

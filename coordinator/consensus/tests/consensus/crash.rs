@@ -7,8 +7,8 @@ use crate::common::{
     start_with,
 };
 use runyard_consensus::{
-    Config, Input,
-    sim::{Crash, Fault, SimDisk},
+    RaftConfig, RaftInput,
+    sim::{CrashMode, DiskFault, SimDisk},
 };
 
 const ENTRIES: usize = 70;
@@ -35,15 +35,15 @@ fn f1_a_power_cut_at_every_disk_operation() {
     );
     for operation in 0..whole.operations() {
         let disk = SimDisk::new();
-        disk.fail(operation, Fault::PowerCut);
+        disk.fail(operation, DiskFault::PowerCut);
         let (acked, result) = live(&disk, ENTRIES);
         assert!(result.is_err(), "operation {operation} was reached");
         for plan in [
-            Crash::KeepNothing,
-            Crash::KeepAll,
-            Crash::Seeded(operation),
-            Crash::Seeded(operation + 1_000_000),
-            Crash::Seeded(operation + 2_000_000),
+            CrashMode::KeepNothing,
+            CrashMode::KeepAll,
+            CrashMode::Seeded(operation),
+            CrashMode::Seeded(operation + 1_000_000),
+            CrashMode::Seeded(operation + 2_000_000),
         ] {
             let what = format!("cut at operation {operation}, {plan:?}");
             check_after(&disk, &plan, acked, batch(acked), &what);
@@ -75,7 +75,7 @@ fn f1_a_power_cut_at_every_disk_operation_of_a_leader_and_of_who_follows() {
         let has_snapshot = disk.files().iter().any(|(path, _)| is_snapshot(path));
         assert!(has_snapshot && acked > 20, "{acked} were acknowledged");
         for operation in first..disk.operations() {
-            for left in [Crash::KeepNothing, Crash::KeepAll] {
+            for left in [CrashMode::KeepNothing, CrashMode::KeepAll] {
                 println!("{}, operation {operation}, {left:?}", ["leader", "follower"][role]);
                 let (mut net, _) = two_of_three();
                 net.cut_power_at(struck, operation);
@@ -104,7 +104,7 @@ fn unsynced_batch() -> (SimDisk, usize) {
     let mut peer = start(&disk).expect("started");
     propose(&mut peer, 0..5).expect("works");
     // The write is the next operation, the sync the one after it.
-    disk.fail(disk.operations() + 1, Fault::PowerCut);
+    disk.fail(disk.operations() + 1, DiskFault::PowerCut);
     propose(&mut peer, 5..8).expect_err("the power goes at the sync");
     (disk, 5)
 }
@@ -116,7 +116,7 @@ fn f2_the_last_record_cut_at_every_byte() {
     assert!(bytes > 3 * 512, "the record must have several sectors, it has {bytes} bytes");
     for count in 0..=bytes {
         let what = format!("{count} of {bytes} bytes written");
-        check_after(&disk, &Crash::Bytes(count), acked, 3, &what);
+        check_after(&disk, &CrashMode::Bytes(count), acked, 3, &what);
     }
 }
 
@@ -126,7 +126,13 @@ fn f2_every_subset_of_the_last_records_sectors() {
     let (_, sectors) = disk.unsynced();
     assert!((4..=12).contains(&sectors), "{sectors} sectors");
     for kept in 0..1_u64 << sectors {
-        check_after(&disk, &Crash::Sectors(kept), acked, 3, &format!("sectors {kept:b} written"));
+        check_after(
+            &disk,
+            &CrashMode::Sectors(kept),
+            acked,
+            3,
+            &format!("sectors {kept:b} written"),
+        );
     }
 }
 
@@ -145,7 +151,13 @@ fn f3_a_new_segments_name_and_bytes_are_durable_before_anything_in_it_is_acknowl
             last_names = names;
             new_segments += 1;
         }
-        check_after(&disk, &Crash::KeepNothing, number + 1, 0, &format!("after entry {number}"));
+        check_after(
+            &disk,
+            &CrashMode::KeepNothing,
+            number + 1,
+            0,
+            &format!("after entry {number}"),
+        );
     }
     assert!(new_segments > 1);
 }
@@ -154,7 +166,7 @@ fn f3_a_new_segments_name_and_bytes_are_durable_before_anything_in_it_is_acknowl
 fn f3_the_last_segments_name_is_durable_even_if_nothing_syncs_the_directory_after_it() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
-    let settings = || Config { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
+    let settings = || RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
     let mut peer = start_with(&disk, settings()).expect("started");
     // With no room for another reserve, the log's own step to the next segment is the last
     // change of a name: no later sync of the directory can hide that its own is missing.
@@ -166,7 +178,7 @@ fn f3_the_last_segments_name_is_durable_even_if_nothing_syncs_the_directory_afte
             [(_, Ok(_))] => acked += 1,
             _ => break,
         }
-        let after = disk.crash(&Crash::KeepNothing);
+        let after = disk.crash(&CrashMode::KeepNothing);
         let again = start_with(&after, settings()).expect("starts on a full disk");
         assert_eq!(assert_prefix(&again.machine().entries, "last segment"), acked);
     }
@@ -190,7 +202,7 @@ fn f4_an_io_error_at_any_operation_stops_the_peer_and_loses_nothing() {
     };
     for operation in first..last {
         let disk = SimDisk::new();
-        disk.fail(operation, Fault::Io);
+        disk.fail(operation, DiskFault::Io);
         let (acked, result) = live(&disk, ENTRIES);
         assert!(result.is_err(), "operation {operation} failed and was noticed");
         // The process is gone, the machine goes on: what the failed sync was to save can still be
@@ -200,7 +212,7 @@ fn f4_an_io_error_at_any_operation_stops_the_peer_and_loses_nothing() {
         let present = assert_prefix(&peer.machine().entries, &what);
         assert!(present >= acked, "{what}: {present} of {acked}");
         drop(peer);
-        check_after(&disk, &Crash::KeepNothing, present, 0, &what);
+        check_after(&disk, &CrashMode::KeepNothing, present, 0, &what);
     }
 }
 
@@ -213,9 +225,10 @@ fn a_retried_start_counts_up_and_repeats_nothing() {
         assert_eq!(peer.identity().incarnation, round as u64);
         let present = assert_prefix(&peer.machine().entries, "restart");
         assert_eq!(present, round - 1);
-        let read = peer.step([Input::Read { id: 1 }]).expect("works");
+        let read = peer.step([RaftInput::Read { id: 1 }]).expect("works");
         assert!(matches!(read.reads[..], [(1, Ok(_))]), "{:?}", read.reads);
-        let effects = peer.step([Input::Propose { id: 9, data: entry(present) }]).expect("works");
+        let effects =
+            peer.step([RaftInput::Propose { id: 9, data: entry(present) }]).expect("works");
         assert_eq!(effects.replies, [(9, Ok(round))]);
     }
 }
@@ -225,20 +238,20 @@ fn a_retried_start_counts_up_and_repeats_nothing() {
 fn a_log_needs_no_older_segment_wherever_the_power_went() {
     for operation in 0.. {
         let disk = SimDisk::new();
-        disk.fail(operation, Fault::PowerCut);
+        disk.fail(operation, DiskFault::PowerCut);
         let (_, lived) = live(&disk, 60);
         if lived.is_ok() {
             assert!(operation > 60, "there is an operation for each entry at least");
             return;
         }
-        let disk = disk.crash(&Crash::KeepAll);
+        let disk = disk.crash(&CrashMode::KeepAll);
         let Ok(mut peer) = start(&disk) else { continue };
         let present = peer.machine().entries.len();
         for number in present..present + 80 {
             propose(&mut peer, number..number + 1).expect("the disk works again");
         }
         drop(peer);
-        if let Err(error) = start(&disk.crash(&Crash::KeepNothing)) {
+        if let Err(error) = start(&disk.crash(&CrashMode::KeepNothing)) {
             panic!("after a power cut at operation {operation}: {error}");
         }
     }

@@ -1,7 +1,7 @@
 //! How a lost leader is replaced.
 
 use crate::common::net::Net;
-use runyard_consensus::Input;
+use runyard_consensus::RaftInput;
 
 /// A group of three that has a leader, all of whom have heard it.
 fn led() -> (Net, usize) {
@@ -34,7 +34,7 @@ fn f12_a_leader_whose_process_has_ended_is_not_waited_for() {
     let id = net.members[dead].id;
     net.kill(dead);
     for who in (0..3).filter(|who| *who != dead) {
-        net.step(who, Input::Gone(id));
+        net.step(who, RaftInput::Gone(id));
     }
     // An election takes four rounds. The leader's silence alone would tell after eight.
     for _ in 0..7 {
@@ -50,7 +50,7 @@ fn a_leader_that_lives_outlives_the_rumour_of_its_end() {
     for round in 0..100 {
         for who in (0..3).filter(|who| *who != leader) {
             if round % 10 == 0 {
-                net.step(who, Input::Gone(id));
+                net.step(who, RaftInput::Gone(id));
             }
         }
         net.round();
@@ -67,7 +67,7 @@ fn followers_get_used_to_a_leader_that_pauses() {
         for _ in 0..3 {
             for _ in 0..silence {
                 for who in (0..3).filter(|who| *who != leader) {
-                    net.step(who, Input::Tick);
+                    net.step(who, RaftInput::Tick);
                 }
             }
             for _ in 0..5 {
@@ -84,9 +84,9 @@ fn a_leader_that_is_to_go_finds_its_successor_at_any_moment() {
     for ticks in 0..=6 {
         let (mut net, leader) = led();
         for _ in 0..ticks {
-            net.step(leader, Input::Tick);
+            net.step(leader, RaftInput::Tick);
         }
-        net.step(leader, Input::HandOver);
+        net.step(leader, RaftInput::HandOver);
         net.rounds_until("another leader", |net| net.leader().is_some_and(|who| who != leader));
     }
 }
@@ -97,7 +97,7 @@ fn hand_over(net: &mut Net, leader: usize) {
         if net.leader() != Some(leader) {
             break;
         }
-        net.step(leader, Input::HandOver);
+        net.step(leader, RaftInput::HandOver);
         net.round();
     }
     net.rounds_until("another leader", |net| net.leader().is_some_and(|next| next != leader));
@@ -109,13 +109,13 @@ fn the_peer_that_is_named_takes_over_though_another_was_asked_just_before() {
         let (mut net, leader) = led();
         let (named, other) = ((leader + offset) % 3, (leader + 3 - offset) % 3);
         let ids: Vec<_> = net.members.iter().map(|member| member.id).collect();
-        net.step(leader, Input::HandOverTo(ids[other]));
-        net.step(leader, Input::HandOverTo(ids[named]));
+        net.step(leader, RaftInput::HandOverTo(ids[other]));
+        net.step(leader, RaftInput::HandOverTo(ids[named]));
         net.rounds_until("the named leader", |net| net.leader() == Some(named));
         // To one that is away it is not handed over, nor to another in its place.
         net.settle();
         net.kill(other);
-        net.step(named, Input::HandOverTo(ids[other]));
+        net.step(named, RaftInput::HandOverTo(ids[other]));
         for _ in 0..50 {
             net.round();
         }
@@ -128,7 +128,7 @@ fn the_peer_that_is_named_takes_over_though_another_was_asked_just_before() {
 fn f21_one_that_abstains_votes_and_neither_stands_nor_takes_over() {
     let (mut net, mut leader) = led();
     let odd = (leader + 1) % 3;
-    net.step(odd, Input::Abstain(true));
+    net.step(odd, RaftInput::Abstain(true));
     for turn in 0..10 {
         if turn % 2 == 0 {
             // It may be asked first, and is not asked for ever.
@@ -144,7 +144,7 @@ fn f21_one_that_abstains_votes_and_neither_stands_nor_takes_over() {
         assert_ne!(leader, odd, "turn {turn}");
     }
     // While it leads, it goes on until another one can.
-    net.step(leader, Input::Abstain(true));
+    net.step(leader, RaftInput::Abstain(true));
     for _ in 0..50 {
         net.round();
     }

@@ -10,7 +10,7 @@ use crate::common::{
     Ledger, config, dir, founding, switches,
     wire::{Peers, Wire},
 };
-use runyard_consensus::{Config, PeerId, init, sim::SimDisk, start};
+use runyard_consensus::{PeerId, RaftConfig, init, sim::SimDisk, start};
 
 const PEERS: [PeerId; 3] = [PeerId(1), PeerId(2), PeerId(3)];
 
@@ -24,13 +24,13 @@ fn each_peer_wakes_up_once_for_a_heartbeat_and_for_no_tick_besides() {
         let disk = SimDisk::new();
         init(&dir(), &disk, &founding(peer, &PEERS)).expect("founded");
         let wire = Wire { own: peer, peers: peers.clone(), half_way: None };
-        let config = Config { transport: Some(Arc::new(wire)), ..config(&dir(), peer) };
+        let config = RaftConfig { transport: Some(Arc::new(wire)), ..config(&dir(), peer) };
         let handle = start(config, Arc::new(disk), Ledger::default()).expect("started");
         peers.lock().expect("no panic").insert(peer, Arc::new(handle));
     }
     // A heartbeat in two ticks: the leader wakes up to send it, and both others to find that it has come; 1.5 times a tick. (Over a
     // network, a thread that carries it wakes up as well.) Were there ticks besides, it would be 3. On a busy machine there are fewer, unless it comes to elections; those are over some time.
-    let tick = Config::new(dir(), crate::common::GROUP, PEERS[0]).tick;
+    let tick = RaftConfig::new(dir(), crate::common::GROUP, PEERS[0]).tick;
     let quiet = (0..60).any(|_| {
         let (before, begun) = (switches(), Instant::now());
         thread::sleep(Duration::from_secs(1));

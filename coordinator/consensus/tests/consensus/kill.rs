@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::common::{Ledger, PEER, assert_prefix, config, entry, founding};
-use runyard_consensus::{Config, OsDisk, init, start};
+use runyard_consensus::{OsDisk, RaftConfig, init, start};
 
 const DIR: &str = "RUNYARD_TEST_KILL_DIR";
 const WINDOW: usize = 16;
@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[test]
 fn child() {
     let Some(dir) = std::env::var_os(DIR).map(PathBuf::from) else { return };
-    let config = Config { snapshot_every_entries: 200, ..config(&dir, PEER) };
+    let config = RaftConfig { snapshot_every_entries: 200, ..config(&dir, PEER) };
     let published = Arc::default();
     let ledger = Ledger { published: Some(Arc::clone(&published)), ..Ledger::default() };
     let handle = start(config, Arc::new(OsDisk), ledger).expect("started");

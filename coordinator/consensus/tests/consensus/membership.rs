@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::common::net::{Net, PEERS};
-use runyard_consensus::{Change, Input, PeerId, ProposeError, ReadError, Role};
+use runyard_consensus::{MembershipChange, PeerId, ProposeError, RaftInput, RaftRole, ReadError};
 
 /// A group of one that has grown to these, with some entries from before.
 fn grown(peers: &[PeerId], seed: u64) -> Net {
@@ -11,7 +11,7 @@ fn grown(peers: &[PeerId], seed: u64) -> Net {
     net.propose(0..50);
     for (number, id) in peers.iter().enumerate().skip(1) {
         net.enter(*id, &peers[..1]);
-        net.change(10_000 + number as u64, Change::Add(*id));
+        net.change(10_000 + number as u64, MembershipChange::Add(*id));
         // Entries go on meanwhile: a learner has to keep up with them. The second one waits for the third.
         let count = if number == 1 { 1 } else { number + 1 };
         let mut next = 1_000 * number as u64;
@@ -52,12 +52,12 @@ fn a_group_grows_from_one_to_three_to_five_and_shrinks_again() {
         let leader = net.leader().expect("one leads");
         if net.members[leader].id == *id {
             // The last one that votes needs somebody to leave that to.
-            net.step(leader, Input::AllowTwo(true));
+            net.step(leader, RaftInput::AllowTwo(true));
             net.rounds_until("another one that votes", |net| voters(net).len() > 1);
-            net.step(leader, Input::HandOver);
+            net.step(leader, RaftInput::HandOver);
             net.rounds_until("another leads", |net| net.leader().is_some_and(|who| who != leader));
         }
-        net.change(30_000 + number as u64, Change::Remove(*id));
+        net.change(30_000 + number as u64, MembershipChange::Remove(*id));
         // Its disk is thrown away.
         let gone = net.members.iter().position(|member| member.id == *id).expect("a member");
         net.members[gone].peer = None;
@@ -68,16 +68,16 @@ fn a_group_grows_from_one_to_three_to_five_and_shrinks_again() {
     // And whoever is alone leads again at its start, without a tick.
     net.kill(4);
     net.restart(4);
-    net.step(4, Input::Read { id: 1 });
+    net.step(4, RaftInput::Read { id: 1 });
     assert!(matches!(net.reads.get(&1), Some((4, Ok(_)))));
 }
 
 #[test]
 fn f18_a_learner_votes_only_after_it_has_kept_up() {
     let mut net = Net::of(&PEERS[..1], 3, 0);
-    net.step(0, Input::AllowTwo(true));
+    net.step(0, RaftInput::AllowTwo(true));
     net.enter(PEERS[1], &PEERS[..1]);
-    net.change(1, Change::Add(PEERS[1]));
+    net.change(1, MembershipChange::Add(PEERS[1]));
     net.isolate(&[1]);
     for _ in 0..300 {
         net.round();
@@ -105,13 +105,13 @@ fn go_on(net: &mut Net, from: u64, rounds: u64) {
 fn f18_on_its_way_to_three_and_back_a_group_can_lose_whoever_does_not_lead() {
     let mut net = Net::of(&PEERS[..1], 2, 0);
     net.enter(PEERS[1], &PEERS[..1]);
-    net.change(1, Change::Add(PEERS[1]));
+    net.change(1, MembershipChange::Add(PEERS[1]));
     // It has kept up for long enough, and is lost before there is a third.
     go_on(&mut net, 1_000, 300);
     net.kill(1);
     go_on(&mut net, 2_000, 50);
     net.enter(PEERS[2], &PEERS[..1]);
-    net.change(2, Change::Add(PEERS[2]));
+    net.change(2, MembershipChange::Add(PEERS[2]));
     go_on(&mut net, 3_000, 300);
     assert_eq!(voters(&net), [PEERS[0]].into());
     net.restart(1);
@@ -123,7 +123,7 @@ fn f18_on_its_way_to_three_and_back_a_group_can_lose_whoever_does_not_lead() {
 
     let leader = net.leader().expect("one leads");
     let (own, others) = (net.members[leader].id, [(leader + 1) % 3, (leader + 2) % 3]);
-    net.change(3, Change::Remove(net.members[others[0]].id));
+    net.change(3, MembershipChange::Remove(net.members[others[0]].id));
     net.rounds_until("its leave", |net| {
         let members = net.members[leader].peer.as_ref().map(|peer| peer.status().members);
         members.is_some_and(|members| !members.are_joint())
@@ -146,16 +146,16 @@ fn f18_changes_go_one_at_a_time_and_impossible_ones_are_refused() {
     let (own, other) = (net.members[leader].id, net.members[(leader + 1) % 3].id);
     net.enter(PEERS[3], &PEERS[..1]);
     for (id, change) in [
-        (1, Change::Add(other)),
-        (2, Change::Remove(PEERS[4])),
-        (3, Change::Remove(own)),
-        (4, Change::Add(PEERS[3])),
-        (5, Change::Remove(other)),
+        (1, MembershipChange::Add(other)),
+        (2, MembershipChange::Remove(PEERS[4])),
+        (3, MembershipChange::Remove(own)),
+        (4, MembershipChange::Add(PEERS[3])),
+        (5, MembershipChange::Remove(other)),
     ] {
-        net.step(leader, Input::Change { id, change });
+        net.step(leader, RaftInput::Change { id, change });
     }
     let follower = (leader + 1) % 3;
-    net.step(follower, Input::Change { id: 6, change: Change::Add(PEERS[4]) });
+    net.step(follower, RaftInput::Change { id: 6, change: MembershipChange::Add(PEERS[4]) });
     let why: Vec<_> = net.refused.iter().map(|(id, error)| (*id, error.clone())).collect();
     assert!(
         matches!(
@@ -179,7 +179,7 @@ fn f18_whoever_starts_again_knows_the_members_from_its_own_disk() {
     net.rounds_until("an election", |net| net.leader().is_some());
     net.propose(0..10);
     net.enter(PEERS[3], &PEERS[..3]);
-    net.change(100, Change::Add(PEERS[3]));
+    net.change(100, MembershipChange::Add(PEERS[3]));
     // Nothing is written any more that would carry the news along.
     for _ in 0..5 {
         net.round();
@@ -188,7 +188,7 @@ fn f18_whoever_starts_again_knows_the_members_from_its_own_disk() {
         net.kill(who);
         net.restart(who);
         // It hears nobody yet.
-        net.step(who, Input::Tick);
+        net.step(who, RaftInput::Tick);
         let members = net.peer(who).status().members;
         assert!(members.has(PEERS[3]), "peer {who} takes the group for an older one: {members:?}");
     }
@@ -205,10 +205,10 @@ fn f13_a_minority_neither_writes_nor_reads_and_the_majority_goes_on() {
         net.isolate(&[old, with]);
         for id in [500, 501] {
             let data = format!("entry {id}").into_bytes();
-            net.step(old, Input::Propose { id, data });
+            net.step(old, RaftInput::Propose { id, data });
         }
-        net.step(old, Input::Read { id: 1 });
-        net.step(with, Input::Read { id: 2 });
+        net.step(old, RaftInput::Read { id: 1 });
+        net.step(with, RaftInput::Read { id: 2 });
         net.rounds_until("a leader of the majority", |net| {
             net.leader().is_some_and(|who| who != old && who != with)
         });
@@ -220,7 +220,7 @@ fn f13_a_minority_neither_writes_nor_reads_and_the_majority_goes_on() {
         }
         assert!(!net.acked.contains(&500) && !net.acked.contains(&501), "seed {seed}");
         let deposed = net.peer(old).status().role;
-        assert_ne!(deposed, Role::Leader, "seed {seed}: it steps down by itself");
+        assert_ne!(deposed, RaftRole::Leader, "seed {seed}: it steps down by itself");
         net.settle();
     }
 }
@@ -243,7 +243,7 @@ fn f14_a_bridge_between_two_that_do_not_hear_each_other_gives_a_stable_leader() 
             net.round();
         }
         let now = net.peer(leader).status();
-        assert_eq!((now.role, now.term), (Role::Leader, term), "seed {seed}: it flaps");
+        assert_eq!((now.role, now.term), (RaftRole::Leader, term), "seed {seed}: it flaps");
         net.propose(10..20);
         net.rounds_until("the answers", |net| (10..20).all(|id| net.acked.contains(&id)));
         net.settle();
@@ -258,7 +258,7 @@ fn f18_membership_changes_while_peers_crash_and_messages_are_lost() {
         net.loss = 10;
         for (number, id) in PEERS.iter().enumerate().skip(1) {
             net.enter(*id, &PEERS[..1]);
-            net.change(10_000 + number as u64, Change::Add(*id));
+            net.change(10_000 + number as u64, MembershipChange::Add(*id));
             for turn in 0..12 {
                 // Whoever leads falls in the middle of it; alone, it is the only one who can come back.
                 let dead = net.leader().unwrap_or(0);
@@ -288,7 +288,7 @@ fn assert_one_leader_a_term(net: &Net) {
     for peer in net.members.iter().filter_map(|member| member.peer.as_ref()) {
         let status = peer.status();
         assert!(
-            status.role != Role::Leader || terms.insert(status.term),
+            status.role != RaftRole::Leader || terms.insert(status.term),
             "two leaders: {status:?}"
         );
     }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use crate::common::net::{Net, PEERS};
 use crate::common::{GROUP, Ledger, PEER, config, dir, entry, found, founding, propose, start};
 use runyard_consensus::{
-    Change, Founding, Lockstep, Remains, Role, StartError, StateMachine as _, begin_from,
-    discard_unstarted, salvage,
-    sim::{Crash, Fault, SimDisk},
+    BootstrapConfig, LockstepPeer, MembershipChange, RaftRole, RecoveredPeer, StartError,
+    StateMachine as _, discard_unstarted, init_from_snapshot, salvage,
+    sim::{CrashMode, DiskFault, SimDisk},
 };
 
 const LIFE: u64 = 1_797_500_000_000_000;
 
-fn remains(disk: &SimDisk, who: usize) -> Result<Remains<Ledger>, StartError> {
+fn remains(disk: &SimDisk, who: usize) -> Result<RecoveredPeer<Ledger>, StartError> {
     salvage(config(&dir(), PEERS[who]), Arc::new(disk.clone()), Ledger::default())
 }
 
@@ -46,14 +46,14 @@ fn the_last_of_three_goes_on_alone_with_all_that_was_acknowledged_and_others_ent
     remains(&disk, last).expect("nothing was changed").begin_anew(LIFE).expect("begun");
     net.restart(last);
     let peer = net.peer(last);
-    assert_eq!((peer.status().role, peer.identity().generation), (Role::Leader, LIFE));
+    assert_eq!((peer.status().role, peer.identity().generation), (RaftRole::Leader, LIFE));
     assert!(peer.status().members.is_only(PEERS[last]) && peer.status().term > LIFE);
     assert_eq!(peer.machine().entries.len(), acked);
     net.propose(1_000..1_030);
     assert!((1_000..1_030).all(|id| net.acked.contains(&id)), "alone it goes on");
 
     net.enter(PEERS[3], &PEERS[..3]);
-    net.change(2_000, Change::Add(PEERS[3]));
+    net.change(2_000, MembershipChange::Add(PEERS[3]));
     net.propose(3_000..3_100);
     net.settle();
     assert_eq!(net.entries(3), net.entries(last));
@@ -64,15 +64,15 @@ fn f1_a_power_cut_while_it_begins_anew_leaves_the_old_life_or_the_new_one() {
     let (net, last, acked) = lost(6);
     let disk = &net.members[last].disk;
     let begin = |disk: &SimDisk| remains(disk, last)?.begin_anew(LIFE);
-    let whole = disk.crash(&Crash::KeepAll);
+    let whole = disk.crash(&CrashMode::KeepAll);
     let before = whole.operations();
     begin(&whole).expect("nothing fails");
     let (mut old, mut new) = (0, 0);
     for operation in before..whole.operations() {
-        let cut = disk.crash(&Crash::KeepAll);
-        cut.fail(operation, Fault::PowerCut);
+        let cut = disk.crash(&CrashMode::KeepAll);
+        cut.fail(operation, DiskFault::PowerCut);
         assert!(begin(&cut).is_err(), "operation {operation} was reached");
-        for plan in [Crash::KeepNothing, Crash::KeepAll, Crash::Seeded(operation)] {
+        for plan in [CrashMode::KeepNothing, CrashMode::KeepAll, CrashMode::Seeded(operation)] {
             let what = format!("cut at operation {operation}, {plan:?}");
             let left = cut.crash(&plan);
             let found = remains(&left, last).unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -84,7 +84,7 @@ fn f1_a_power_cut_while_it_begins_anew_leaves_the_old_life_or_the_new_one() {
             }
             drop(found);
             let config = config(&dir(), PEERS[last]);
-            let peer = Lockstep::start(config, Arc::new(left), Ledger::default());
+            let peer = LockstepPeer::start(config, Arc::new(left), Ledger::default());
             let peer = peer.unwrap_or_else(|error| panic!("{what}: {error}"));
             let is_alone = peer.status().members.is_only(PEERS[last]);
             assert_eq!(is_alone, peer.identity().generation == LIFE, "{what}");
@@ -95,16 +95,16 @@ fn f1_a_power_cut_while_it_begins_anew_leaves_the_old_life_or_the_new_one() {
 
 #[test]
 fn f1_what_a_power_cut_broke_off_can_be_begun_again() {
-    let founding = Founding { generation: LIFE, ..founding(PEER, &[PEER]) };
-    let begin = |disk: &SimDisk| begin_from(&dir(), disk, &founding, &[]);
+    let founding = BootstrapConfig { generation: LIFE, ..founding(PEER, &[PEER]) };
+    let begin = |disk: &SimDisk| init_from_snapshot(&dir(), disk, &founding, &[]);
     let whole = SimDisk::new();
     begin(&whole).expect("nothing fails");
     let mut made = 0;
     for operation in 0..whole.operations() {
         let cut = SimDisk::new();
-        cut.fail(operation, Fault::PowerCut);
+        cut.fail(operation, DiskFault::PowerCut);
         assert!(begin(&cut).is_err(), "operation {operation} was reached");
-        for plan in [Crash::KeepNothing, Crash::KeepAll, Crash::Seeded(operation)] {
+        for plan in [CrashMode::KeepNothing, CrashMode::KeepAll, CrashMode::Seeded(operation)] {
             let what = format!("cut at operation {operation}, {plan:?}");
             let left = cut.crash(&plan);
             // Its log may be whole, and whoever wanted it not know that.
@@ -130,16 +130,16 @@ fn a_saved_state_is_the_beginning_of_a_group_of_one() {
     let state = (peer.machine().snapshot())();
 
     let disk = SimDisk::new();
-    let anew = Founding { generation: LIFE, ..founding(PEER, &[PEER]) };
-    let several = Founding { voters: PEERS.to_vec(), peer: PEERS[0], ..anew };
+    let anew = BootstrapConfig { generation: LIFE, ..founding(PEER, &[PEER]) };
+    let several = BootstrapConfig { voters: PEERS.to_vec(), peer: PEERS[0], ..anew };
     assert!(matches!(
-        begin_from(&dir(), &disk, &several, &state),
+        init_from_snapshot(&dir(), &disk, &several, &state),
         Err(StartError::Config { name: "voters", .. })
     ));
-    begin_from(&dir(), &disk, &anew, &state).expect("begun");
-    let again = begin_from(&dir(), &disk, &anew, &state);
+    init_from_snapshot(&dir(), &disk, &anew, &state).expect("begun");
+    let again = init_from_snapshot(&dir(), &disk, &anew, &state);
     assert!(matches!(again, Err(StartError::NotEmpty { .. })), "{again:?}");
-    let after = start(&disk.crash(&Crash::KeepNothing)).expect("all of it is durable");
+    let after = start(&disk.crash(&CrashMode::KeepNothing)).expect("all of it is durable");
     assert_eq!((after.identity().group, after.machine().entries.len()), (GROUP, 30));
     // Through snapshots and segments of its own.
     for next in (30..150).step_by(10) {

@@ -1,7 +1,7 @@
 //! Three peers on one thread, with a network that loses messages.
 
 use crate::common::{dir, net::Net};
-use runyard_consensus::{Input, ProposeError, Role, sim::Crash};
+use runyard_consensus::{ProposeError, RaftInput, RaftRole, sim::CrashMode};
 
 #[test]
 fn three_peers_elect_and_replicate_although_messages_are_lost() {
@@ -67,7 +67,7 @@ fn f19_a_power_cut_at_every_disk_operation_of_who_receives_a_snapshot() {
     let last = whole.members[away].disk.operations();
     assert!(last > first + 3, "it writes a file, syncs and renames it: {first} to {last}");
     for operation in first..last {
-        for left in [Crash::KeepNothing, Crash::KeepAll] {
+        for left in [CrashMode::KeepNothing, CrashMode::KeepAll] {
             println!("operation {operation}, {left:?}");
             let (mut net, _) = one_behind();
             net.cut_power_at(away, operation);
@@ -152,9 +152,9 @@ fn a_peer_stands_for_election_right_after_it_received_a_snapshot() {
     net.kill(dead);
     net.in_flight.clear();
     for _ in 0..50 {
-        net.step(away, Input::Tick);
+        net.step(away, RaftInput::Tick);
     }
-    assert_ne!(net.peer(away).status().role, Role::Follower);
+    assert_ne!(net.peer(away).status().role, RaftRole::Follower);
     net.rounds_until("another election", |net| net.leader().is_some());
     net.restart(dead);
     net.settle();
@@ -168,7 +168,7 @@ fn others_hear_of_a_change_by_the_next_one_or_when_the_leader_is_to_tell() {
         while !net.in_flight.is_empty() {
             for (_, envelope) in std::mem::take(&mut net.in_flight) {
                 let to = net.members.iter().position(|member| member.id == envelope.to);
-                net.step(to.expect("a member"), Input::Message(envelope.bytes));
+                net.step(to.expect("a member"), RaftInput::Message(envelope.bytes));
             }
         }
     }
@@ -183,18 +183,18 @@ fn others_hear_of_a_change_by_the_next_one_or_when_the_leader_is_to_tell() {
     let behind = |by: [u64; 2]| -> Vec<u64> {
         (0..3).map(|who| before + by[usize::from(who != leader)]).collect()
     };
-    net.step(leader, Input::Propose { id: 10, data: b"one".to_vec() });
+    net.step(leader, RaftInput::Propose { id: 10, data: b"one".to_vec() });
     talk(&mut net);
     assert_eq!(applied(&mut net), behind([1, 0]), "half of all messages would say only this");
-    net.step(leader, Input::Propose { id: 11, data: b"another".to_vec() });
+    net.step(leader, RaftInput::Propose { id: 11, data: b"another".to_vec() });
     talk(&mut net);
     assert_eq!(applied(&mut net), behind([2, 1]));
     assert!(net.peer(leader).has_to_tell());
-    net.step(leader, Input::Tell);
+    net.step(leader, RaftInput::Tell);
     assert!(!net.peer(leader).has_to_tell(), "once is enough");
     talk(&mut net);
     assert_eq!(applied(&mut net), behind([2, 2]));
-    net.step(leader, Input::Tell);
+    net.step(leader, RaftInput::Tell);
     assert_eq!(net.in_flight.len(), 0);
 }
 
@@ -207,7 +207,7 @@ fn reads_on_any_peer_see_what_was_acknowledged() {
     let committed = net.peer(leader).status().commit;
     for who in 0..3 {
         let id = 70 + who as u64;
-        net.step(who, Input::Read { id });
+        net.step(who, RaftInput::Read { id });
         net.rounds_until("a read", |net| net.reads.contains_key(&id));
         let (by, index) = &net.reads[&id];
         assert_eq!(*by, who);
@@ -242,7 +242,7 @@ fn a_follower_refuses_proposals_and_names_the_leader() {
     }
     let leader = net.leader().expect("elected");
     let follower = (leader + 1) % 3;
-    net.step(follower, Input::Propose { id: 5, data: b"x".to_vec() });
+    net.step(follower, RaftInput::Propose { id: 5, data: b"x".to_vec() });
     let hint = Some(net.members[leader].id);
     assert_eq!(net.refused, [(5, ProposeError::NotLeader { hint })]);
 }
@@ -268,7 +268,7 @@ fn a37_garbled_large_and_foreign_messages_are_dropped() {
     // Groups (wire types 3 and 4), nested.
     let groups = vec![0x0b; 100_000];
     for bytes in [vec![], vec![0xff; 100], vec![0; 5 << 20], nested, groups] {
-        let effects = peer.step([Input::Message(bytes)]).expect("works");
+        let effects = peer.step([RaftInput::Message(bytes)]).expect("works");
         assert!(effects.messages.is_empty());
     }
     assert_eq!(peer.status(), before);

@@ -13,9 +13,9 @@ use std::{
 
 use crate::common::{GROUP, Ledger, PEER, assert_prefix, config, dir, entry, found, founding};
 use runyard_consensus::{
-    Config, DirLock, Disk, DiskFile, DiskState, Handle, LockError, OsDisk, PeerId, ProposeError,
-    ReadError, Role, StartError, init,
-    sim::{Crash, Fault, SimDisk},
+    DirLock, Disk, DiskFile, DiskState, LockError, OsDisk, PeerId, ProposeError, RaftConfig,
+    RaftHandle, RaftRole, ReadError, StartError, init,
+    sim::{CrashMode, DiskFault, SimDisk},
     start,
 };
 
@@ -23,27 +23,34 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 type Published = Arc<Mutex<Vec<Vec<u8>>>>;
 
-fn run(config: Config, disk: Arc<dyn Disk>) -> Result<(Handle<usize>, Published), StartError> {
+fn run(
+    config: RaftConfig,
+    disk: Arc<dyn Disk>,
+) -> Result<(RaftHandle<usize>, Published), StartError> {
     let published = Published::default();
     let ledger = Ledger { published: Some(published.clone()), ..Ledger::default() };
     let handle = start(config, disk, ledger)?;
     Ok((handle, published))
 }
 
-fn on_files(dir: &Path) -> (Handle<usize>, Published) {
-    let config = Config { snapshot_every_entries: 50, ..config(dir, PEER) };
+fn on_files(dir: &Path) -> (RaftHandle<usize>, Published) {
+    let config = RaftConfig { snapshot_every_entries: 50, ..config(dir, PEER) };
     let (handle, published) = run(config, Arc::new(OsDisk)).expect("started");
     assert!(handle.wait_ready(PATIENCE), "{:?}", handle.status());
     (handle, published)
 }
 
-fn propose(handle: &Handle<usize>, data: Vec<u8>) -> Result<usize, ProposeError> {
+fn propose(handle: &RaftHandle<usize>, data: Vec<u8>) -> Result<usize, ProposeError> {
     let (answer, answered) = mpsc::channel();
     handle.propose(data, Box::new(move |reply| answer.send(reply).expect("somebody waits")));
     answered.recv_timeout(PATIENCE).expect("every proposal is answered")
 }
 
-fn until(handle: &Handle<usize>, what: &str, done: impl Fn(&runyard_consensus::Status) -> bool) {
+fn until(
+    handle: &RaftHandle<usize>,
+    what: &str,
+    done: impl Fn(&runyard_consensus::RaftStatus) -> bool,
+) {
     let deadline = Instant::now() + PATIENCE;
     while !done(&handle.status()) {
         assert!(Instant::now() < deadline, "{what} did not happen: {:?}", handle.status());
@@ -54,7 +61,7 @@ fn until(handle: &Handle<usize>, what: &str, done: impl Fn(&runyard_consensus::S
 /// Waits until the next segment is made, to the durability of its name.
 fn await_reserve(disk: &SimDisk) {
     let (deadline, path) = (Instant::now() + PATIENCE, dir().join("reserve.log"));
-    while disk.crash(&Crash::KeepNothing).bytes(&path).is_err() {
+    while disk.crash(&CrashMode::KeepNothing).bytes(&path).is_err() {
         assert!(Instant::now() < deadline, "no reserve was made: {:?}", disk.files());
         std::thread::sleep(Duration::from_millis(2));
     }
@@ -75,7 +82,10 @@ fn a_group_of_one_serves_and_remembers() {
             assert_eq!(published.lock().expect("no panic").len(), number + 1);
         }
         let status = handle.status();
-        assert_eq!((status.role, status.identity.incarnation), (Role::Leader, round as u64 + 1));
+        assert_eq!(
+            (status.role, status.identity.incarnation),
+            (RaftRole::Leader, round as u64 + 1)
+        );
         assert!(status.last_durable >= 100 * (round as u64 + 1));
         until(&handle, "a snapshot", |status| status.snapshot_index > before as u64);
         handle.shutdown();
@@ -203,7 +213,7 @@ fn an_answer_within_a_step_may_stop_its_peer() {
     let own = std::thread::current().id();
     // A step that this thread begins must find the core free, which it is nearly always.
     let ended_here = (0..100).any(|_| {
-        let config = Config { tick: PATIENCE, ..config(&dir(), PEER) };
+        let config = RaftConfig { tick: PATIENCE, ..config(&dir(), PEER) };
         let handle = Arc::new(run(config, disk.clone()).expect("the directory is free").0);
         assert!(handle.wait_ready(PATIENCE));
         let last = handle.clone();
@@ -237,7 +247,7 @@ fn the_directory_is_not_free_while_the_thread_goes_on_whose_answer_has_stopped_t
 fn too_large_and_too_many_are_refused_at_once() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
-    let config = Config { max_proposals: 4, ..config(&dir(), PEER) };
+    let config = RaftConfig { max_proposals: 4, ..config(&dir(), PEER) };
     let (handle, _) = run(config, Arc::new(disk)).expect("started");
     assert!(handle.wait_ready(PATIENCE));
     let limit = 8 << 10;
@@ -271,7 +281,7 @@ fn f4_a_failed_sync_calls_the_hook_once_and_acknowledges_nothing() {
     found(&disk).expect("founded");
     let stopped = Arc::new(AtomicUsize::new(0));
     let hook = stopped.clone();
-    let config = Config {
+    let config = RaftConfig {
         on_fatal: Arc::new(move |_| {
             hook.fetch_add(1, Ordering::SeqCst);
         }),
@@ -282,7 +292,7 @@ fn f4_a_failed_sync_calls_the_hook_once_and_acknowledges_nothing() {
     propose(&handle, entry(0)).expect("accepted");
     // Nobody else is at the disk then: the next operations are those of the next entry.
     await_reserve(&disk);
-    disk.fail(disk.operations() + 1, Fault::Io);
+    disk.fail(disk.operations() + 1, DiskFault::Io);
     assert_eq!(propose(&handle, entry(1)), Err(ProposeError::Stopped));
     until(&handle, "the end", |status| status.stopped);
     assert_eq!(propose(&handle, entry(1)), Err(ProposeError::Stopped));
@@ -297,7 +307,7 @@ fn f4_a_failed_sync_calls_the_hook_once_and_acknowledges_nothing() {
 fn f8_a_full_disk_is_reserve_then_read_only_and_heals_without_a_restart() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
-    let config = Config { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
+    let config = RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
     let (handle, _) = run(config, Arc::new(disk.clone())).expect("started");
     assert!(handle.wait_ready(PATIENCE));
     await_reserve(&disk);
@@ -339,7 +349,7 @@ fn entries_are_applied_and_answered_while_a_snapshot_is_written() {
             self.count += 1;
             self.count
         }
-        fn snapshot(&self) -> runyard_consensus::Serialise {
+        fn snapshot(&self) -> runyard_consensus::SnapshotSerializer {
             let (count, begun, go) = (self.count, self.begun.clone(), self.go.clone());
             Box::new(move || {
                 begun.send(()).expect("waited for");
@@ -352,7 +362,7 @@ fn entries_are_applied_and_answered_while_a_snapshot_is_written() {
             Ok(())
         }
     }
-    let settings = || Config { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
+    let settings = || RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let ((begun, writing), (go, held)) = (mpsc::channel(), mpsc::channel());
@@ -387,7 +397,7 @@ fn a_panic_in_the_state_machine_stops_the_peer_instead_of_hanging_it() {
         fn apply(&mut self, _: u64, _: &[u8]) -> usize {
             panic!("for the test")
         }
-        fn snapshot(&self) -> runyard_consensus::Serialise {
+        fn snapshot(&self) -> runyard_consensus::SnapshotSerializer {
             Box::new(Vec::new)
         }
         fn restore(&mut self, _: &[u8]) -> Result<(), runyard_consensus::RestoreError> {
@@ -398,7 +408,7 @@ fn a_panic_in_the_state_machine_stops_the_peer_instead_of_hanging_it() {
     found(&disk).expect("founded");
     let (said, heard) = mpsc::channel();
     let said = Mutex::new(said);
-    let config = Config {
+    let config = RaftConfig {
         on_fatal: Arc::new(move |fatal| {
             let said = said.lock().expect("no panic");
             said.send(fatal.to_string()).expect("waited for");
@@ -426,7 +436,7 @@ fn an_older_program_stops_before_an_entry_that_it_does_not_understand() {
 
     let (said, heard) = mpsc::channel();
     let said = Mutex::new(said);
-    let config = Config {
+    let config = RaftConfig {
         on_fatal: Arc::new(move |fatal| {
             let said = said.lock().expect("no panic");
             said.send(fatal.to_string()).expect("waited for");
@@ -455,7 +465,7 @@ fn an_older_program_stops_before_an_entry_that_it_does_not_understand() {
 fn impossible_settings_are_refused_by_name() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
-    type Change = fn(&mut Config);
+    type Change = fn(&mut RaftConfig);
     let cases: [(&str, Change); 4] = [
         ("segment_bytes", |config| config.segment_bytes = 1000),
         ("max_entry_bytes", |config| config.max_entry_bytes = 1 << 20),
@@ -463,7 +473,7 @@ fn impossible_settings_are_refused_by_name() {
         ("max_proposals", |config| config.max_proposals = 0),
     ];
     for (field, change) in cases {
-        let mut config = Config { group: GROUP, ..config(&dir(), PEER) };
+        let mut config = RaftConfig { group: GROUP, ..config(&dir(), PEER) };
         change(&mut config);
         let error = run(config, Arc::new(disk.clone())).expect_err("impossible");
         assert!(error.to_string().contains(field), "{error}");

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use runyard_consensus::{CannotApply, RestoreError, Serialise, StateMachine};
+use runyard_consensus::{CannotApply, RestoreError, SnapshotSerializer, StateMachine};
 use runyard_state::{Applied, Command, Entry, HaltPeer, STATE_VERSION, State};
 use runyard_support::{VERSION, error_chain, wall_ms};
 use runyard_telemetry::Histogram;
@@ -260,7 +260,7 @@ impl StateMachine for Machine {
         self.published.index.send_replace(index);
     }
 
-    fn snapshot(&self) -> Serialise {
+    fn snapshot(&self) -> SnapshotSerializer {
         let state = self.state.clone();
         Box::new(move || encode_state(state))
     }

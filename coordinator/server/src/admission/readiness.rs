@@ -1,6 +1,6 @@
 //! Decides whether this coordinator is ready to serve, for `/readyz`.
 
-use runyard_consensus::{DiskState, Status};
+use runyard_consensus::{DiskState, RaftStatus};
 use runyard_pki::expiry;
 use runyard_pki::identity::Group;
 use runyard_support::wall_ms;
@@ -17,7 +17,7 @@ fn endings(group: &Group, now_ms: u64) -> String {
 ///
 /// A full disk does not make a coordinator unready: what ends work and gives room back has to reach it.
 pub(crate) fn readiness(
-    status: &Status,
+    status: &RaftStatus,
     disks: &Disks,
     group: &Group,
 ) -> Result<String, &'static str> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use runyard_consensus::{PeerId, Role, Status as PeerStatus};
+use runyard_consensus::{PeerId, RaftRole, RaftStatus as PeerStatus};
 use runyard_leader::membership::allows_two;
 use runyard_pki::identity::Group;
 use runyard_proto::peer::RenewRequest;
@@ -55,15 +55,17 @@ fn silence_ms(replicated: &Truth, status: &PeerStatus, peer: u64) -> Option<u64>
     let clocks = replicated.clocks();
     let silent_ms = clocks.silence_ms(peer, clocks.now());
     let awaited_ms = match (status.role, status.leader) {
-        (Role::Leader, _) => silent_ms,
-        (Role::Follower | Role::Candidate, Some(_)) => 0,
-        (Role::Follower | Role::Candidate, None) => silent_ms.min(replicated.leaderless_ms()),
+        (RaftRole::Leader, _) => silent_ms,
+        (RaftRole::Follower | RaftRole::Candidate, Some(_)) => 0,
+        (RaftRole::Follower | RaftRole::Candidate, None) => {
+            silent_ms.min(replicated.leaderless_ms())
+        }
     };
     Some(awaited_ms).filter(|ms| *ms > SILENT_MS && PeerId(peer) != status.identity.peer)
 }
 
 fn is_led(status: &PeerStatus) -> bool {
-    status.role == Role::Leader || status.leader.is_some()
+    status.role == RaftRole::Leader || status.leader.is_some()
 }
 
 /// Why nobody can lead, as far as this peer hears the others, and what helps; `None` while there is a leader, or may be one
@@ -362,7 +364,7 @@ fn unknown(id: &str) -> Status {
 mod tests {
     use std::time::SystemTime;
 
-    use runyard_consensus::{Envelope, Transport as _};
+    use runyard_consensus::{OutboundMessage, RaftTransport as _};
     use runyard_transport::ca::Ca;
     use runyard_transport::{Audience, listen};
 
@@ -401,7 +403,7 @@ mod tests {
         ctx.links = Some(links.clone());
         let trouble = until("it to be silent for a reason", || {
             let (to, bytes) = (PeerId(2), Vec::new());
-            links.send(Envelope { to, bytes, names_snapshot: false, brings_entries: false });
+            links.send(OutboundMessage { to, bytes, names_snapshot: false, brings_entries: false });
             let other =
                 views(&ctx.cluster_context()).into_iter().find(|peer| peer.role != "leader")?;
             Some(other.trouble).filter(|trouble| trouble.contains("certificate"))

@@ -1,6 +1,6 @@
 //! Who may speak as a peer of this group.
 
-use runyard_consensus::Status;
+use runyard_consensus::RaftStatus;
 use runyard_proto::peer::Envelope;
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +23,9 @@ pub(super) struct Heard {
     pub(super) kept_index: u64,
 }
 
-impl From<&Status> for Heard {
+impl From<&RaftStatus> for Heard {
     /// This peer as it may tell others: nothing that a power cut would take back.
-    fn from(status: &Status) -> Self {
+    fn from(status: &RaftStatus) -> Self {
         Self {
             start_count: status.identity.incarnation,
             term: status.durable_term,
@@ -133,7 +133,7 @@ impl Own {
 
 #[cfg(test)]
 mod tests {
-    use runyard_consensus::{Identity, PeerId};
+    use runyard_consensus::{PeerId, PeerIdentity};
 
     use super::*;
     use crate::testing::coordinator;
@@ -178,13 +178,13 @@ mod tests {
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let kept = ctx.replicated.status();
         // It hears of a new term, says hello, and has no power before its disk has the term.
-        let status = Status { term: kept.term + 1, ..kept.clone() };
+        let status = RaftStatus { term: kept.term + 1, ..kept.clone() };
         let (one, two) = (own(1), own(2));
         let said = two.hello(1, Heard::from(&status));
         let before = one.judge(&said, 2, None, false).expect("a peer");
-        let identity = Identity { incarnation: kept.identity.incarnation + 1, ..kept.identity };
-        let back = Status { identity, ..status };
-        let back = Status { term: kept.term, ..back };
+        let identity = PeerIdentity { incarnation: kept.identity.incarnation + 1, ..kept.identity };
+        let back = RaftStatus { identity, ..status };
+        let back = RaftStatus { term: kept.term, ..back };
         one.judge(&two.hello(1, Heard::from(&back)), 2, Some(before), false)
             .expect("it is as before");
     }

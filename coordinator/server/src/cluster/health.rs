@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use runyard_consensus::Status;
+use runyard_consensus::RaftStatus;
 use runyard_proto::peer::Envelope;
 use runyard_proto::v1::DiskRoom;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ pub(super) struct Health {
 
 impl Health {
     /// That of this peer.
-    pub(super) fn own(status: &Status, disks: &Disks) -> Self {
+    pub(super) fn own(status: &RaftStatus, disks: &Disks) -> Self {
         Self {
             applied_index: status.applied,
             log_disk: disks.log(status.disk),
@@ -48,7 +48,7 @@ impl Telling {
         Self { disks, last: None }
     }
 
-    pub(super) fn add(&mut self, envelope: &mut Envelope, status: &Status, can_lead: bool) {
+    pub(super) fn add(&mut self, envelope: &mut Envelope, status: &RaftStatus, can_lead: bool) {
         (envelope.applied_index, envelope.can_lead) = (status.applied, Some(can_lead));
         if self.last.is_none_or(|last| last.elapsed() >= INTERVAL) {
             self.last = Some(Instant::now());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_consensus::{Change, PeerId, ProposeError};
+use runyard_consensus::{MembershipChange, PeerId, ProposeError};
 use runyard_leader::membership::{allows_two, replaced_peers, successors};
 use runyard_replication::Truth;
 use runyard_state::{Command, SetSettings};
@@ -35,7 +35,7 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
         let allows_two = allows_two(&replicated.local_view().state, &replicated.status().members);
         replicated.consensus().allow_two(allows_two);
         let due = next(&replicated);
-        if due == Some(Change::Remove(replicated.status().identity.peer)) {
+        if due == Some(MembershipChange::Remove(replicated.status().identity.peer)) {
             // Whoever leads next removes this one.
             replicated.consensus().hand_over();
         } else if let Some(change) = due {
@@ -120,15 +120,15 @@ pub(super) fn has_left(replicated: &Truth, peer: u64) -> bool {
         && !replicated.status().members.has(PeerId(peer))
 }
 
-fn next(replicated: &Truth) -> Option<Change> {
+fn next(replicated: &Truth) -> Option<MembershipChange> {
     let (view, status) = (replicated.local_view(), replicated.status());
     let members = &status.members;
     let mut peers = view.state.peers.iter();
     peers.find_map(|(id, peer)| {
         let id = PeerId(*id);
         match (peer.removed, members.has(id)) {
-            (true, true) => Some(Change::Remove(id)),
-            (false, false) if !peer.address.is_empty() => Some(Change::Add(id)),
+            (true, true) => Some(MembershipChange::Remove(id)),
+            (false, false) if !peer.address.is_empty() => Some(MembershipChange::Add(id)),
             (true | false, _) => None,
         }
     })

@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures::future::join_all;
-use runyard_consensus::{Envelope, Inlet, PeerId, Role, SnapshotDownload, Transport};
+use runyard_consensus::{
+    OutboundMessage, PeerId, RaftInputSender, RaftRole, RaftTransport, SnapshotDownload,
+};
 use runyard_datadir::address_book::Book;
 use runyard_proto::peer::peer_client::PeerClient;
 use runyard_proto::peer::{self, ReachRequest};
@@ -74,7 +76,7 @@ struct Inner {
     identity: ArcSwap<TlsIdentity>,
     book: Book,
     /// Weak: consensus holds its transport.
-    consensus: OnceLock<(Inlet, Weak<Consensus>)>,
+    consensus: OnceLock<(RaftInputSender, Weak<Consensus>)>,
     /// What this peer's own messages say of the time.
     clocks: OnceLock<Arc<Clocks>>,
     /// What they say of its disks.
@@ -161,12 +163,12 @@ impl Links {
     }
 
     /// `None` before it has started.
-    pub(super) fn inlet(&self) -> Option<&Inlet> {
+    pub(super) fn inlet(&self) -> Option<&RaftInputSender> {
         Some(&self.0.consensus.get()?.0)
     }
 
     /// The same as soon as it has started; `None` if it never will.
-    pub(super) async fn until_inlet(&self) -> Option<&Inlet> {
+    pub(super) async fn until_inlet(&self) -> Option<&RaftInputSender> {
         if self.inlet().is_none() {
             self.0.put_back.run_until_cancelled(self.0.attached.cancelled()).await?;
         }
@@ -355,7 +357,7 @@ impl Links {
     }
 
     /// Says hello to all others before anything else is said. One whose disk was put back learns of it here, before it has a vote.
-    pub(crate) async fn greet(&self, status: &runyard_consensus::Status) {
+    pub(crate) async fn greet(&self, status: &runyard_consensus::RaftStatus) {
         let now = Heard::from(status);
         let others = self.0.book.all().into_keys().filter(|peer| *peer != self.0.own.peer);
         let greeted = others.map(|peer| async move {
@@ -518,7 +520,7 @@ impl Links {
                 };
                 // What waits in a long queue tells a time that is past.
                 if !is_second {
-                    time.add(&mut envelope, status.role == Role::Leader);
+                    time.add(&mut envelope, status.role == RaftRole::Leader);
                     let can_lead = self.can_lead(&status.members.voters);
                     health.add(&mut envelope, &status, can_lead);
                 }
@@ -540,8 +542,8 @@ impl Links {
     }
 }
 
-impl Transport for Links {
-    fn send(&self, envelope: Envelope) {
+impl RaftTransport for Links {
+    fn send(&self, envelope: OutboundMessage) {
         if self.0.put_back.is_cancelled() {
             return;
         }

@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response};
-use runyard_consensus::{CoreStatus, Role};
+use runyard_consensus::{CoreStatus, RaftRole};
 use runyard_pki::identity::Group;
 use runyard_replication::Truth;
 use runyard_transport::{ClientIdentity, ConnectInfo};
@@ -43,7 +43,7 @@ pub(crate) struct Leader {
 impl From<&CoreStatus> for Leader {
     fn from(status: &CoreStatus) -> Self {
         let peer = status.leader.map(|peer| peer.0);
-        Self { term: status.term, peer, is_own: status.role == Role::Leader }
+        Self { term: status.term, peer, is_own: status.role == RaftRole::Leader }
     }
 }
 

@@ -5,7 +5,7 @@ mod tests;
 
 use std::time::Duration;
 
-use runyard_consensus::{DownloadError, PeerId, SnapshotDownload, SnapshotFile, SnapshotMark};
+use runyard_consensus::{DownloadError, PeerId, SnapshotDownload, SnapshotFile, SnapshotMeta};
 use runyard_proto::peer::{SnapshotChunk, SnapshotRequest};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -114,7 +114,7 @@ pub(super) fn serve(
     to: u64,
     request: &SnapshotRequest,
 ) -> Result<mpsc::Receiver<Result<SnapshotChunk, Status>>, Status> {
-    let mark = SnapshotMark::from_bytes(&request.mark)
+    let mark = SnapshotMeta::from_bytes(&request.mark)
         .ok_or_else(|| Status::invalid_argument("the snapshot's name is garbled"))?;
     let consensus = links.consensus().ok_or_else(|| Status::unavailable("stopping"))?;
     // What waits here has been read, and is not on its way yet: a slow peer must not seem to have stopped.

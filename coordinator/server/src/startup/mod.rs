@@ -11,7 +11,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwap;
 use runyard_blobs::{LocalStore, StoreError};
-use runyard_consensus::{Config, Fatal, FatalHook, GroupId, OsDisk, PeerId, Role, StartError};
+use runyard_consensus::{
+    ClusterId, FatalError, FatalHook, OsDisk, PeerId, RaftConfig, RaftRole, StartError,
+};
 use runyard_datadir::blob_dir::{forget, has_blobs, remembered};
 use runyard_datadir::directory::{self, Identity};
 use runyard_datadir::error::InitError;
@@ -285,9 +287,9 @@ async fn try_start(
             stop_if_put_back(way.links.clone(), Arc::clone(&stopped), stop.clone()),
         ));
     }
-    let mut settings = Config::new(
+    let mut settings = RaftConfig::new(
         directory::raft_dir(&config.dir),
-        GroupId(directory::group_number(&identity.group)),
+        ClusterId(directory::group_number(&identity.group)),
         PeerId(identity.peer),
     );
     settings.on_fatal = on_fatal(settings.on_fatal, &stopped, &stop);
@@ -298,7 +300,7 @@ async fn try_start(
         settings.transport = Some(Arc::new(way.links.clone()));
         let published = Arc::clone(&published);
         settings.on_leader = Some(Arc::new(move |status| {
-            if status.role == Role::Leader {
+            if status.role == RaftRole::Leader {
                 published.begin_term();
             }
             published.note_leader(status.leader.is_some());
@@ -463,7 +465,7 @@ fn open_store(
 
 /// With the newest snapshot; what the log has behind it is being applied.
 async fn start_consensus(
-    settings: Config,
+    settings: RaftConfig,
     published: Arc<Published>,
 ) -> Result<Consensus, ServerError> {
     let dir = settings.dir.clone();
@@ -551,12 +553,12 @@ fn on_fatal(
 ) -> FatalHook {
     let (stopped, stop) = (Arc::clone(stopped), stop.clone());
     Arc::new(move |fatal| match fatal {
-        Fatal::CannotApply { .. } => {
+        FatalError::CannotApply { .. } => {
             tracing::error!(error = %fatal, "consensus stops the coordinator");
             let _ = stopped.set(fatal.to_string());
             stop.cancel();
         }
-        Fatal::Disk { .. } | Fatal::Broken(_) => abort(fatal),
+        FatalError::Disk { .. } | FatalError::Broken(_) => abort(fatal),
     })
 }
 

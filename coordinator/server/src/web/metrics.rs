@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use axum::extract::{Query, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
-use runyard_consensus::Role;
+use runyard_consensus::RaftRole;
 use runyard_state::State as Truth;
 use runyard_state::entity::{Liveness, Node, NodeDevice, RunState};
 use runyard_support::wall_ms;
@@ -52,7 +52,7 @@ pub(super) fn text(ctx: &Core, wanted: &Wanted) -> String {
     clocks(ctx, &mut all);
     certificates(ctx, &mut all);
     ctx.counters.families(&mut all);
-    if ctx.replicated.status().role == Role::Leader {
+    if ctx.replicated.status().role == RaftRole::Leader {
         cluster(ctx, state, wanted, &mut all);
     }
     all.into_text()
@@ -76,7 +76,7 @@ fn cluster(ctx: &Core, state: &Truth, wanted: &Wanted, all: &mut PrometheusEncod
 
 fn raft(ctx: &Core, all: &mut PrometheusEncoder) {
     let status = ctx.replicated.status();
-    let leads = f64::from(u8::from(status.role == Role::Leader));
+    let leads = f64::from(u8::from(status.role == RaftRole::Leader));
     for (name, help, value) in [
         ("runyard_raft_term", "Raft's term.", status.term as f64),
         (

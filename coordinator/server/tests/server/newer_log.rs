@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use runyard_consensus::{Config, OsDisk, RestoreError, Serialise, StateMachine};
+use runyard_consensus::{OsDisk, RaftConfig, RestoreError, SnapshotSerializer, StateMachine};
 use runyard_server::{ServerConfig, init, start};
 use runyard_state::{Command, Entry, STATE_VERSION, SetVersion, Stamp};
 use runyard_types::encode;
@@ -23,7 +23,7 @@ impl StateMachine for Entries {
         self.0.lock().expect("no panic").push(data.to_vec());
     }
 
-    fn snapshot(&self) -> Serialise {
+    fn snapshot(&self) -> SnapshotSerializer {
         Box::new(Vec::new)
     }
 
@@ -36,7 +36,7 @@ impl StateMachine for Entries {
 fn append(dir: &Path, entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let raft = dir.join("raft");
     let identity = runyard_consensus::identity(&raft, &OsDisk).expect("a peer");
-    let config = Config::new(raft, identity.group, identity.peer);
+    let config = RaftConfig::new(raft, identity.group, identity.peer);
     let all = Entries::default();
     let seen = Arc::clone(&all.0);
     let handle = runyard_consensus::start(config, Arc::new(OsDisk), all).expect("started");

@@ -6,7 +6,8 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use runyard_consensus::{
-    Config, Founding, GroupId, OsDisk, PeerId, RestoreError, Serialise, StateMachine,
+    BootstrapConfig, ClusterId, OsDisk, PeerId, RaftConfig, RestoreError, SnapshotSerializer,
+    StateMachine,
 };
 
 use crate::Failure;
@@ -68,10 +69,11 @@ fn append_and_sync(path: &Path, window: usize) -> Result<f64, Failure> {
 
 /// Commits a second with `window` proposals always under way.
 fn commits(dir: &Path, window: usize) -> Result<f64, Failure> {
-    let (group, peer) = (GroupId(1), PeerId(1));
-    let config = Config::new(dir.to_owned(), group, peer);
+    let (group, peer) = (ClusterId(1), PeerId(1));
+    let config = RaftConfig::new(dir.to_owned(), group, peer);
     let segment_bytes = config.segment_bytes;
-    let founding = Founding { group, peer, generation: 1, voters: vec![peer], segment_bytes };
+    let founding =
+        BootstrapConfig { group, peer, generation: 1, voters: vec![peer], segment_bytes };
     runyard_consensus::init(dir, &OsDisk, &founding)?;
     let handle = runyard_consensus::start(config, Arc::new(OsDisk), Count(0))?;
     if !handle.wait_ready(Duration::from_secs(10)) {
@@ -106,7 +108,7 @@ impl StateMachine for Count {
         self.0
     }
 
-    fn snapshot(&self) -> Serialise {
+    fn snapshot(&self) -> SnapshotSerializer {
         let count = self.0;
         Box::new(move || count.to_le_bytes().to_vec())
     }

@@ -9,12 +9,12 @@ use std::{
 };
 
 use runyard_consensus::{
-    CannotApply, Config, Effects, Fatal, Founding, GroupId, Input, Lockstep, PeerId, RestoreError,
-    Serialise, StartError, StateMachine, init,
-    sim::{Crash, SimDisk},
+    BootstrapConfig, CannotApply, ClusterId, FatalError, LockstepPeer, PeerId, RaftConfig,
+    RaftInput, RestoreError, SnapshotSerializer, StartError, StateMachine, StepEffects, init,
+    sim::{CrashMode, SimDisk},
 };
 
-pub(crate) const GROUP: GroupId = GroupId(0x1234_5678_9abc_def0);
+pub(crate) const GROUP: ClusterId = ClusterId(0x1234_5678_9abc_def0);
 pub(crate) const PEER: PeerId = PeerId(7);
 
 /// All entries, in order.
@@ -51,7 +51,7 @@ impl StateMachine for Ledger {
         }
     }
 
-    fn snapshot(&self) -> Serialise {
+    fn snapshot(&self) -> SnapshotSerializer {
         let entries = self.entries.clone();
         Box::new(move || {
             let mut bytes = Vec::new();
@@ -81,16 +81,22 @@ pub(crate) fn dir() -> PathBuf {
     PathBuf::from("/peer")
 }
 
-pub(crate) fn founding(peer: PeerId, voters: &[PeerId]) -> Founding {
-    Founding { group: GROUP, peer, generation: 1, voters: voters.to_vec(), segment_bytes: 32 << 10 }
+pub(crate) fn founding(peer: PeerId, voters: &[PeerId]) -> BootstrapConfig {
+    BootstrapConfig {
+        group: GROUP,
+        peer,
+        generation: 1,
+        voters: voters.to_vec(),
+        segment_bytes: 32 << 10,
+    }
 }
 
-pub(crate) fn config(dir: &Path, peer: PeerId) -> Config {
-    Config {
+pub(crate) fn config(dir: &Path, peer: PeerId) -> RaftConfig {
+    RaftConfig {
         segment_bytes: 32 << 10,
         snapshot_every_entries: 20,
         max_entry_bytes: 8 << 10,
-        ..Config::new(dir.to_owned(), GROUP, peer)
+        ..RaftConfig::new(dir.to_owned(), GROUP, peer)
     }
 }
 
@@ -98,13 +104,16 @@ pub(crate) fn found(disk: &SimDisk) -> Result<(), StartError> {
     init(&dir(), disk, &founding(PEER, &[PEER]))
 }
 
-pub(crate) fn start_with(disk: &SimDisk, config: Config) -> Result<Lockstep<Ledger>, StartError> {
-    let mut peer = Lockstep::start(config, Arc::new(disk.clone()), Ledger::default())?;
+pub(crate) fn start_with(
+    disk: &SimDisk,
+    config: RaftConfig,
+) -> Result<LockstepPeer<Ledger>, StartError> {
+    let mut peer = LockstepPeer::start(config, Arc::new(disk.clone()), Ledger::default())?;
     peer.step([])?;
     Ok(peer)
 }
 
-pub(crate) fn start(disk: &SimDisk) -> Result<Lockstep<Ledger>, StartError> {
+pub(crate) fn start(disk: &SimDisk) -> Result<LockstepPeer<Ledger>, StartError> {
     start_with(disk, config(&dir(), PEER))
 }
 
@@ -117,10 +126,10 @@ pub(crate) fn entry(number: usize) -> Vec<u8> {
 
 /// Proposes the entries in one step; the last number acknowledged, if all were.
 pub(crate) fn propose(
-    peer: &mut Lockstep<Ledger>,
+    peer: &mut LockstepPeer<Ledger>,
     numbers: std::ops::Range<usize>,
-) -> Result<Effects<usize>, Fatal> {
-    peer.step(numbers.map(|n| Input::Propose { id: n as u64, data: entry(n) }))
+) -> Result<StepEffects<usize>, FatalError> {
+    peer.step(numbers.map(|n| RaftInput::Propose { id: n as u64, data: entry(n) }))
 }
 
 /// Asserts that the entries are exactly the first so many, and returns how many.
@@ -157,7 +166,13 @@ pub(crate) fn live(disk: &SimDisk, count: usize) -> (usize, Result<(), StartErro
 }
 
 /// Starts from what the crash left and checks all that must hold.
-pub(crate) fn check_after(disk: &SimDisk, plan: &Crash, acked: usize, batch: usize, what: &str) {
+pub(crate) fn check_after(
+    disk: &SimDisk,
+    plan: &CrashMode,
+    acked: usize,
+    batch: usize,
+    what: &str,
+) {
     let disk = disk.crash(plan);
     let mut peer = match start(&disk) {
         Ok(peer) => peer,
@@ -176,7 +191,7 @@ pub(crate) fn check_after(disk: &SimDisk, plan: &Crash, acked: usize, batch: usi
     assert_eq!(effects.replies, [(present as u64, Ok(present + 1))], "{what}");
     drop(peer);
     // All that this life built on must have been made durable by it.
-    let again = start(&disk.crash(&Crash::KeepNothing))
+    let again = start(&disk.crash(&CrashMode::KeepNothing))
         .unwrap_or_else(|error| panic!("{what}: after a second power cut: {error}"));
     assert_eq!(assert_prefix(&again.machine().entries, what), present + 1, "{what}: again");
 }

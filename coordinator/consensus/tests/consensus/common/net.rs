@@ -7,9 +7,9 @@ use std::{
 };
 
 use runyard_consensus::{
-    Change, Disk, Effects, Envelope, Fatal, Founding, Input, Lockstep, Members, PeerId,
-    ProposeError, ReadError, Role, enter, init,
-    sim::{Crash, Fault, SimDisk},
+    BootstrapConfig, Disk, FatalError, LockstepPeer, Members, MembershipChange, OutboundMessage,
+    PeerId, ProposeError, RaftInput, RaftRole, ReadError, StepEffects, init, init_joining,
+    sim::{CrashMode, DiskFault, SimDisk},
 };
 
 use super::{Ledger, Numbers, config, dir, founding};
@@ -21,12 +21,12 @@ pub(crate) struct Member {
     pub(crate) id: PeerId,
     pub(crate) disk: SimDisk,
     /// `None` while it is down.
-    pub(crate) peer: Option<Lockstep<Ledger>>,
+    pub(crate) peer: Option<LockstepPeer<Ledger>>,
 }
 
 pub(crate) struct Net {
     pub(crate) members: Vec<Member>,
-    pub(crate) in_flight: Vec<(PeerId, Envelope)>,
+    pub(crate) in_flight: Vec<(PeerId, OutboundMessage)>,
     pub(crate) numbers: Numbers,
     /// Per cent of the messages that are lost.
     pub(crate) loss: u64,
@@ -78,13 +78,14 @@ impl Net {
     /// Makes a peer that is no founder and waits to be taken in.
     pub(crate) fn enter(&mut self, id: PeerId, founders: &[PeerId]) {
         let disk = SimDisk::new();
-        enter(&dir(), &disk, &Founding { peer: id, ..founding(id, founders) }).expect("entered");
+        init_joining(&dir(), &disk, &BootstrapConfig { peer: id, ..founding(id, founders) })
+            .expect("entered");
         let peer = start_member(id, &disk);
         self.members.push(Member { id, disk, peer: Some(peer) });
     }
 
     /// Asks the leader for a change until it is committed.
-    pub(crate) fn change(&mut self, id: u64, change: Change) {
+    pub(crate) fn change(&mut self, id: u64, change: MembershipChange) {
         let mut asked_at = None;
         self.rounds_until_mut(&format!("{change:?}"), |net| {
             if net.changes.contains_key(&id) {
@@ -98,7 +99,7 @@ impl Net {
             }
             if let (None, Some(leader)) = (asked_at, net.leader()) {
                 asked_at = Some(leader);
-                net.step(leader, Input::Change { id, change });
+                net.step(leader, RaftInput::Change { id, change });
             }
             false
         });
@@ -116,14 +117,14 @@ impl Net {
         }
     }
 
-    pub(crate) fn step(&mut self, who: usize, input: Input) {
+    pub(crate) fn step(&mut self, who: usize, input: RaftInput) {
         let Some(peer) = &mut self.members[who].peer else { return };
         let done = peer.step([input]);
         self.go_on(who, done);
     }
 
     /// Of a step in which the power went nobody hears anything, and its peer is down.
-    fn go_on(&mut self, who: usize, done: Result<Effects<usize>, Fatal>) {
+    fn go_on(&mut self, who: usize, done: Result<StepEffects<usize>, FatalError>) {
         match done {
             Ok(effects) => self.carry_out(who, effects),
             Err(error) => {
@@ -135,16 +136,16 @@ impl Net {
 
     /// Cuts a peer's power at an operation of its disk.
     pub(crate) fn cut_power_at(&mut self, who: usize, operation: u64) {
-        self.members[who].disk.fail(operation, Fault::PowerCut);
+        self.members[who].disk.fail(operation, DiskFault::PowerCut);
         self.doomed = Some(who);
     }
 
-    pub(crate) fn carry_out(&mut self, who: usize, effects: Effects<usize>) {
+    pub(crate) fn carry_out(&mut self, who: usize, effects: StepEffects<usize>) {
         let from = self.members[who].id;
         for envelope in effects.messages {
             if envelope.names_snapshot {
                 // The file's way is not what is tested: it always arrives.
-                let sent = Input::SnapshotSent { to: envelope.to, arrived: true };
+                let sent = RaftInput::SnapshotSent { to: envelope.to, arrived: true };
                 let more = self.peer(who).step([sent]).expect("the disk works");
                 self.in_flight.extend(more.messages.into_iter().map(|message| (from, message)));
             }
@@ -169,22 +170,22 @@ impl Net {
                 self.trace.push(format!("{} took snapshot {}", self.members[who].id, mark.index));
                 self.go_on(who, done);
             } else {
-                self.step(who, Input::SnapshotLost { index: mark.index });
+                self.step(who, RaftInput::SnapshotLost { index: mark.index });
                 if is_reached {
-                    self.step(at, Input::SnapshotDamaged { index: mark.index });
+                    self.step(at, RaftInput::SnapshotDamaged { index: mark.index });
                 }
             }
         }
     }
 
-    pub(crate) fn peer(&mut self, who: usize) -> &mut Lockstep<Ledger> {
+    pub(crate) fn peer(&mut self, who: usize) -> &mut LockstepPeer<Ledger> {
         self.members[who].peer.as_mut().expect("it runs")
     }
 
     /// One tick for everybody, and the messages of the last one in another order.
     pub(crate) fn round(&mut self) {
         for who in 0..self.members.len() {
-            self.step(who, Input::Tick);
+            self.step(who, RaftInput::Tick);
         }
         let mut messages = std::mem::take(&mut self.in_flight);
         while !messages.is_empty() {
@@ -195,14 +196,14 @@ impl Net {
             }
             let to = self.members.iter().position(|member| member.id == envelope.to);
             self.trace.push(format!("{from} -> {}: {} bytes", envelope.to, envelope.bytes.len()));
-            self.step(to.expect("a member"), Input::Message(envelope.bytes));
+            self.step(to.expect("a member"), RaftInput::Message(envelope.bytes));
         }
     }
 
     pub(crate) fn leader(&self) -> Option<usize> {
         let mut leaders = self.members.iter().enumerate().filter_map(|(who, member)| {
             let status = member.peer.as_ref()?.status();
-            (status.role == Role::Leader).then_some((status.term, who))
+            (status.role == RaftRole::Leader).then_some((status.term, who))
         });
         let first = leaders.next();
         leaders.chain(first).max().map(|(_, who)| who)
@@ -220,7 +221,7 @@ impl Net {
             self.round();
         }
         let all: Vec<_> =
-            self.members.iter().map(|m| m.peer.as_ref().map(Lockstep::status)).collect();
+            self.members.iter().map(|m| m.peer.as_ref().map(LockstepPeer::status)).collect();
         panic!("{what} did not happen: {all:#?}");
     }
 
@@ -228,18 +229,18 @@ impl Net {
         for id in ids {
             if let Some(leader) = self.leader() {
                 let data = format!("entry {id}").into_bytes();
-                self.step(leader, Input::Propose { id, data });
+                self.step(leader, RaftInput::Propose { id, data });
             }
             self.round();
         }
     }
 
     pub(crate) fn kill(&mut self, who: usize) {
-        self.kill_with(who, &Crash::KeepNothing);
+        self.kill_with(who, &CrashMode::KeepNothing);
     }
 
     /// The same, and what was not synced is on the disk as far as `left` says.
-    pub(crate) fn kill_with(&mut self, who: usize, left: &Crash) {
+    pub(crate) fn kill_with(&mut self, who: usize, left: &CrashMode) {
         self.members[who].peer = None;
         let disk = self.members[who].disk.crash(left);
         self.members[who].disk = disk;
@@ -305,7 +306,7 @@ pub(crate) fn rot_snapshot(disk: &SimDisk) {
     disk.flip(&newest.expect("there is one"), 300, 1).expect("it is that long");
 }
 
-pub(crate) fn start_member(id: PeerId, disk: &SimDisk) -> Lockstep<Ledger> {
+pub(crate) fn start_member(id: PeerId, disk: &SimDisk) -> LockstepPeer<Ledger> {
     let config = config(&PathBuf::from("/peer"), id);
-    Lockstep::start(config, Arc::new(disk.clone()), Ledger::default()).expect("started")
+    LockstepPeer::start(config, Arc::new(disk.clone()), Ledger::default()).expect("started")
 }

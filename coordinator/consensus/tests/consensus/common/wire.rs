@@ -6,9 +6,9 @@ use std::{
     thread,
 };
 
-use runyard_consensus::{Envelope, Handle, PeerId, SnapshotDownload, Transport};
+use runyard_consensus::{OutboundMessage, PeerId, RaftHandle, RaftTransport, SnapshotDownload};
 
-pub(crate) type Peers = Arc<Mutex<BTreeMap<PeerId, Arc<Handle<usize>>>>>;
+pub(crate) type Peers = Arc<Mutex<BTreeMap<PeerId, Arc<RaftHandle<usize>>>>>;
 
 /// Called when half of a snapshot has come to a peer: whether its way is cut there.
 pub(crate) type HalfWay = Arc<dyn Fn(PeerId) -> bool + Send + Sync>;
@@ -20,8 +20,8 @@ pub(crate) struct Wire {
     pub(crate) half_way: Option<HalfWay>,
 }
 
-impl Transport for Wire {
-    fn send(&self, envelope: Envelope) {
+impl RaftTransport for Wire {
+    fn send(&self, envelope: OutboundMessage) {
         let inlet = |peer| Some(self.peers.lock().expect("no panic").get(&peer)?.inlet());
         match (inlet(envelope.to), inlet(self.own)) {
             (Some(to), _) => to.receive(envelope.bytes),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use runyard_backup::{Authority, BackupError, inspect, recover, restore, verify};
-use runyard_consensus::{Config, GroupId, OsDisk, PeerId, salvage};
+use runyard_consensus::{ClusterId, OsDisk, PeerId, RaftConfig, salvage};
 use runyard_datadir::error::InitError;
 use runyard_datadir::{directory, init};
 use runyard_encryption::{SealingKey, open_secret};
@@ -56,8 +56,8 @@ fn key_file(stage: &Stage, path: PathBuf) -> PathBuf {
 /// What a directory's log begins with.
 fn state_in(dir: &Path) -> (State, u64) {
     let (identity, _) = directory::load(dir).expect("a group");
-    let group = GroupId(directory::group_number(&identity.group));
-    let settings = Config::new(directory::raft_dir(dir), group, PeerId(identity.peer));
+    let group = ClusterId(directory::group_number(&identity.group));
+    let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
     let machine = Machine::new(Published::new());
     let mut found = salvage(settings, Arc::new(OsDisk), machine).expect("it is whole");
     (found.machine.state_mut().clone(), found.identity.generation)

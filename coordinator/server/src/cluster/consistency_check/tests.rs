@@ -1,4 +1,4 @@
-use runyard_consensus::Role;
+use runyard_consensus::RaftRole;
 use runyard_datadir::init::init;
 use runyard_state::entity::TokenKind;
 use runyard_state::{CreateToken, EventKind, STATE_VERSION};
@@ -93,7 +93,7 @@ async fn one_goes_wrong(is_leader: bool) {
     let root = tempfile::tempdir().expect("a folder");
     let mut peers = three(&root).await;
     let at = until("a leader", || {
-        let leads = |(ctx, _): &(Core, _)| ctx.replicated.status().role == Role::Leader;
+        let leads = |(ctx, _): &(Core, _)| ctx.replicated.status().role == RaftRole::Leader;
         peers.iter().position(|one| leads(one) == is_leader)
     })
     .await;

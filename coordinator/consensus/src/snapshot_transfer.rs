@@ -7,9 +7,9 @@ use std::{
 };
 
 use crate::{
-    core::Input,
+    core::RaftInput,
     disk::{Disk, DiskFile},
-    snapshot::{self, SnapshotMark},
+    snapshot::{self, SnapshotMeta},
 };
 
 /// Bytes that are read at once to verify a file.
@@ -27,10 +27,10 @@ pub struct SnapshotFile {
 impl SnapshotFile {
     /// The one that `wanted` names, if this peer still has it as it was saved. It is read once for that: what has rotted
     /// here would be refused only when all of it is there.
-    pub(crate) fn open(disk: &dyn Disk, dir: &Path, wanted: &SnapshotMark) -> io::Result<Self> {
+    pub(crate) fn open(disk: &dyn Disk, dir: &Path, wanted: &SnapshotMeta) -> io::Result<Self> {
         // Its reader knows it as received; here it may be either.
         for received in [false, true] {
-            let mark = SnapshotMark { received, ..wanted.clone() };
+            let mark = SnapshotMeta { received, ..wanted.clone() };
             let header = snapshot::header(&mark);
             let Ok(file) = disk.open(&dir.join(mark.file_name())) else { continue };
             let mut found = vec![0; header.len()];
@@ -70,20 +70,20 @@ impl SnapshotFile {
 }
 
 /// What becomes of a download is told to the core.
-pub(crate) type Tell = Box<dyn Fn(Input) + Send + Sync>;
+pub(crate) type InputCallback = Box<dyn Fn(RaftInput) + Send + Sync>;
 
 /// A snapshot that this peer was offered and has to fetch. Dropped before it is [finished](Self::finish), it
 /// counts as lost, and the leader offers one again. What has arrived stays: if it is the same one, also after a restart,
 /// that download [goes on](Self::take_up) from there.
 pub struct SnapshotDownload {
-    mark: SnapshotMark,
+    mark: SnapshotMeta,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     file: Option<Box<dyn DiskFile>>,
     body: u64,
     arrived: u64,
     digest: blake3::Hasher,
-    tell: Tell,
+    tell: InputCallback,
     is_over: bool,
     /// What has arrived is of no use, or in the way.
     is_broken: bool,
@@ -119,7 +119,12 @@ pub enum DownloadError {
 }
 
 impl SnapshotDownload {
-    pub(crate) fn new(mark: SnapshotMark, disk: Arc<dyn Disk>, dir: PathBuf, tell: Tell) -> Self {
+    pub(crate) fn new(
+        mark: SnapshotMeta,
+        disk: Arc<dyn Disk>,
+        dir: PathBuf,
+        tell: InputCallback,
+    ) -> Self {
         let (file, digest) = (None, blake3::Hasher::new());
         let (is_over, is_broken) = (false, false);
         Self { mark, disk, dir, file, body: 0, arrived: 0, digest, tell, is_over, is_broken }
@@ -157,7 +162,7 @@ impl SnapshotDownload {
     }
 
     /// What is to be fetched.
-    pub fn mark(&self) -> &SnapshotMark {
+    pub fn mark(&self) -> &SnapshotMeta {
         &self.mark
     }
 
@@ -216,7 +221,7 @@ impl SnapshotDownload {
         }
         self.keep().map_err(|source| DownloadError::Io { index, source })?;
         self.is_over = true;
-        (self.tell)(Input::SnapshotReceived { index });
+        (self.tell)(RaftInput::SnapshotReceived { index });
         Ok(())
     }
 
@@ -242,7 +247,7 @@ impl Drop for SnapshotDownload {
                 // Best effort: a leftover goes with the next download.
                 let _ = self.disk.remove(&self.temp());
             }
-            (self.tell)(Input::SnapshotLost { index: self.mark.index });
+            (self.tell)(RaftInput::SnapshotLost { index: self.mark.index });
         }
     }
 }
@@ -256,18 +261,18 @@ mod tests {
 
     type Told = Arc<Mutex<Vec<String>>>;
 
-    fn setting() -> (SimDisk, PathBuf, SnapshotMark, Vec<u8>) {
+    fn setting() -> (SimDisk, PathBuf, SnapshotMeta, Vec<u8>) {
         let (disk, dir) = (SimDisk::new(), PathBuf::from("/peer"));
         disk.create_dir(&dir).expect("a directory");
         let bytes: Vec<u8> = (0..10_000_u32).map(|n| (n * 7) as u8).collect();
-        let mark = SnapshotMark::of(40, 3, Members::of_voters(vec![1, 2]), &bytes);
+        let mark = SnapshotMeta::of(40, 3, Members::of_voters(vec![1, 2]), &bytes);
         (disk, dir, mark, bytes)
     }
 
-    fn download(disk: &SimDisk, dir: &Path, mark: &SnapshotMark) -> (SnapshotDownload, Told) {
-        let (told, mark) = (Told::default(), SnapshotMark { received: true, ..mark.clone() });
+    fn download(disk: &SimDisk, dir: &Path, mark: &SnapshotMeta) -> (SnapshotDownload, Told) {
+        let (told, mark) = (Told::default(), SnapshotMeta { received: true, ..mark.clone() });
         let inputs = told.clone();
-        let tell = Box::new(move |input: Input| {
+        let tell = Box::new(move |input: RaftInput| {
             inputs.lock().expect("no panic").push(format!("{input:?}"));
         });
         (SnapshotDownload::new(mark, Arc::new(disk.clone()), dir.to_owned(), tell), told)
@@ -300,7 +305,7 @@ mod tests {
     #[test]
     fn f19_what_arrived_before_a_transfer_broke_off_is_not_fetched_again() {
         let (disk, dir, mark, bytes) = setting();
-        let older = SnapshotMark { index: 30, ..mark.clone() };
+        let older = SnapshotMeta { index: 30, ..mark.clone() };
         for (mark, count) in [(&older, 500), (&mark, 6_000)] {
             let (mut incoming, told) = download(&disk, &dir, mark);
             incoming.take_up().expect("the disk works");
@@ -310,7 +315,7 @@ mod tests {
         }
         assert_eq!(disk.files().len(), 1, "the part of the older one is gone");
 
-        let rotten = disk.crash(&crate::sim::Crash::KeepAll);
+        let rotten = disk.crash(&crate::sim::CrashMode::KeepAll);
         let part = rotten.files().remove(0).0;
         rotten.flip(&part, 5_000, 1).expect("it is that long");
         for (disk, is_whole) in [(disk, true), (rotten, false)] {

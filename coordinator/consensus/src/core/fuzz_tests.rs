@@ -8,8 +8,11 @@ use raft::eraftpb::{
     EntryType, Message, MessageType,
 };
 
-use super::{Applicable, Boot, Change, Core, CoreConfig, Input, Outputs, elections::mix, tail};
-use crate::{ids::PeerId, members::Members, snapshot::SnapshotMark};
+use super::{
+    ApplyItem, CoreConfig, InitialState, MembershipChange, RaftCore, RaftInput, RaftOutputs,
+    elections::mix, tail,
+};
+use crate::{ids::PeerId, members::Members, snapshot::SnapshotMeta};
 
 const KINDS: [MessageType; 19] = [
     MessageType::MsgHup,
@@ -33,9 +36,9 @@ const KINDS: [MessageType; 19] = [
     MessageType::MsgRequestPreVoteResponse,
 ];
 
-struct Dice(u64);
+struct FuzzRng(u64);
 
-impl Dice {
+impl FuzzRng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(1);
         mix(self.0) % limit
@@ -105,7 +108,7 @@ impl Dice {
         entry
     }
 
-    fn message(&mut self, core: &Core) -> Message {
+    fn message(&mut self, core: &RaftCore) -> Message {
         let (raft, log) = (&core.raw.raft, &core.raw.raft.raft_log);
         let known = if self.one_in(2) { log.last_index() } else { log.committed };
         let index = self.near(known);
@@ -143,7 +146,7 @@ impl Dice {
         message.set_entries(entries.into());
         if kind == MessageType::MsgSnapshot || self.one_in(50) {
             let term = if self.one_in(4) { self.near(raft.term) } else { message.log_term.max(1) };
-            let mark = SnapshotMark::of(index, term, self.members(), b"state");
+            let mark = SnapshotMeta::of(index, term, self.members(), b"state");
             message.set_snapshot(tail::name(&mark));
         }
         message
@@ -157,7 +160,7 @@ impl Dice {
 
 /// What the disk and the state machine have to do, and have done.
 #[derive(Default)]
-struct Work {
+struct PendingIo {
     written: u64,
     synced: u64,
     handed: u64,
@@ -165,13 +168,13 @@ struct Work {
     fetched: Option<u64>,
 }
 
-impl Work {
-    fn note(&mut self, out: &Outputs) {
+impl PendingIo {
+    fn note(&mut self, out: &RaftOutputs) {
         self.written = out.writes.last().map_or(self.written, |write| write.number);
         for what in &out.apply {
             self.handed = match what {
-                Applicable::Entry { index, .. } => *index,
-                Applicable::Restore(mark) => mark.index,
+                ApplyItem::Entry { index, .. } => *index,
+                ApplyItem::Restore(mark) => mark.index,
             };
         }
         let fetched = out.fetch_snapshot.as_ref().map(|(_, mark)| mark.index);
@@ -179,14 +182,14 @@ impl Work {
     }
 }
 
-fn begin(dice: &mut Dice) -> Core {
+fn begin(dice: &mut FuzzRng) -> RaftCore {
     let members = match dice.below(4) {
         0 => Members::of_voters(vec![1]),
         1 => Members::of_voters(vec![1, 2]),
         2 => Members { learners: vec![2], ..Members::of_voters(vec![1]) },
         _ => Members::of_voters(vec![1, 2, 3]),
     };
-    let boot = Boot {
+    let boot = InitialState {
         term: 3,
         vote: 0,
         commit: 1 + dice.below(5),
@@ -196,39 +199,41 @@ fn begin(dice: &mut Dice) -> Core {
         entries: (2..8).map(|index| dice.entry(index, 1 + index / 4)).collect(),
         snapshot: None,
     };
-    Core::new(CoreConfig::new(PeerId(1), 1), boot).expect("it starts")
+    RaftCore::new(CoreConfig::new(PeerId(1), 1), boot).expect("it starts")
 }
 
 fn live(seed: u64) -> u64 {
-    let mut dice = Dice(mix(seed));
+    let mut dice = FuzzRng(mix(seed));
     let (mut core, mut work) =
-        (begin(&mut dice), Work { handed: 1, applied: 1, ..Work::default() });
+        (begin(&mut dice), PendingIo { handed: 1, applied: 1, ..PendingIo::default() });
     let mut heard = 0;
     for step in 0..400 {
-        let inputs: Vec<Input> = (0..1 + dice.below(3))
+        let inputs: Vec<RaftInput> = (0..1 + dice.below(3))
             .map(|_| match dice.below(16) {
-                0..=2 => Input::Tick,
+                0..=2 => RaftInput::Tick,
                 3..=5 => {
                     work.synced = dice.up_to(work.synced, work.written);
-                    Input::Synced { write: work.synced }
+                    RaftInput::Synced { write: work.synced }
                 }
                 6 | 7 => {
                     work.applied = dice.up_to(work.applied.min(work.handed), work.handed);
-                    Input::Applied { index: work.applied }
+                    RaftInput::Applied { index: work.applied }
                 }
-                8 => Input::Propose { id: step, data: b"data".to_vec() },
-                9 => Input::Read { id: step },
+                8 => RaftInput::Propose { id: step, data: b"data".to_vec() },
+                9 => RaftInput::Read { id: step },
                 10 => match work.fetched.take() {
-                    Some(index) => Input::SnapshotReceived { index },
-                    None => Input::Change { id: step, change: Change::Remove(PeerId(2)) },
+                    Some(index) => RaftInput::SnapshotReceived { index },
+                    None => {
+                        RaftInput::Change { id: step, change: MembershipChange::Remove(PeerId(2)) }
+                    }
                 },
                 _ => {
                     let bytes = dice.message(&core).write_to_bytes();
-                    Input::Message(bytes.expect("it has all fields"))
+                    RaftInput::Message(bytes.expect("it has all fields"))
                 }
             })
             .collect();
-        let messages = inputs.iter().filter(|input| matches!(input, Input::Message(_))).count();
+        let messages = inputs.iter().filter(|input| matches!(input, RaftInput::Message(_))).count();
         let out = core.step(inputs);
         heard += messages as u64 - out.refused_messages;
         work.note(&out);

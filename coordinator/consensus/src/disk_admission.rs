@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::log::{Reserve, Room, writer::entry_cost};
+use crate::log::{ReserveState, WalCapacity, writer::entry_cost};
 
-/// A leader whose oldest write is older than this lets another lead: [`Input::HandOver`](crate::Input::HandOver).
+/// A leader whose oldest write is older than this lets another lead: [`Input::HandOver`](crate::RaftInput::HandOver).
 pub const SLOW_DISK: Duration = Duration::from_secs(1);
 
 /// What the log's disk allows (RELIABILITY F8).
@@ -26,8 +26,8 @@ fn margin(segment_bytes: u64) -> u64 {
 }
 
 /// The disk's state with `queued` bytes of log still to be written.
-pub(crate) fn state(room: Room, queued: u64, segment_bytes: u64) -> DiskState {
-    if room.reserve != Reserve::Refused {
+pub(crate) fn state(room: WalCapacity, queued: u64, segment_bytes: u64) -> DiskState {
+    if room.reserve != ReserveState::Refused {
         DiskState::Ready
     } else if room.segment_left >= queued + margin(segment_bytes) + entry_cost(0) {
         DiskState::Reserve
@@ -38,7 +38,7 @@ pub(crate) fn state(room: Room, queued: u64, segment_bytes: u64) -> DiskState {
 
 /// Whether an entry may be proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Admission {
+pub(crate) enum DiskAdmission {
     Yes,
     /// That depends on whether the next segment can be made: soon known.
     Wait,
@@ -46,12 +46,17 @@ pub(crate) enum Admission {
 }
 
 /// Whether an entry of `bytes` may be proposed with `queued` bytes of log still to be written.
-pub(crate) fn admits(room: Room, queued: u64, segment_bytes: u64, bytes: usize) -> Admission {
+pub(crate) fn admits(
+    room: WalCapacity,
+    queued: u64,
+    segment_bytes: u64,
+    bytes: usize,
+) -> DiskAdmission {
     let fits = room.segment_left >= queued + margin(segment_bytes) + entry_cost(bytes);
     match room.reserve {
-        Reserve::Ready => Admission::Yes,
-        _ if fits => Admission::Yes,
-        Reserve::Making => Admission::Wait,
-        Reserve::Refused => Admission::No,
+        ReserveState::Ready => DiskAdmission::Yes,
+        _ if fits => DiskAdmission::Yes,
+        ReserveState::Making => DiskAdmission::Wait,
+        ReserveState::Refused => DiskAdmission::No,
     }
 }

@@ -4,13 +4,13 @@
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Core;
-use crate::snapshot::SnapshotMark;
+use super::RaftCore;
+use crate::snapshot::SnapshotMeta;
 
 /// No group has that many elections or entries, and sums with such numbers stay far from overflowing.
 const NUMBER_MAX: u64 = 1 << 62;
 
-impl Core {
+impl RaftCore {
     /// # Errors
     ///
     /// Why no member of this group would say so.
@@ -72,7 +72,7 @@ impl Core {
     }
 
     /// Whether a snapshot goes on from, or lies within, what is committed here.
-    pub(super) fn can_follow(&self, mark: &SnapshotMark) -> bool {
+    pub(super) fn can_follow(&self, mark: &SnapshotMeta) -> bool {
         let log = &self.raw.raft.raft_log;
         mark.index != log.committed || log.match_term(mark.index, mark.term)
     }

@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Message;
 use raft::{ProgressState, Raft, StateRole};
 
-use super::tail::Tail;
+use super::tail::LogTail;
 
 /// For each peer, up to which entry it was told that all is committed.
 #[derive(Debug, Default)]
-pub(super) struct Told(BTreeMap<u64, u64>);
+pub(super) struct CommitNotifier(BTreeMap<u64, u64>);
 
-impl Told {
+impl CommitNotifier {
     /// This message is sent.
     pub(super) fn by(&mut self, message: &Message) {
         self.0.insert(message.to, message.commit);
     }
 
     /// Those of whom a leader knows that they follow, and who may not know yet what is committed.
-    pub(super) fn lack<'a>(&'a self, raft: &'a Raft<Tail>) -> impl Iterator<Item = u64> + 'a {
+    pub(super) fn lack<'a>(&'a self, raft: &'a Raft<LogTail>) -> impl Iterator<Item = u64> + 'a {
         let leads = raft.state == StateRole::Leader;
         let (own, commit) = (raft.id, raft.raft_log.committed);
         let others = raft.prs().iter().filter(move |(id, _)| leads && **id != own);

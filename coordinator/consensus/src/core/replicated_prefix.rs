@@ -5,9 +5,9 @@
 
 use raft::eraftpb::Message;
 
-use super::Core;
+use super::RaftCore;
 
-impl Core {
+impl RaftCore {
     /// The newest entry that all have.
     fn shared(&self) -> u64 {
         match self.leads() {
@@ -45,17 +45,17 @@ impl Core {
 mod tests {
     use raft::Storage as _;
 
-    use super::super::{Applicable, Boot, CoreConfig, Input};
+    use super::super::{ApplyItem, CoreConfig, InitialState, RaftInput};
     use super::*;
     use crate::{ids::PeerId, members::Members};
 
     /// Three whose disks take no time.
-    struct Group(Vec<Core>);
+    struct TestCluster(Vec<RaftCore>);
 
-    impl Group {
+    impl TestCluster {
         fn begin() -> Self {
             let core = |id| {
-                let boot = Boot {
+                let boot = InitialState {
                     term: 1,
                     vote: 0,
                     commit: 1,
@@ -65,28 +65,28 @@ mod tests {
                     entries: Vec::new(),
                     snapshot: None,
                 };
-                Core::new(CoreConfig::new(PeerId(id), 1), boot).expect("it starts")
+                RaftCore::new(CoreConfig::new(PeerId(id), 1), boot).expect("it starts")
             };
             Self((1..=3).map(core).collect())
         }
 
         /// Gives one of them something to do, and all what follows from it; but one hears and says nothing.
-        fn step(&mut self, at: usize, input: Input, silent: Option<usize>) {
+        fn step(&mut self, at: usize, input: RaftInput, silent: Option<usize>) {
             let mut inputs = vec![(at, input)];
             while let Some((at, input)) = inputs.pop() {
                 let out = self.0[at].step([input]);
                 assert!(out.fetch_snapshot.is_none(), "entries are enough");
                 let written = out.writes.last().map(|write| write.number);
-                inputs.extend(written.map(|write| (at, Input::Synced { write })));
+                inputs.extend(written.map(|write| (at, RaftInput::Synced { write })));
                 let applied = out.apply.last().map(|what| match what {
-                    Applicable::Entry { index, .. } => *index,
-                    Applicable::Restore(_) => panic!("there is no snapshot"),
+                    ApplyItem::Entry { index, .. } => *index,
+                    ApplyItem::Restore(_) => panic!("there is no snapshot"),
                 });
-                inputs.extend(applied.map(|index| (at, Input::Applied { index })));
+                inputs.extend(applied.map(|index| (at, RaftInput::Applied { index })));
                 for envelope in out.messages {
                     let to = envelope.to.0 as usize - 1;
                     if ![Some(at), Some(to)].contains(&silent) {
-                        inputs.insert(0, (to, Input::Message(envelope.bytes)));
+                        inputs.insert(0, (to, RaftInput::Message(envelope.bytes)));
                     }
                 }
             }
@@ -94,25 +94,25 @@ mod tests {
 
         fn tick(&mut self, silent: Option<usize>) {
             for _ in 0..60 {
-                (0..self.0.len()).for_each(|at| self.step(at, Input::Tick, silent));
+                (0..self.0.len()).for_each(|at| self.step(at, RaftInput::Tick, silent));
             }
         }
 
         fn leader(&self) -> usize {
-            self.0.iter().position(Core::leads).expect("one leads")
+            self.0.iter().position(RaftCore::leads).expect("one leads")
         }
 
         fn propose(&mut self, count: u64, silent: Option<usize>) {
             let leader = self.leader();
             for id in 0..count {
-                self.step(leader, Input::Propose { id, data: b"data".to_vec() }, silent);
+                self.step(leader, RaftInput::Propose { id, data: b"data".to_vec() }, silent);
             }
         }
 
         /// How many entries each has in memory.
         fn kept(&self) -> Vec<u64> {
             let store =
-                |core: &Core| (core.raw.store().last_index(), core.raw.store().first_index());
+                |core: &RaftCore| (core.raw.store().last_index(), core.raw.store().first_index());
             let count = |(last, first)| match (last, first) {
                 (Ok(last), Ok(first)) => last + 1 - first,
                 errors => panic!("{errors:?}"),
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn entries_are_in_memory_until_all_have_them() {
-        let mut group = Group::begin();
+        let mut group = TestCluster::begin();
         group.tick(None);
         group.propose(100, None);
         group.tick(None);

@@ -5,26 +5,26 @@ use std::{io, path::Path, sync::Arc};
 use runyard_planted::{Bug, planted};
 
 use crate::{
-    anew,
-    config::{self, Config},
-    core::Boot,
+    config::{self, RaftConfig},
+    core::InitialState,
     disk::{DirLock, Disk, LockError},
     error::StartError,
-    ids::{GroupId, Identity, PeerId},
+    ids::{ClusterId, PeerId, PeerIdentity},
     log::{
-        self, AppendError, Head, Item, OpenedLog, Recovered, Writer,
+        self, AppendError, OpenedLog, RecoveredWal, WalItem, WalMetadata, WalWriter,
         recovered::{GENESIS_INDEX, GENESIS_TERM},
         segment,
     },
     members::Members,
-    snapshot::{self, SnapshotMark},
+    recovery,
+    snapshot::{self, SnapshotMeta},
 };
 
 /// A group's beginning, the same for all its peers except for `peer`.
 #[derive(Debug, Clone)]
-pub struct Founding {
+pub struct BootstrapConfig {
     /// Random.
-    pub group: GroupId,
+    pub group: ClusterId,
     /// Random; who is being made.
     pub peer: PeerId,
     /// 1 for a new group, more for one that was restored.
@@ -41,7 +41,7 @@ pub struct Founding {
 /// # Errors
 ///
 /// If there is anything in the directory, or the disk refuses.
-pub fn init(dir: &Path, disk: &dyn Disk, founding: &Founding) -> Result<(), StartError> {
+pub fn init(dir: &Path, disk: &dyn Disk, founding: &BootstrapConfig) -> Result<(), StartError> {
     if !founding.voters.contains(&founding.peer) {
         let why = format!("peer {} is not among the founders", founding.peer);
         return Err(StartError::Config { name: "voters", why });
@@ -55,7 +55,11 @@ pub fn init(dir: &Path, disk: &dyn Disk, founding: &Founding) -> Result<(), Star
 /// # Errors
 ///
 /// As for [`init`].
-pub fn enter(dir: &Path, disk: &dyn Disk, founding: &Founding) -> Result<(), StartError> {
+pub fn init_joining(
+    dir: &Path,
+    disk: &dyn Disk,
+    founding: &BootstrapConfig,
+) -> Result<(), StartError> {
     if founding.voters.is_empty() || founding.voters.contains(&founding.peer) {
         let why = format!("peer {} cannot enter a group that it founded", founding.peer);
         return Err(StartError::Config { name: "voters", why });
@@ -67,7 +71,7 @@ pub fn enter(dir: &Path, disk: &dyn Disk, founding: &Founding) -> Result<(), Sta
 pub(crate) fn make(
     dir: &Path,
     disk: &dyn Disk,
-    founding: &Founding,
+    founding: &BootstrapConfig,
     state: Option<&[u8]>,
 ) -> Result<(), StartError> {
     config::check_segment(founding.segment_bytes)?;
@@ -94,13 +98,15 @@ pub(crate) fn make(
     voters.sort_unstable();
     voters.dedup();
     let members = Members::of_voters(voters);
-    let mut items = vec![Item::Genesis(members.clone())];
+    let mut items = vec![WalItem::Genesis(members.clone())];
     match state {
-        Some(state) => items.extend(anew::begin(disk, dir, founding.generation, members, state)?),
+        Some(state) => {
+            items.extend(recovery::begin(disk, dir, founding.generation, members, state)?)
+        }
         None => items.extend([
-            Item::Generation(founding.generation),
-            Item::Vote { term: GENESIS_TERM, vote: 0 },
-            Item::Commit(GENESIS_INDEX),
+            WalItem::Generation(founding.generation),
+            WalItem::Vote { term: GENESIS_TERM, vote: 0 },
+            WalItem::Commit(GENESIS_INDEX),
         ]),
     }
     log::create(disk, dir, founding.group, founding.peer, founding.segment_bytes, &items)
@@ -113,7 +119,7 @@ pub(crate) fn make(
 ///
 /// If the directory is in use, or the disk refuses.
 pub fn discard_unstarted(dir: &Path, disk: &dyn Disk) -> Result<(), StartError> {
-    let is_unstarted = || matches!(identity(dir, disk), Ok(Identity { incarnation: 0, .. }));
+    let is_unstarted = || matches!(identity(dir, disk), Ok(PeerIdentity { incarnation: 0, .. }));
     if !is_unstarted() {
         return Ok(());
     }
@@ -134,16 +140,16 @@ pub fn discard_unstarted(dir: &Path, disk: &dyn Disk) -> Result<(), StartError> 
 /// # Errors
 ///
 /// If there is no log, or it is damaged.
-pub fn identity(dir: &Path, disk: &dyn Disk) -> Result<Identity, StartError> {
+pub fn identity(dir: &Path, disk: &dyn Disk) -> Result<PeerIdentity, StartError> {
     for sequence in log::open::sequences(disk, dir)?.into_iter().rev() {
         let path = dir.join(segment::file_name(sequence));
         let (header, items) = log::open::peek(disk, &path)?;
         // Each segment's first record repeats all that is asked here; the newest segment may
         // not have one yet.
         if !items.is_empty() {
-            let mut head = Head::default();
+            let mut head = WalMetadata::default();
             items.iter().for_each(|item| head.note(item));
-            return Ok(Identity {
+            return Ok(PeerIdentity {
                 group: header.group,
                 peer: header.peer,
                 generation: head.generation,
@@ -155,19 +161,19 @@ pub fn identity(dir: &Path, disk: &dyn Disk) -> Result<Identity, StartError> {
 }
 
 /// A peer as it was found, ready to go on.
-pub(crate) struct Found {
-    pub(crate) identity: Identity,
-    pub(crate) log: Writer,
-    pub(crate) boot: Boot,
+pub(crate) struct LoadedPeer {
+    pub(crate) identity: PeerIdentity,
+    pub(crate) log: WalWriter,
+    pub(crate) boot: InitialState,
     /// What the state machine begins from, if not from nothing.
-    pub(crate) snapshot: Option<(SnapshotMark, Vec<u8>)>,
+    pub(crate) snapshot: Option<(SnapshotMeta, Vec<u8>)>,
     /// Odd things that were put right; said loudly, and kept in the status.
     pub(crate) notes: Vec<String>,
     pub(crate) lock: Box<dyn DirLock>,
 }
 
 /// Opens the directory: the newest snapshot that the log names, then the log behind it.
-pub(crate) fn find(config: &Config, disk: &Arc<dyn Disk>) -> Result<Found, StartError> {
+pub(crate) fn find(config: &RaftConfig, disk: &Arc<dyn Disk>) -> Result<LoadedPeer, StartError> {
     config.check()?;
     let dir = &config.dir;
     if log::open::sequences(disk.as_ref(), dir)?.is_empty() {
@@ -191,15 +197,15 @@ pub(crate) fn find(config: &Config, disk: &Arc<dyn Disk>) -> Result<Found, Start
         source,
     })?;
     log.ensure_reserve()?;
-    let identity = Identity {
+    let identity = PeerIdentity {
         group: log.group,
         peer: log.peer,
         generation: config.generation.unwrap_or(head.generation),
         incarnation: head.incarnation + 1,
     };
     let started = [
-        Item::Started { incarnation: identity.incarnation },
-        Item::Generation(identity.generation),
+        WalItem::Started { incarnation: identity.incarnation },
+        WalItem::Generation(identity.generation),
     ];
     log.append(&started).map_err(|error| match error {
         AppendError::Fatal(fatal) => StartError::Fatal(fatal),
@@ -213,7 +219,7 @@ pub(crate) fn find(config: &Config, disk: &Arc<dyn Disk>) -> Result<Found, Start
     for note in &notes {
         tracing::error!(dir = %dir.display(), "{note}");
     }
-    Ok(Found { identity, log, boot, snapshot: chosen, notes, lock })
+    Ok(LoadedPeer { identity, log, boot, snapshot: chosen, notes, lock })
 }
 
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DirLock>, StartError> {
@@ -223,7 +229,7 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DirLock>, StartError> {
     })
 }
 
-fn check_identity(config: &Config, log: &Writer) -> Result<(), StartError> {
+fn check_identity(config: &RaftConfig, log: &WalWriter) -> Result<(), StartError> {
     if (log.group, log.peer) != (config.group, config.peer) {
         return Err(StartError::WrongIdentity {
             dir: config.dir.clone(),
@@ -245,7 +251,7 @@ fn check_identity(config: &Config, log: &Writer) -> Result<(), StartError> {
 }
 
 /// What the log says must be possible as a whole.
-fn check_log(dir: &Path, log: &Writer, recovered: &Recovered) -> Result<(), StartError> {
+fn check_log(dir: &Path, log: &WalWriter, recovered: &RecoveredWal) -> Result<(), StartError> {
     let head = &recovered.head;
     let file = dir.join(segment::file_name(log.segments.back().map_or(1, |last| last.sequence)));
     let wrong = |what: String| Err(StartError::corrupt(&file, log.at as usize, what));
@@ -274,7 +280,11 @@ fn check_log(dir: &Path, log: &Writer, recovered: &Recovered) -> Result<(), Star
 
 /// A snapshot of our own is made of durable entries: one beyond the log's end means that the log
 /// lost them. A received one may be left over from before it was named, and proves nothing.
-fn check_snapshots(disk: &dyn Disk, dir: &Path, recovered: &Recovered) -> Result<(), StartError> {
+fn check_snapshots(
+    disk: &dyn Disk,
+    dir: &Path,
+    recovered: &RecoveredWal,
+) -> Result<(), StartError> {
     let files = snapshot::files(disk, dir).map_err(|source| StartError::Io {
         what: "listing",
         path: dir.to_owned(),
@@ -290,15 +300,15 @@ fn check_snapshots(disk: &dyn Disk, dir: &Path, recovered: &Recovered) -> Result
     }
 }
 
-type Chosen = Option<(SnapshotMark, Vec<u8>)>;
+type SelectedSnapshot = Option<(SnapshotMeta, Vec<u8>)>;
 
 /// The newest snapshot that can be believed and that the log continues.
 fn choose(
     disk: &dyn Disk,
     dir: &Path,
-    recovered: &Recovered,
+    recovered: &RecoveredWal,
     notes: &mut Vec<String>,
-) -> Result<Chosen, StartError> {
+) -> Result<SelectedSnapshot, StartError> {
     let mut rotten: Option<StartError> = None;
     for mark in recovered.head.snapshots.iter().rev() {
         let file = dir.join(mark.file_name());
@@ -307,11 +317,11 @@ fn choose(
                 return Ok(Some((mark.clone(), bytes)));
             }
             Ok(_) => (0, "the log does not continue it".to_owned()),
-            Err(snapshot::LoadError::Newer(found)) => {
+            Err(snapshot::SnapshotLoadError::Newer(found)) => {
                 return Err(StartError::NewerFormat { file, found, known: 1 });
             }
-            Err(snapshot::LoadError::Damaged { offset, what }) => (offset, what.to_owned()),
-            Err(error @ snapshot::LoadError::Io(_)) => (0, error.to_string()),
+            Err(snapshot::SnapshotLoadError::Damaged { offset, what }) => (offset, what.to_owned()),
+            Err(error @ snapshot::SnapshotLoadError::Io(_)) => (0, error.to_string()),
         };
         notes.push(format!(
             "the snapshot {} is damaged at byte {offset} ({what}) and was passed over for an \
@@ -331,7 +341,7 @@ fn choose(
     }
 }
 
-fn boot(recovered: &Recovered, snapshot: Option<&SnapshotMark>) -> Boot {
+fn boot(recovered: &RecoveredWal, snapshot: Option<&SnapshotMeta>) -> InitialState {
     let head = &recovered.head;
     let (applied, applied_term, members) = match snapshot {
         Some(mark) => (mark.index, mark.term, mark.members.clone()),
@@ -340,11 +350,11 @@ fn boot(recovered: &Recovered, snapshot: Option<&SnapshotMark>) -> Boot {
     let entries = recovered.entries.iter().filter(|entry| entry.index > applied).cloned().collect();
     let snapshot = snapshot.cloned();
     let (term, vote, commit) = (head.term, head.vote, head.commit);
-    Boot { term, vote, commit, applied, applied_term, members, entries, snapshot }
+    InitialState { term, vote, commit, applied, applied_term, members, entries, snapshot }
 }
 
 /// Removes what interrupted work left behind. Not the rotten: somebody may want to look at it.
-fn tidy(disk: &dyn Disk, dir: &Path, named: &[SnapshotMark]) -> io::Result<()> {
+fn tidy(disk: &dyn Disk, dir: &Path, named: &[SnapshotMeta]) -> io::Result<()> {
     let newest = named.last().map_or(0, |mark| mark.index);
     // A transfer that broke off may go on.
     let is_awaited = |name: &str| snapshot::part_of(name).is_some_and(|index| index > newest);
@@ -352,6 +362,6 @@ fn tidy(disk: &dyn Disk, dir: &Path, named: &[SnapshotMark]) -> io::Result<()> {
     for name in names.iter().filter(|name| name.ends_with(".tmp") && !is_awaited(name)) {
         disk.remove(&dir.join(name))?;
     }
-    snapshot::prune(disk, dir, named, snapshot::Prune::Unnamed)?;
+    snapshot::prune(disk, dir, named, snapshot::PruneMode::Unnamed)?;
     disk.sync_dir(dir)
 }

@@ -10,16 +10,16 @@ use std::{path::Path, sync::Arc};
 use raft::eraftpb::{Entry, EntryType};
 
 use crate::{
-    boot::{self, Found, Founding},
-    config::Config,
-    core::{Boot, Core},
+    bootstrap::{self, BootstrapConfig, LoadedPeer},
+    config::RaftConfig,
+    core::{InitialState, RaftCore},
     disk::{DirLock, Disk},
-    error::{Fatal, StartError},
-    ids::Identity,
-    log::{AppendError, Item, Writer},
+    error::{FatalError, StartError},
+    ids::PeerIdentity,
+    log::{AppendError, WalItem, WalWriter},
     machine::StateMachine,
     members::Members,
-    snapshot::{self, SnapshotMark},
+    snapshot::{self, SnapshotMeta},
 };
 
 /// Makes the directory of the first peer of a group that begins with `state`, as the state machine wrote it.
@@ -28,17 +28,17 @@ use crate::{
 /// # Errors
 ///
 /// As for [`init`](crate::init).
-pub fn begin_from(
+pub fn init_from_snapshot(
     dir: &Path,
     disk: &dyn Disk,
-    founding: &Founding,
+    founding: &BootstrapConfig,
     state: &[u8],
 ) -> Result<(), StartError> {
     if founding.voters != [founding.peer] {
         let why = "a group that begins anew has one peer".to_owned();
         return Err(StartError::Config { name: "voters", why });
     }
-    boot::make(dir, disk, founding, Some(state))
+    bootstrap::make(dir, disk, founding, Some(state))
 }
 
 /// Saves the state; what the log is to say, in one record, so that the new life has begun or has not.
@@ -48,27 +48,27 @@ pub(crate) fn begin(
     life: u64,
     members: Members,
     state: &[u8],
-) -> Result<[Item; 4], StartError> {
+) -> Result<[WalItem; 4], StartError> {
     // As if another peer had sent it: the log begins behind it.
-    let mark = SnapshotMark { received: true, ..SnapshotMark::of(life, life, members, state) };
+    let mark = SnapshotMeta { received: true, ..SnapshotMeta::of(life, life, members, state) };
     snapshot::save(disk, dir, &mark, state).map_err(|source| StartError::Io {
         what: "saving",
         path: dir.join(mark.file_name()),
         source,
     })?;
     Ok([
-        Item::Generation(life),
-        Item::Vote { term: life, vote: 0 },
-        Item::Commit(life),
-        Item::Snapshot(mark),
+        WalItem::Generation(life),
+        WalItem::Vote { term: life, vote: 0 },
+        WalItem::Commit(life),
+        WalItem::Snapshot(mark),
     ])
 }
 
 /// What a stopped peer has, read to the end of its log. Its directory is locked as long as this is there.
 #[derive(Debug)]
-pub struct Remains<S> {
+pub struct RecoveredPeer<S> {
     /// Whose directory it is.
-    pub identity: Identity,
+    pub identity: PeerIdentity,
     /// Raft's term there.
     pub term: u64,
     /// The highest index that this peer knew to be committed.
@@ -82,9 +82,9 @@ pub struct Remains<S> {
     /// The state, with what was durable here and not known to be committed. Whoever proposed that has an
     /// acknowledgement, or does not know what became of it.
     pub machine: S,
-    config: Config,
+    config: RaftConfig,
     disk: Arc<dyn Disk>,
-    log: Writer,
+    log: WalWriter,
     _lock: Box<dyn DirLock>,
 }
 
@@ -94,11 +94,11 @@ pub struct Remains<S> {
 ///
 /// As for [`start`](crate::start).
 pub fn salvage<S: StateMachine>(
-    config: Config,
+    config: RaftConfig,
     disk: Arc<dyn Disk>,
     mut machine: S,
-) -> Result<Remains<S>, StartError> {
-    let Found { identity, log, boot, snapshot, lock, .. } = boot::find(&config, &disk)?;
+) -> Result<RecoveredPeer<S>, StartError> {
+    let LoadedPeer { identity, log, boot, snapshot, lock, .. } = bootstrap::find(&config, &disk)?;
     if let Some((mark, bytes)) = snapshot {
         machine.restore(&bytes).map_err(|source| StartError::Restore {
             file: config.dir.join(mark.file_name()),
@@ -116,13 +116,13 @@ pub fn salvage<S: StateMachine>(
         last_index = entry.index;
         if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
             let (index, dir) = (entry.index, config.dir.clone());
-            let stop = |why| Fatal::CannotApply { index, dir, why };
+            let stop = |why| FatalError::CannotApply { index, dir, why };
             machine.admit(index, &entry.data).map_err(stop)?;
             machine.apply(index, &entry.data);
         }
     }
     let (term, commit) = (boot.term, boot.commit);
-    Ok(Remains {
+    Ok(RecoveredPeer {
         identity,
         term,
         commit,
@@ -138,13 +138,17 @@ pub fn salvage<S: StateMachine>(
 }
 
 /// With whom this peer would begin if it was started. Nothing of that start leaves this function.
-fn members(config: &Config, identity: &Identity, boot: Boot) -> Result<Members, Fatal> {
-    let mut core = Core::new(config.core(identity.incarnation), boot)?;
+fn members(
+    config: &RaftConfig,
+    identity: &PeerIdentity,
+    boot: InitialState,
+) -> Result<Members, FatalError> {
+    let mut core = RaftCore::new(config.core(identity.incarnation), boot)?;
     core.step([]);
     Ok(Members::clone(&core.status().members))
 }
 
-impl<S: StateMachine> Remains<S> {
+impl<S: StateMachine> RecoveredPeer<S> {
     /// Makes this peer the only one of its group, with the state that `machine` has by now. `generation` must be above
     /// all that the group ever had.
     ///

@@ -6,10 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::Fault;
+use super::DiskFault;
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct World {
+pub(super) struct SimFileSystem {
     pub(super) files: BTreeMap<u64, SimFile>,
     /// What a reader sees.
     pub(super) names: BTreeMap<PathBuf, u64>,
@@ -20,7 +20,7 @@ pub(super) struct World {
     pub(super) dirs: BTreeSet<PathBuf>,
     pub(super) locks: BTreeSet<PathBuf>,
     pub(super) operations: u64,
-    pub(super) faults: BTreeMap<u64, Fault>,
+    pub(super) faults: BTreeMap<u64, DiskFault>,
     pub(super) dead: bool,
     pub(super) capacity: Option<u64>,
     pub(super) next_file: u64,
@@ -82,20 +82,20 @@ pub(super) fn put(into: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     into[offset..end].copy_from_slice(bytes);
 }
 
-impl World {
+impl SimFileSystem {
     /// Counts an operation and says whether it may happen.
     pub(super) fn begin(&mut self) -> io::Result<()> {
         let number = self.operations;
         self.operations += 1;
         let fault = self.faults.remove(&number);
-        self.dead |= fault == Some(Fault::PowerCut);
+        self.dead |= fault == Some(DiskFault::PowerCut);
         if self.dead {
             return Err(io::Error::other("simulated power cut"));
         }
         match fault {
-            Some(Fault::Io) => Err(io::Error::other("simulated I/O error")),
-            Some(Fault::NoSpace) => Err(io::ErrorKind::StorageFull.into()),
-            Some(Fault::PowerCut) | None => Ok(()),
+            Some(DiskFault::Io) => Err(io::Error::other("simulated I/O error")),
+            Some(DiskFault::NoSpace) => Err(io::ErrorKind::StorageFull.into()),
+            Some(DiskFault::PowerCut) | None => Ok(()),
         }
     }
 
