@@ -10,7 +10,7 @@ use runyard_datadir::directory::store_dir;
 use runyard_pki::identity::Group;
 use runyard_proto::v1::BackupFile;
 use runyard_replication::View;
-use runyard_state::entity::MadeBackup;
+use runyard_state::entity::CompletedBackup;
 use runyard_support::{instant, replace};
 use runyard_types::TimestampMs;
 
@@ -131,7 +131,7 @@ pub fn create_scheduled(
     group: &Group,
     view: &View,
     due: TimestampMs,
-) -> io::Result<MadeBackup> {
+) -> io::Result<CompletedBackup> {
     // Else it would lie on a local disk, where nobody finds it.
     store.reach().map_err(io::Error::other)?;
     let folder = store.dir().join(FOLDER);
@@ -140,7 +140,7 @@ pub fn create_scheduled(
     let made = |summary: Summary| {
         let bytes = fs_err::metadata(&path)?.len();
         let saved = TimestampMs(summary.saved_ms.saturating_sub(summary.age_ms));
-        Ok(MadeBackup { due, saved, file: file.clone(), bytes })
+        Ok(CompletedBackup { due, saved, file: file.clone(), bytes })
     };
     if let Ok(summary) = check_whole(&path) {
         return made(summary);

@@ -10,7 +10,7 @@ use runyard_consensus::{
 use runyard_datadir::{directory, init};
 use runyard_encryption::SealingKey;
 use runyard_replication::{Machine, Published};
-use runyard_state::{Command, Entry, RemovePeer, SetPeer, Stamp};
+use runyard_state::{Command, Entry, EntryTimestamp, RemovePeer, SetPeer};
 use runyard_transport::ca::Ca;
 use runyard_types::{TimestampMs, encode};
 
@@ -87,7 +87,7 @@ impl Two {
     }
 
     fn propose(&mut self, leader: u64, command: Command, reached: &[u64]) {
-        let at = Stamp { wall: TimestampMs(7), delta: Default::default() };
+        let at = EntryTimestamp { wall: TimestampMs(7), delta: Default::default() };
         let data = encode(&Entry { min_version: 1, at, commands: vec![command] });
         self.step(leader, RaftInput::Propose { id: 1, data }, reached);
     }

@@ -105,7 +105,7 @@ pub fn restore(path: &Path, dir: &Path, authority: Authority<'_>) -> Result<Rest
         }
     };
     let mut state = sealed_with(&key, &summary.group, loaded.state);
-    state.begin_anew(None);
+    state.rebootstrap(None);
     if is_other {
         state.authorities = None;
     }
@@ -192,10 +192,10 @@ impl Recovery {
     /// If the disk refuses; then all is as it was.
     pub fn carry_out(mut self) -> Result<Recovered, BackupError> {
         let own = self.remains.identity.peer.0;
-        self.remains.machine.state_mut().begin_anew(Some(own));
+        self.remains.machine.state_mut().rebootstrap(Some(own));
         let known = self.found.generation.max(self.remains.term).max(self.found.last_index);
         let generation = next_generation(known);
-        self.remains.begin_anew(generation).map_err(|source| unusable(&self.dir, source))?;
+        self.remains.rebootstrap(generation).map_err(|source| unusable(&self.dir, source))?;
         Ok(Recovered { generation, ..self.found })
     }
 }

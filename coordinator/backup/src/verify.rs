@@ -8,7 +8,7 @@ use runyard_blobs::{LocalStore, StoreError};
 use runyard_consensus::StateMachine as _;
 use runyard_encryption::SealingKey;
 use runyard_replication::{Machine, Published};
-use runyard_state::{Shape, State, check_invariants};
+use runyard_state::{BlobKind, State, check_invariants};
 use runyard_transport::ca::Ca;
 use runyard_types::{Digest, ProjectName};
 use serde::Serialize;
@@ -128,7 +128,7 @@ fn find_blobs(state: &State, dir: &Path) -> Result<FoundBlobs, BackupError> {
     let store = LocalStore::view(dir)?;
     let mut seen: BTreeSet<(ProjectName, Digest)> = BTreeSet::new();
     let (mut found, mut missing, mut failed) = (FoundBlobs::default(), Vec::new(), None);
-    state.each_held(|held| {
+    state.for_each_blob_ref(|held| {
         if failed.is_some() || !seen.insert((held.project.clone(), held.digest)) {
             return;
         }
@@ -162,12 +162,12 @@ fn has(
     store: &LocalStore,
     project: &ProjectName,
     digest: Digest,
-    shape: Shape,
+    shape: BlobKind,
 ) -> Result<bool, StoreError> {
     match shape {
-        Shape::Tree => store.has_tree(project, digest),
-        Shape::Blob => Ok(store.find_missing(project, &[digest]).is_empty()),
-        Shape::Manifest => {
+        BlobKind::Tree => store.has_tree(project, digest),
+        BlobKind::Blob => Ok(store.find_missing(project, &[digest]).is_empty()),
+        BlobKind::Manifest => {
             let mut next = Some(digest);
             while let Some(digest) = next {
                 let bytes = match store.get_blob(project, &digest) {
@@ -218,7 +218,7 @@ mod tests {
             let segment = SegmentRef { from: 0, to: 9, digest, lines: 0, last_at_ms: 7 };
             let before = Some(put(&List { segments: vec![segment], before: None }));
             let newest = put(&List { segments: Vec::new(), before });
-            let found = has(&store, &project, newest, Shape::Manifest).expect("it reads");
+            let found = has(&store, &project, newest, BlobKind::Manifest).expect("it reads");
             assert_eq!(found, is_whole);
         }
     }

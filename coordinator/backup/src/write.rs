@@ -43,7 +43,7 @@ pub fn write(
 fn summary(store: &LocalStore, group: &Group, view: &View, age_ms: u64, key: String) -> Summary {
     let state = &view.state;
     let mut references = 0;
-    state.each_held(|_| references += 1);
+    state.for_each_blob_ref(|_| references += 1);
     let count = |size: usize| size as u64;
     Summary {
         group: group.id.clone(),

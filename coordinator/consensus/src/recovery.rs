@@ -155,7 +155,7 @@ impl<S: StateMachine> RecoveredPeer<S> {
     /// # Errors
     ///
     /// If it is not above what is known here, or the disk refuses; then all is as it was.
-    pub fn begin_anew(mut self, generation: u64) -> Result<(), StartError> {
+    pub fn rebootstrap(mut self, generation: u64) -> Result<(), StartError> {
         let known = self.identity.generation.max(self.term).max(self.last_index);
         if generation <= known {
             let why = format!("{generation} is not above {known}, which the group has had");

@@ -81,7 +81,7 @@ pub fn is_same(one: &Path, other: &Path) -> bool {
 /// Whether there must be blobs: the state names some.
 pub fn has_blobs(state: &State) -> bool {
     let mut any = false;
-    state.each_held(|_| any = true);
+    state.for_each_blob_ref(|_| any = true);
     any
 }
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use runyard_encryption::SealingKey;
-use runyard_state::entity::Authorities;
+use runyard_state::entity::CaBundle;
 use runyard_transport::ca::{Ca, CaError};
 use runyard_types::{Digest, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -63,7 +63,7 @@ pub(crate) fn authorities_path(dir: &Path) -> PathBuf {
 }
 
 /// The group's authorities as this coordinator goes by them, sealed; `None`: as at its beginning.
-pub fn load_authorities(dir: &Path) -> Result<Option<Authorities>, InitError> {
+pub fn load_authorities(dir: &Path) -> Result<Option<CaBundle>, InitError> {
     let path = authorities_path(dir);
     if !path.try_exists().map_err(InitError::io(&path))? {
         return Ok(None);
@@ -81,7 +81,7 @@ pub fn save_sealing_key(dir: &Path, key: &SealingKey) -> Result<(), InitError> {
 }
 
 /// Keeps them for the next start.
-pub fn save_authorities(dir: &Path, known: &Authorities) -> Result<(), InitError> {
+pub fn save_authorities(dir: &Path, known: &CaBundle) -> Result<(), InitError> {
     write(&authorities_path(dir), &hex::encode(encode(known)))
 }
 

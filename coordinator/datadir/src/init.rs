@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use runyard_consensus::{BootstrapConfig, ClusterId, OsDisk, PeerId, discard_unstarted};
 use runyard_encryption::SealingKey;
-use runyard_state::entity::Authorities;
+use runyard_state::entity::CaBundle;
 use runyard_transport::ca::Ca;
 use runyard_transport::token::UserToken;
 use runyard_types::Digest;
@@ -56,7 +56,7 @@ pub struct Entry<'a> {
     /// What seals backups, the same in all peers.
     pub sealing_key: &'a SealingKey,
     /// The group's authorities of now, where the log begins with others: by those of the past nobody knows it any more.
-    pub authorities: Option<&'a Authorities>,
+    pub authorities: Option<&'a CaBundle>,
     /// What the log begins with, if not with nothing.
     pub state: Option<&'a [u8]>,
 }

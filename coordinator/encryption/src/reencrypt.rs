@@ -1,7 +1,7 @@
 //! Re-encrypts stored secrets with the current key after a key rotation.
 
 use runyard_state::State;
-use runyard_state::entity::{Authorities, Authority, Sealing, Secret};
+use runyard_state::entity::{CaBundle, Ciphertext, Secret, StoredCa};
 use tonic::Status;
 
 use crate::sealing_key::SealingKey;
@@ -9,20 +9,20 @@ use crate::secrets;
 
 /// The same authorities, sealed with the `next` key.
 pub fn reencrypt(
-    known: &Authorities,
+    known: &CaBundle,
     group: &str,
     now: &SealingKey,
     next: &SealingKey,
-) -> Result<Authorities, Status> {
-    let seal = |one: &Authority| {
+) -> Result<CaBundle, Status> {
+    let seal = |one: &StoredCa| {
         let key = now.open(group, &one.key.0).and_then(|key| next.seal(group, &key).ok());
         let key = key.ok_or_else(|| {
             Status::internal("the key of the group's authority can't be sealed anew")
         })?;
         let certificates = one.certificates.clone();
-        Ok::<_, Status>(Authority { certificates, key: Sealing(key) })
+        Ok::<_, Status>(StoredCa { certificates, key: Ciphertext(key) })
     };
-    Ok(Authorities {
+    Ok(CaBundle {
         revision: known.revision,
         shown: seal(&known.shown)?,
         next: known.next.as_ref().map(seal).transpose()?,

@@ -4,7 +4,7 @@ use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use runyard_pipeline::SecretName;
-use runyard_state::entity::Sealing;
+use runyard_state::entity::Ciphertext;
 use runyard_types::ProjectName;
 
 use crate::sealing_key::SealingKey;
@@ -37,7 +37,7 @@ pub fn seal(
     project: &ProjectName,
     name: &SecretName,
     value: &[u8],
-) -> Result<Sealing, SealError> {
+) -> Result<Ciphertext, SealError> {
     seal_by(nonce()?, key, project, name, value)
 }
 
@@ -55,11 +55,11 @@ pub fn seal_by(
     project: &ProjectName,
     name: &SecretName,
     value: &[u8],
-) -> Result<Sealing, SealError> {
+) -> Result<Ciphertext, SealError> {
     let payload = Payload { msg: value, aad: &place(project, name) };
     let cipher = ciphers(key).next().ok_or(SealError)?;
     let sealed = cipher.encrypt(&XNonce::from(nonce), payload).map_err(|_| SealError)?;
-    Ok(Sealing([nonce.as_slice(), &sealed].concat()))
+    Ok(Ciphertext([nonce.as_slice(), &sealed].concat()))
 }
 
 /// The value, if it was sealed for this place with this key, or one before it.
@@ -67,7 +67,7 @@ pub fn open_secret(
     key: &SealingKey,
     project: &ProjectName,
     name: &SecretName,
-    sealed: &Sealing,
+    sealed: &Ciphertext,
 ) -> Option<Vec<u8>> {
     let (nonce, sealed) = sealed.0.split_first_chunk::<NONCE_BYTES>()?;
     let place = place(project, name);
@@ -101,7 +101,10 @@ mod tests {
             let mut wrong = sealed.clone();
             wrong.0[at] ^= 1;
             assert_eq!(open_secret(&key, &here, &token, &wrong), None, "byte {at}");
-            assert_eq!(open_secret(&key, &here, &token, &Sealing(sealed.0[..at].to_vec())), None);
+            assert_eq!(
+                open_secret(&key, &here, &token, &Ciphertext(sealed.0[..at].to_vec())),
+                None
+            );
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use runyard_pipeline::{Stage, StageKind};
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{Attempt, GateDecision, Run, Spent, Task, TaskState};
+use runyard_state::entity::{Attempt, GateDecision, ResourceUsage, Run, Task, TaskState};
 use runyard_types::StageName;
 
 /// A run without its tasks, for lists.
@@ -119,7 +119,7 @@ fn failed(run: &Run) -> String {
 /// Adds what a run has used, and what it and each of its stages cost.
 pub fn note_cost(view: &mut v1::Run, state: &State, run: &Run) {
     let over = run.stages.iter().map(|(name, progress)| (name.as_str(), progress.spent.clone()));
-    let mut stages: BTreeMap<&str, Spent> = over.collect();
+    let mut stages: BTreeMap<&str, ResourceUsage> = over.collect();
     for (stage, attempt) in on_devices(state, run) {
         *stages.entry(stage.as_str()).or_default() += attempt.spent(state.clock.wall);
     }
@@ -128,7 +128,7 @@ pub fn note_cost(view: &mut v1::Run, state: &State, run: &Run) {
             stage.cost_micros.clone_from(&spent.cost);
         }
     }
-    let mut sum = Spent::default();
+    let mut sum = ResourceUsage::default();
     stages.into_values().for_each(|spent| sum += spent);
     (view.device_ms, view.cpu_ms) = (sum.device_ms, sum.cpu_ms);
     view.energy_joules = Some(sum.energy_joules).filter(|joules| *joules > 0);

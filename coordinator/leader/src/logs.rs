@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use runyard_proto::agent::SealRequest;
-use runyard_state::entity::{Attempt, Sealed, Worker, WorkerPhase};
+use runyard_state::entity::{Attempt, SealProgress, Worker, WorkerPhase};
 use runyard_state::{SealChannel, State};
 use runyard_types::{NodeName, WorkerKey};
 use tonic::Status;
@@ -54,7 +54,7 @@ pub fn sealed<'a>(
     worker: &WorkerKey,
     channel: SealChannel,
     request: &SealRequest,
-) -> Result<ControlFlow<u64, &'a Sealed>, Status> {
+) -> Result<ControlFlow<u64, &'a SealProgress>, Status> {
     let run = worker.attempt.task.run();
     if run.is_some_and(|run| state.is_archived(&worker.attempt.task.project, run)) {
         // All of it is sealed; an agent that lost its memory asks again.

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use runyard_state::entity::{Liveness, Node, NodeUpgrade, Order, Upgrade, UpgradeState};
+use runyard_state::entity::{Liveness, Node, NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeState};
 use runyard_state::{Command, State, StepUpgrade, UpgradeStep};
 use runyard_support::shortened;
 use runyard_types::{DurationMs, NodeName};
@@ -44,7 +44,7 @@ fn asked(
     upgrade: &Upgrade,
     state: &State,
     name: &NodeName,
-    order: &Order,
+    order: &NodeUpgradeOrder,
     now: DurationMs,
 ) -> Option<UpgradeStep> {
     let fail = |reason: String| Some(UpgradeStep::Fail { order: order.number, reason });
@@ -71,7 +71,7 @@ fn settling(
     upgrade: &Upgrade,
     state: &State,
     name: &NodeName,
-    order: &Order,
+    order: &NodeUpgradeOrder,
     now: DurationMs,
 ) -> Option<UpgradeStep> {
     let trouble = match state.nodes.get(name) {

@@ -62,16 +62,16 @@ impl Authorities {
     }
 
     /// Whoever comes back, or has just entered, may be ahead of the state that it has.
-    pub fn newer_of<'a>(&self, state: &'a State) -> Option<&'a entity::Authorities> {
+    pub fn newer_of<'a>(&self, state: &'a State) -> Option<&'a entity::CaBundle> {
         state.authorities.as_deref().filter(|known| known.revision > self.revision)
     }
 
     pub(crate) fn open(
-        known: &entity::Authorities,
+        known: &entity::CaBundle,
         group: &str,
         key: &SealingKey,
     ) -> Result<Self, AuthorityError> {
-        let open = |one: &entity::Authority| {
+        let open = |one: &entity::StoredCa| {
             let opened = key.open(group, &one.key.0).ok_or(AuthorityError::Sealed)?;
             Ca::from_pem(&one.certificates, &opened).map_err(|_| AuthorityError::Sealed)
         };

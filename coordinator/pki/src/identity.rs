@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use runyard_encryption::SealingKey;
 use runyard_state::State;
-use runyard_state::entity::{self, Peer, Sealing};
+use runyard_state::entity::{self, Ciphertext, Peer};
 use runyard_support::error_chain;
 use runyard_transport::ca::Ca;
 
@@ -60,12 +60,12 @@ impl Group {
     }
 
     /// Seals an authority for a state.
-    pub fn seal(&self, state: &State, ca: &Ca) -> Result<entity::Authority, tonic::Status> {
+    pub fn seal(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, tonic::Status> {
         let key = self.sealing_key_of(state);
         let key = key.map_err(|error| tonic::Status::internal(error_chain(&error)))?;
         let key = key.seal(&self.id, ca.key_der());
         let key = key.map_err(|error| tonic::Status::internal(error.to_string()))?;
-        Ok(entity::Authority { certificates: ca.to_pem(), key: Sealing(key) })
+        Ok(entity::StoredCa { certificates: ca.to_pem(), key: Ciphertext(key) })
     }
 }
 

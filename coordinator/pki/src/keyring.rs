@@ -43,7 +43,7 @@ impl Sealer {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::entity::{Sealing, SealingKeys};
+    use runyard_state::entity::{Ciphertext, EncryptionKeyChain};
 
     use super::*;
 
@@ -55,9 +55,9 @@ mod tests {
         let (second, to_second) = first.replaced("group").expect("made");
         let (third, to_third) = second.replaced("group").expect("made");
         let state = |number, handed_on: &[&Vec<u8>]| {
-            let handed_on = handed_on.iter().map(|one| Sealing((*one).clone())).collect();
+            let handed_on = handed_on.iter().map(|one| Ciphertext((*one).clone())).collect();
             let mut state = State::default();
-            state.sealing = Some(SealingKeys { number, handed_on }.into());
+            state.sealing = Some(EncryptionKeyChain { number, handed_on }.into());
             state
         };
         let sealer = Sealer::new(first.clone(), dir());

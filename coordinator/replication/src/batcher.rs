@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use runyard_consensus::ProposeError;
-use runyard_state::{Applied, Entry, Stamp};
+use runyard_state::{ApplyResult, Entry, EntryTimestamp};
 use runyard_types::encode;
 use tokio::sync::oneshot;
 
@@ -24,7 +24,7 @@ pub(crate) struct Caller {
     pub(crate) commands: Vec<Vec<u8>>,
     /// Whether they share no entry: a peer must be able to stop right behind them.
     pub(crate) is_alone: bool,
-    pub(crate) answer: oneshot::Sender<Result<Vec<Applied>, ProposeError>>,
+    pub(crate) answer: oneshot::Sender<Result<Vec<ApplyResult>, ProposeError>>,
 }
 
 impl Caller {
@@ -98,7 +98,7 @@ impl Gather {
 }
 
 /// The entry that has all their commands.
-pub(crate) fn entry(min_version: u32, at: Stamp, callers: &[Caller]) -> Vec<u8> {
+pub(crate) fn entry(min_version: u32, at: EntryTimestamp, callers: &[Caller]) -> Vec<u8> {
     let mut bytes = encode(&Entry { min_version, at, commands: Vec::new() });
     let commands = || callers.iter().flat_map(|caller| &caller.commands);
     // It stays in memory for as long as a member lacks it.
@@ -112,7 +112,7 @@ pub(crate) fn entry(min_version: u32, at: Stamp, callers: &[Caller]) -> Vec<u8> 
 }
 
 /// Gives each caller what is his.
-pub(crate) fn answer(callers: Vec<Caller>, result: Result<Vec<Applied>, ProposeError>) {
+pub(crate) fn answer(callers: Vec<Caller>, result: Result<Vec<ApplyResult>, ProposeError>) {
     match result {
         Ok(applied) => {
             let mut applied = applied.into_iter();
@@ -132,12 +132,12 @@ pub(crate) fn answer(callers: Vec<Caller>, result: Result<Vec<Applied>, ProposeE
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::{Command, Reply, RevokeToken};
+    use runyard_state::{Command, CommandReply, RevokeToken};
     use runyard_types::{DurationMs, TimestampMs, decode};
 
     use super::*;
 
-    type Answer = oneshot::Receiver<Result<Vec<Applied>, ProposeError>>;
+    type Answer = oneshot::Receiver<Result<Vec<ApplyResult>, ProposeError>>;
 
     fn command(id: &str) -> Command {
         Command::RevokeToken(RevokeToken { id: id.into(), principal: "ann".into() })
@@ -168,14 +168,16 @@ mod tests {
         drop(answers.remove(3));
 
         let next = gather.next(1_000);
-        let at = Stamp { wall: TimestampMs(7), delta: DurationMs(1) };
+        let at = EntryTimestamp { wall: TimestampMs(7), delta: DurationMs(1) };
         let read: Entry = decode("an entry", &entry(3, at, &next)).expect("it is one");
         assert_eq!(
             read,
             Entry { min_version: 3, at, commands: ["c", "d", "e"].map(command).to_vec() }
         );
-        let applied =
-            |version| Applied { outcome: Ok(Reply::Version(version)), events: Vec::new() };
+        let applied = |version| ApplyResult {
+            outcome: Ok(CommandReply::Version(version)),
+            events: Vec::new(),
+        };
         answer(next, Ok(vec![applied(1), applied(2), applied(3)]));
         let mut said = |number: usize| answers[number].try_recv().expect("answered").expect("done");
         assert_eq!((said(2), said(3)), (vec![applied(1), applied(2)], vec![applied(3)]));

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use runyard_consensus::{DiskState, ProposeError, RaftHandle, RaftRole, RaftStatus, ReadError};
-use runyard_state::{Applied, Command, Entry, Refusal, Reply, Stamp, State};
+use runyard_state::{
+    ApplyResult, Command, CommandError, CommandReply, Entry, EntryTimestamp, State,
+};
 use runyard_support::wall_ms;
 use runyard_telemetry::Histogram;
 use runyard_types::{DurationMs, TimestampMs, encode};
@@ -52,7 +54,7 @@ fn entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, Denied> {
 #[derive(Debug, thiserror::Error)]
 pub enum Denied {
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] CommandError),
     #[error("the change takes {bytes} bytes, over the limit of {ENTRY_BYTES_MAX}; split it up")]
     TooLarge { bytes: usize },
     /// The log is in its reserve, or has used it up.
@@ -77,7 +79,7 @@ pub enum Denied {
 }
 
 /// The consensus of this coordinator.
-pub type Consensus = RaftHandle<Vec<Applied>>;
+pub type Consensus = RaftHandle<Vec<ApplyResult>>;
 
 /// The replicated state: views, proposals, watches.
 #[derive(Clone)]
@@ -176,7 +178,7 @@ impl Truth {
     /// Proposes commands in order, in as few entries as take them; each is answered by itself. The answers
     /// come after the entries are durable, committed and applied. With a command that is too large by itself,
     /// none is proposed.
-    pub async fn propose_all(&self, commands: Vec<Command>) -> Result<Vec<Applied>, Denied> {
+    pub async fn propose_all(&self, commands: Vec<Command>) -> Result<Vec<ApplyResult>, Denied> {
         let mut answers = Vec::new();
         let ends_only = commands.iter().all(disk_reserve::may_use);
         // Of what follows it, an older program would make something else.
@@ -212,7 +214,7 @@ impl Truth {
         &self,
         commands: Vec<Vec<u8>>,
         is_alone: bool,
-    ) -> Result<Vec<Applied>, Denied> {
+    ) -> Result<Vec<ApplyResult>, Denied> {
         let (answer, receive) = oneshot::channel();
         let caller = Caller { commands, is_alone, answer };
         if self.gather.add(caller).map_err(Denied::Propose)? {
@@ -255,7 +257,7 @@ impl Truth {
         }
     }
 
-    async fn put(&self, data: Vec<u8>) -> Result<Vec<Applied>, ProposeError> {
+    async fn put(&self, data: Vec<u8>) -> Result<Vec<ApplyResult>, ProposeError> {
         let (send, receive) = oneshot::channel();
         self.consensus.propose(data, Box::new(move |result| drop(send.send(result))));
         receive.await.unwrap_or(Err(ProposeError::Stopped))
@@ -266,7 +268,7 @@ impl Truth {
         // No time passes with it: a program that does not know it would not count that.
         let entry = Entry {
             min_version: self.local_view().state.version,
-            at: Stamp::default(),
+            at: EntryTimestamp::default(),
             commands: Vec::new(),
         };
         self.put(encode(&entry)).await.map_err(|error| self.denied(error))?;
@@ -299,7 +301,7 @@ impl Truth {
     }
 
     /// Proposes one command.
-    pub async fn propose(&self, command: Command) -> Result<Reply, Denied> {
+    pub async fn propose(&self, command: Command) -> Result<CommandReply, Denied> {
         let applied = self.propose_all(vec![command]).await?;
         let Some(applied) = applied.into_iter().next() else { return Err(Denied::Stopping) };
         Ok(applied.outcome?)
@@ -312,14 +314,14 @@ impl Truth {
         DurationMs(state.clock.elapsed.0.saturating_add(last.elapsed().as_millis() as u64))
     }
 
-    fn stamp(&self) -> Stamp {
+    fn stamp(&self) -> EntryTimestamp {
         let wall = wall_ms();
         let mut last = self.published.proposed();
         let now = Instant::now();
         // Whole milliseconds only; what is cut off counts for the next entry.
         let delta = now.duration_since(*last).as_millis() as u64;
         *last += std::time::Duration::from_millis(delta);
-        Stamp { wall: TimestampMs(wall), delta: DurationMs(delta) }
+        EntryTimestamp { wall: TimestampMs(wall), delta: DurationMs(delta) }
     }
 }
 
@@ -342,7 +344,7 @@ mod tests {
         assert_eq!(lengths, [3, 1, 2]);
         assert_eq!(cut.concat(), sizes.map(|bytes| encode(&command(bytes))));
         for commands in cut {
-            let at = Stamp { wall: TimestampMs(u64::MAX), delta: DurationMs(u64::MAX) };
+            let at = EntryTimestamp { wall: TimestampMs(u64::MAX), delta: DurationMs(u64::MAX) };
             let caller = Caller { commands, is_alone: false, answer: oneshot::channel().0 };
             let entry = batcher::entry(u32::MAX, at, &[caller]);
             assert!(entry.len() <= ENTRY_BYTES_MAX, "{}", entry.len());

@@ -4,7 +4,7 @@ use runyard_blobs::StoreError;
 use runyard_blobs::segment::ManifestChainError;
 use runyard_consensus::{ProposeError, ReadError};
 use runyard_replication::Denied;
-use runyard_state::Refusal;
+use runyard_state::CommandError;
 use runyard_support::error_chain;
 use runyard_transport::retry::busy;
 use tonic::Status;
@@ -36,15 +36,17 @@ pub(crate) fn status(denied: Denied) -> Status {
 }
 
 /// A refusal of the state as a status.
-pub(crate) fn refused(refusal: &Refusal) -> Status {
+pub(crate) fn refused(refusal: &CommandError) -> Status {
     let text = refusal.to_string();
     match refusal {
-        Refusal::NotFound { .. } => Status::not_found(text),
-        Refusal::Conflict { .. } => Status::already_exists(text),
-        Refusal::Precondition { .. } | Refusal::Stale { .. } => Status::failed_precondition(text),
-        Refusal::Exhausted { .. } => Status::resource_exhausted(text),
-        Refusal::Invalid { .. } => Status::invalid_argument(text),
-        Refusal::Denied { .. } => Status::permission_denied(text),
+        CommandError::NotFound { .. } => Status::not_found(text),
+        CommandError::Conflict { .. } => Status::already_exists(text),
+        CommandError::Precondition { .. } | CommandError::Stale { .. } => {
+            Status::failed_precondition(text)
+        }
+        CommandError::Exhausted { .. } => Status::resource_exhausted(text),
+        CommandError::Invalid { .. } => Status::invalid_argument(text),
+        CommandError::Denied { .. } => Status::permission_denied(text),
     }
 }
 

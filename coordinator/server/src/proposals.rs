@@ -1,7 +1,7 @@
 //! Proposes commands idempotently, so that a client can repeat a request whose response was lost.
 
 use runyard_replication::Truth;
-use runyard_state::{Command, Once, Reply};
+use runyard_state::{Command, CommandReply, IdempotentCommand};
 use runyard_transport::RequestKey;
 use tonic::Status;
 
@@ -13,7 +13,7 @@ pub(crate) async fn propose_idempotent(
     replicated: &Truth,
     key: Option<RequestKey>,
     command: Command,
-) -> Result<Reply, Status> {
+) -> Result<CommandReply, Status> {
     replicated.propose(with_key(replicated, key, command)?).await.map_err(status)
 }
 
@@ -26,7 +26,7 @@ pub(crate) fn with_key(
     let view = replicated.local_view();
     view.state.admits(&command).map_err(|refusal| refused(&refusal))?;
     Ok(match key.filter(|_| view.state.remembers_answers()) {
-        Some(key) => Command::Once(Box::new(Once { key: key.digest(), command })),
+        Some(key) => Command::Once(Box::new(IdempotentCommand { key: key.digest(), command })),
         None => command,
     })
 }

@@ -6,16 +6,17 @@ use runyard_types::{AttemptKey, NodeName, Parent, TaskKey, WorkerKey};
 
 use crate::apply::{check_quotas, check_users};
 use crate::entity::{
-    Deployment, Revision, RevisionState, StageProgress, TaskState, Used, VersionStatus, WorkerPhase,
+    AllocatedResources, Deployment, Revision, RevisionState, StageProgress, TaskState,
+    VersionStatus, WorkerPhase,
 };
 use crate::state::State;
 
 /// An invariant that does not hold, in words.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation(pub String);
+pub struct StateViolation(pub String);
 
 /// Walks the whole state and its indexes; empty when all is well.
-pub fn check_invariants(state: &State) -> Vec<Violation> {
+pub fn check_invariants(state: &State) -> Vec<StateViolation> {
     let mut found = Vec::new();
     check_allocations(state, &mut found);
     check_chains(state, &mut found);
@@ -26,14 +27,14 @@ pub fn check_invariants(state: &State) -> Vec<Violation> {
     check_deployments(state, &mut found);
     check_aliases(state, &mut found);
     check_archives(state, &mut found);
-    check_users(state, |what| found.push(Violation(what)));
-    check_quotas(state, |what| found.push(Violation(what)));
+    check_users(state, |what| found.push(StateViolation(what)));
+    check_quotas(state, |what| found.push(StateViolation(what)));
     found
 }
 
 /// Devices, CPU and memory: what nodes say is held is what unreleased workers hold, and within capacity.
-fn check_allocations(state: &State, found: &mut Vec<Violation>) {
-    let mut used: BTreeMap<NodeName, Used> = BTreeMap::new();
+fn check_allocations(state: &State, found: &mut Vec<StateViolation>) {
+    let mut used: BTreeMap<NodeName, AllocatedResources> = BTreeMap::new();
     let mut workers: BTreeMap<NodeName, BTreeSet<WorkerKey>> = BTreeMap::new();
     for task in state.tasks.values() {
         for attempt in &task.attempts {
@@ -52,7 +53,7 @@ fn check_allocations(state: &State, found: &mut Vec<Violation>) {
                 }
                 for uuid in &worker.devices {
                     if let Some(other) = held.devices.insert(uuid.clone(), key.clone()) {
-                        found.push(Violation(format!(
+                        found.push(StateViolation(format!(
                             "device {uuid} is held by both {other} and {key}"
                         )));
                     }
@@ -64,13 +65,13 @@ fn check_allocations(state: &State, found: &mut Vec<Violation>) {
     for node in state.nodes.values() {
         let held = used.remove(&node.name).unwrap_or_default();
         if held != node.used {
-            found.push(Violation(format!(
+            found.push(StateViolation(format!(
                 "node {} says {:?} is held, workers hold {held:?}",
                 node.name, node.used
             )));
         }
         if workers.remove(&node.name).unwrap_or_default() != node.workers {
-            found.push(Violation(format!(
+            found.push(StateViolation(format!(
                 "node {} lists other workers than hold something of it",
                 node.name
             )));
@@ -80,17 +81,19 @@ fn check_allocations(state: &State, found: &mut Vec<Violation>) {
         if let Some(key) =
             node.wedged.keys().find(|key| !node.workers.contains(key) || !is_wedged(key))
         {
-            found.push(Violation(format!("node {} says that {key} can't be ended", node.name)));
+            found
+                .push(StateViolation(format!("node {} says that {key} can't be ended", node.name)));
         }
     }
     found.extend(
-        used.into_keys().map(|node| Violation(format!("a worker is on the unknown node {node}"))),
+        used.into_keys()
+            .map(|node| StateViolation(format!("a worker is on the unknown node {node}"))),
     );
 }
 
 /// Who waits for another's room waits for a worker that is still there, alone, with the same needs and on the
 /// same node; the node's list says the same.
-fn check_chains(state: &State, found: &mut Vec<Violation>) {
+fn check_chains(state: &State, found: &mut Vec<StateViolation>) {
     let mut next: BTreeMap<&NodeName, BTreeMap<AttemptKey, AttemptKey>> = BTreeMap::new();
     for task in state.tasks.values() {
         for attempt in task.attempts.iter().filter(|attempt| !attempt.is_released()) {
@@ -106,18 +109,19 @@ fn check_chains(state: &State, found: &mut Vec<Violation>) {
                     && other.key.parent == task.key.parent
             });
             if !alike || attempt.workers.len() != 1 || !worker.devices.is_empty() {
-                found
-                    .push(Violation(format!("{key} waits for {before}, which has no room for it")));
+                found.push(StateViolation(format!(
+                    "{key} waits for {before}, which has no room for it"
+                )));
             }
             if attempt.go || worker.phase == WorkerPhase::Running {
-                found.push(Violation(format!("{key} runs before {before} is released")));
+                found.push(StateViolation(format!("{key} runs before {before} is released")));
             }
             next.entry(&worker.node).or_default().insert(before.clone(), key);
         }
     }
     for node in state.nodes.values() {
         if next.remove(&node.name).unwrap_or_default() != node.next {
-            found.push(Violation(format!(
+            found.push(StateViolation(format!(
                 "node {} lists other attempts behind others: {:?}",
                 node.name, node.next
             )));
@@ -125,13 +129,13 @@ fn check_chains(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
-fn check_tasks(state: &State, found: &mut Vec<Violation>) {
+fn check_tasks(state: &State, found: &mut Vec<StateViolation>) {
     let (mut queued, mut active, mut unsettled) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let mut open = 0u32;
     for (key, task) in state.tasks.iter() {
         if *key != task.key {
-            found.push(Violation(format!("task {} is filed under {key}", task.key)));
+            found.push(StateViolation(format!("task {} is filed under {key}", task.key)));
         }
         open += u32::from(!task.state.is_final());
         match task.state {
@@ -141,10 +145,10 @@ fn check_tasks(state: &State, found: &mut Vec<Violation>) {
         }
         let live = task.attempts.iter().filter(|attempt| attempt.outcome.is_none()).count();
         if live > 1 {
-            found.push(Violation(format!("task {key} has {live} live attempts")));
+            found.push(StateViolation(format!("task {key} has {live} live attempts")));
         }
         if live == 1 && task.state != TaskState::Active {
-            found.push(Violation(format!(
+            found.push(StateViolation(format!(
                 "task {key} is {} with a live attempt",
                 task.state.as_str()
             )));
@@ -152,14 +156,16 @@ fn check_tasks(state: &State, found: &mut Vec<Violation>) {
         for (at, attempt) in task.attempts.iter().enumerate() {
             let name = AttemptKey { task: key.clone(), number: attempt.number };
             if task.attempt(attempt.number) != Some(attempt) {
-                found.push(Violation(format!("attempt {name} stands at {at}")));
+                found.push(StateViolation(format!("attempt {name} stands at {at}")));
             }
             if attempt.outcome.is_none() && at + 1 != task.attempts.len() {
-                found.push(Violation(format!("attempt {name} lives beside its successor")));
+                found.push(StateViolation(format!("attempt {name} lives beside its successor")));
             }
             let running = attempt.workers.iter().any(|worker| worker.phase == WorkerPhase::Running);
             if running && !attempt.go {
-                found.push(Violation(format!("attempt {name} runs before its gang is prepared")));
+                found.push(StateViolation(format!(
+                    "attempt {name} runs before its gang is prepared"
+                )));
             }
             let settled = attempt.outcome.is_some()
                 && attempt.is_released()
@@ -172,21 +178,24 @@ fn check_tasks(state: &State, found: &mut Vec<Violation>) {
         check_checkpoints(state, task, found);
     }
     if !queued.iter().copied().eq(state.queued.iter()) {
-        found.push(Violation("the index of queued tasks is wrong".into()));
+        found.push(StateViolation("the index of queued tasks is wrong".into()));
     }
     if !active.iter().copied().eq(state.active.iter()) {
-        found.push(Violation("the index of active tasks is wrong".into()));
+        found.push(StateViolation("the index of active tasks is wrong".into()));
     }
     if !unsettled.iter().eq(state.unsettled.iter()) {
-        found.push(Violation("the index of unsettled attempts is wrong".into()));
+        found.push(StateViolation("the index of unsettled attempts is wrong".into()));
     }
     if open != state.open_tasks {
-        found.push(Violation(format!("{open} tasks are open, {} are counted", state.open_tasks)));
+        found.push(StateViolation(format!(
+            "{open} tasks are open, {} are counted",
+            state.open_tasks
+        )));
     }
 }
 
 /// So many are kept as the stage says, parts wait for others only while these can come, and who begins from one comes later.
-fn check_checkpoints(state: &State, task: &crate::entity::Task, found: &mut Vec<Violation>) {
+fn check_checkpoints(state: &State, task: &crate::entity::Task, found: &mut Vec<StateViolation>) {
     let key = &task.key;
     let mut kept = 0;
     for attempt in &task.attempts {
@@ -202,19 +211,19 @@ fn check_checkpoints(state: &State, task: &crate::entity::Task, found: &mut Vec<
                 .iter()
                 .any(|one| one.parts.is_empty() || one.parts.keys().any(strange))
         {
-            found.push(Violation(format!(
+            found.push(StateViolation(format!(
                 "the checkpoints of {key}.{number} are wrong: {progress:?}"
             )));
         }
     }
     let keep = state.checkpoint_of(key).map_or(0, |rule| rule.keep as usize);
     if kept > keep {
-        found.push(Violation(format!("{kept} checkpoints of {key} are kept, not {keep}")));
+        found.push(StateViolation(format!("{kept} checkpoints of {key} are kept, not {keep}")));
     }
 }
 
 /// Who may be replaced lives, was not asked to end, and has a worker on a lost node.
-fn check_lost(state: &State, found: &mut Vec<Violation>) {
+fn check_lost(state: &State, found: &mut Vec<StateViolation>) {
     for key in state.replaceable.keys() {
         let task = state.tasks.get(key).filter(|task| task.state == TaskState::Active);
         let last = task.and_then(|task| task.attempts.last());
@@ -223,28 +232,33 @@ fn check_lost(state: &State, found: &mut Vec<Violation>) {
             attempt.outcome.is_none() && attempt.stop.is_none() && state.is_on_lost_node(&name)
         });
         if !waits {
-            found.push(Violation(format!("{key} may be replaced, and is not lost: {last:?}")));
+            found.push(StateViolation(format!("{key} may be replaced, and is not lost: {last:?}")));
         }
     }
 }
 
 /// Room is made only for what waits.
-fn check_rooms(state: &State, found: &mut Vec<Violation>) {
+fn check_rooms(state: &State, found: &mut Vec<StateViolation>) {
     for key in state.rooms.keys().filter(|key| !state.queued.contains(*key)) {
-        found.push(Violation(format!("others leave their places to {key}, which does not wait")));
+        found.push(StateViolation(format!(
+            "others leave their places to {key}, which does not wait"
+        )));
     }
 }
 
 /// A task that ran is succeeded only by an attempt that succeeded.
-fn check_success(task: &crate::entity::Task, found: &mut Vec<Violation>) {
+fn check_success(task: &crate::entity::Task, found: &mut Vec<StateViolation>) {
     let Some(last) = task.attempts.last() else { return };
     let by_attempt = last.outcome.as_ref() == Some(&runyard_types::Outcome::Succeeded);
     if task.state == TaskState::Succeeded && !by_attempt && !task.cached {
-        found.push(Violation(format!("task {} succeeded without an attempt that did", task.key)));
+        found.push(StateViolation(format!(
+            "task {} succeeded without an attempt that did",
+            task.key
+        )));
     }
 }
 
-fn check_runs(state: &State, found: &mut Vec<Violation>) {
+fn check_runs(state: &State, found: &mut Vec<StateViolation>) {
     let mut counted: BTreeSet<&TaskKey> = BTreeSet::new();
     for ((project, name), run) in state.runs.iter() {
         for (stage, progress) in &run.stages {
@@ -260,7 +274,7 @@ fn check_runs(state: &State, found: &mut Vec<Violation>) {
                 counted.insert(&task.key);
             }
             if actual != *progress {
-                found.push(Violation(format!(
+                found.push(StateViolation(format!(
                     "{name}/{stage} counts {progress:?}, its tasks are {actual:?}"
                 )));
             }
@@ -274,7 +288,7 @@ fn check_runs(state: &State, found: &mut Vec<Violation>) {
             let expected = ready && actual.waiting > 0;
             let key = (project.clone(), name.clone(), stage.clone());
             if expected != state.resolvable.contains(&key) {
-                found.push(Violation(format!(
+                found.push(StateViolation(format!(
                     "{name}/{stage}: resolvable is {}, must be {expected}",
                     !expected
                 )));
@@ -282,7 +296,7 @@ fn check_runs(state: &State, found: &mut Vec<Violation>) {
         }
         let done = run.stages.values().all(StageProgress::is_final);
         if done != run.state.is_final() && !run.stages.is_empty() {
-            found.push(Violation(format!(
+            found.push(StateViolation(format!(
                 "run {name} is {} though its stages say otherwise",
                 run.state.as_str()
             )));
@@ -293,24 +307,24 @@ fn check_runs(state: &State, found: &mut Vec<Violation>) {
         *live.entry(project).or_insert(0) += 1;
     }
     if !live.iter().map(|(project, live)| (*project, live)).eq(state.live_runs.iter()) {
-        found.push(Violation("the count of live runs is wrong".into()));
+        found.push(StateViolation("the count of live runs is wrong".into()));
     }
     let kept: BTreeSet<_> =
         state.remembered.iter().map(|((who, uid), r)| (r.until, who.clone(), *uid)).collect();
     if !kept.iter().eq(state.forgotten_at.iter()) {
-        found.push(Violation("the index of idempotency keys is wrong".into()));
+        found.push(StateViolation("the index of idempotency keys is wrong".into()));
     }
     for key in state.tasks.keys() {
         if matches!(key.parent, Parent::Stage { .. }) && !counted.contains(key) {
-            found.push(Violation(format!("task {key} belongs to no stage of a run")));
+            found.push(StateViolation(format!("task {key} belongs to no stage of a run")));
         }
     }
 }
 
-fn check_deployments(state: &State, found: &mut Vec<Violation>) {
+fn check_deployments(state: &State, found: &mut Vec<StateViolation>) {
     for ((_, name), deployment) in state.deployments.iter() {
         if !deployment.revisions.is_sorted_by(|one, next| one.number < next.number) {
-            found.push(Violation(format!("the revisions of {name} are in disorder")));
+            found.push(StateViolation(format!("the revisions of {name} are in disorder")));
         }
         let serving: Vec<u32> = deployment
             .revisions
@@ -319,7 +333,7 @@ fn check_deployments(state: &State, found: &mut Vec<Violation>) {
             .map(|revision| revision.number)
             .collect();
         if serving != deployment.serving.into_iter().collect::<Vec<_>>() {
-            found.push(Violation(format!(
+            found.push(StateViolation(format!(
                 "{name} says {:?} serves, its revisions say {serving:?}",
                 deployment.serving
             )));
@@ -327,7 +341,7 @@ fn check_deployments(state: &State, found: &mut Vec<Violation>) {
         let rolling =
             deployment.revisions.iter().filter(|revision| revision.state.is_rolling()).count();
         if rolling > 1 {
-            found.push(Violation(format!("{name} rolls out {rolling} revisions at once")));
+            found.push(StateViolation(format!("{name} rolls out {rolling} revisions at once")));
         }
         if deployment.serving.is_some_and(|serving| {
             serving <= deployment.latch
@@ -336,7 +350,7 @@ fn check_deployments(state: &State, found: &mut Vec<Violation>) {
                     .iter()
                     .any(|r| r.number == serving && r.state == RevisionState::RolledBack)
         }) {
-            found.push(Violation(format!("{name} serves a revision that was rolled back")));
+            found.push(StateViolation(format!("{name} serves a revision that was rolled back")));
         }
         check_verdicts(state, deployment, found);
     }
@@ -344,12 +358,12 @@ fn check_deployments(state: &State, found: &mut Vec<Violation>) {
 
 /// What was rolled back from is known as such for as long as it stands in for a better one. Else nothing serves, and
 /// gateways go back to nothing, whose model was rolled back from.
-fn check_verdicts(state: &State, deployment: &Deployment, found: &mut Vec<Violation>) {
+fn check_verdicts(state: &State, deployment: &Deployment, found: &mut Vec<StateViolation>) {
     let name = &deployment.name;
     if let Some(bad) = deployment.leaving {
         let standing = deployment.serving.or(deployment.made_room);
         if standing != Some(bad) || bad > deployment.latch {
-            found.push(Violation(format!(
+            found.push(StateViolation(format!(
                 "{name} leaves revision {bad}, but {standing:?} stands and the latch is {}",
                 deployment.latch
             )));
@@ -359,7 +373,7 @@ fn check_verdicts(state: &State, deployment: &Deployment, found: &mut Vec<Violat
     for number in [deployment.serving, deployment.fallback()].into_iter().flatten() {
         let revision = deployment.revision(number);
         if revision.is_none_or(|revision| is_marked(state, deployment, revision)) {
-            found.push(Violation(format!(
+            found.push(StateViolation(format!(
                 "{name} serves or goes back to revision {number}, whose model was rolled back from"
             )));
         }
@@ -384,11 +398,11 @@ fn is_marked(state: &State, deployment: &Deployment, revision: &Revision) -> boo
 }
 
 /// An alias names a version of its own model.
-fn check_aliases(state: &State, found: &mut Vec<Violation>) {
+fn check_aliases(state: &State, found: &mut Vec<StateViolation>) {
     for ((_, name), model) in state.models.iter() {
         for (alias, to) in &model.aliases {
             if model.version(to.version).is_none() {
-                found.push(Violation(format!(
+                found.push(StateViolation(format!(
                     "{name}@{alias} names version {}, which there is not",
                     to.version
                 )));
@@ -398,10 +412,10 @@ fn check_aliases(state: &State, found: &mut Vec<Violation>) {
 }
 
 /// What was archived is not here, and its numbers are told in the shortest way.
-fn check_archives(state: &State, found: &mut Vec<Violation>) {
+fn check_archives(state: &State, found: &mut Vec<StateViolation>) {
     for (project, name) in state.runs.keys() {
         if state.is_archived(project, name) {
-            found.push(Violation(format!("run {name} is here and in the archive")));
+            found.push(StateViolation(format!("run {name} is here and in the archive")));
         }
     }
     for (project, archive) in state.archives.iter() {
@@ -410,7 +424,7 @@ fn check_archives(state: &State, found: &mut Vec<Violation>) {
             let given = state.numbers.get(&(project.clone(), pipeline.clone())).copied();
             let last = past.runs.last().map(|(_, last)| *last);
             if !apart || past.runs.iter().any(|(first, last)| first > last) || last > given {
-                found.push(Violation(format!(
+                found.push(StateViolation(format!(
                     "the archive has runs {:?} of {pipeline}, of which {given:?} were given",
                     past.runs
                 )));

@@ -3,27 +3,27 @@
 //! Invariant: `apply` is a pure function of the log. It reads no clock, file, archive or random source,
 //! and iterates in key order only, so that the same log gives the same state on every peer.
 
-mod anew;
 mod apply;
+mod blob_refs;
+mod clock;
 mod command;
-mod compact;
+mod compact_serde;
+mod compact_types;
 pub mod entity;
+mod error;
 mod event;
-mod held;
 mod invariants;
-mod refusal;
-mod seldom;
-mod stamp;
+mod recovery;
 mod state;
 mod version;
 
 pub use apply::{CHAIN_MAX, SECRETS_MAX};
+pub use blob_refs::{BlobKind, BlobOwner, BlobRef};
+pub use clock::{EntryTimestamp, StateClock};
 pub use command::*;
+pub use compact_types::{BoxedDefault, CompactMap, DefaultRef};
+pub use error::CommandError;
 pub use event::{Event, EventKind, EventNumber};
-pub use held::{Held, Owner, Shape};
-pub use invariants::{Violation, check_invariants};
-pub use refusal::Refusal;
-pub use seldom::{Plain, Seldom, Values};
-pub use stamp::{Clock, Stamp};
-pub use state::{Applied, Limits, Reply, RunRef, StageRef, State};
+pub use invariants::{StateViolation, check_invariants};
+pub use state::{ApplyResult, CommandReply, RunRef, StageRef, State, StateLimits};
 pub use version::STATE_VERSION;

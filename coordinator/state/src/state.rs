@@ -10,16 +10,16 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::clock::{EntryTimestamp, StateClock};
 use crate::command::Command;
-use crate::compact::{self, is_default};
+use crate::compact_serde::{self, is_default};
 use crate::entity::{
-    Archive, Attempt, Authorities, Backups, Deployment, Liveness, Maintenance, Model, Node, Peer,
-    Quota, Room, Run, SealingKeys, Secret, Settings, Task, Token, Upgrade, User, Worker,
-    WorkerPhase,
+    Archive, Attempt, BackupStatus, CaBundle, ClusterSettings, Deployment, EncryptionKeyChain,
+    Liveness, Maintenance, Model, Node, Peer, PreemptionReservation, Quota, Run, Secret, Task,
+    Token, Upgrade, User, Worker, WorkerPhase,
 };
+use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
-use crate::refusal::Refusal;
-use crate::stamp::{Clock, Stamp};
 use crate::version;
 
 /// A run by its project and name.
@@ -29,7 +29,7 @@ pub type StageRef = (ProjectName, RunName, StageName);
 
 /// Bounds on what a project may hold live, and on the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limits {
+pub struct StateLimits {
     /// Runs of a project that are not at their end.
     pub live_runs: u32,
     /// Tasks of the whole state that are not at their end.
@@ -45,7 +45,7 @@ pub struct Limits {
     pub key_age: DurationMs,
 }
 
-impl Default for Limits {
+impl Default for StateLimits {
     fn default() -> Self {
         Self {
             live_runs: 10_000,
@@ -64,7 +64,7 @@ fn events_kept() -> u32 {
 
 /// What an idempotency key was answered with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Remembered {
+pub(crate) struct SubmissionRecord {
     pub(crate) request: Digest,
     pub(crate) run: RunName,
     pub(crate) until: DurationMs,
@@ -72,8 +72,8 @@ pub(crate) struct Remembered {
 
 /// What a change was answered with that may be asked for again.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Answered {
-    pub(crate) reply: Reply,
+pub(crate) struct CachedReply {
+    pub(crate) reply: CommandReply,
     /// By the summed clock.
     pub(crate) at: DurationMs,
     /// Of a coordinator that has come in: it keeps its key on disk, and a person may have it ask again hours later.
@@ -86,10 +86,10 @@ pub(crate) struct Answered {
 pub struct State {
     /// Of what `apply` does. It rises by the operators' word, never by an upgrade alone.
     pub version: u32,
-    pub clock: Clock,
-    pub limits: Limits,
+    pub clock: StateClock,
+    pub limits: StateLimits,
     pub runs: RedBlackTreeMapSync<RunRef, Arc<Run>>,
-    #[serde(with = "compact::tasks")]
+    #[serde(with = "compact_serde::tasks")]
     pub tasks: RedBlackTreeMapSync<TaskKey, Arc<Task>>,
     pub nodes: RedBlackTreeMapSync<NodeName, Arc<Node>>,
     pub models: RedBlackTreeMapSync<(ProjectName, ModelName), Arc<Model>>,
@@ -111,15 +111,15 @@ pub struct State {
     #[serde(default, skip_serializing_if = "RedBlackTreeSetSync::is_empty")]
     pub full: RedBlackTreeSetSync<ProjectName>,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub settings: Settings,
+    pub settings: ClusterSettings,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub backups: Backups,
+    pub backups: BackupStatus,
     /// `None`: the authority that the group began with, which each coordinator has beside its log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub authorities: Option<Arc<Authorities>>,
+    pub authorities: Option<Arc<CaBundle>>,
     /// `None`: the sealing key that the group began with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sealing: Option<Arc<SealingKeys>>,
+    pub sealing: Option<Arc<EncryptionKeyChain>>,
     /// Times for which nodes are to be empty, by their numbers.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub maintenance: RedBlackTreeMapSync<u64, Arc<Maintenance>>,
@@ -146,7 +146,7 @@ pub struct State {
     /// Revisions of all deployments begin behind this: 0, until the group began anew.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) revisions_floor: u32,
-    pub(crate) remembered: RedBlackTreeMapSync<(String, Uid), Remembered>,
+    pub(crate) remembered: RedBlackTreeMapSync<(String, Uid), SubmissionRecord>,
     /// The newest date of a key that was forgotten: what is as old may have been used.
     #[serde(default)]
     pub(crate) keys_floor: TimestampMs,
@@ -154,12 +154,12 @@ pub struct State {
     pub(crate) forgotten_at: RedBlackTreeSetSync<(DurationMs, String, Uid)>,
     /// By the digests of their callers' keys. They are forgotten a day later, or sooner where there are very many.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
-    pub(crate) answers: RedBlackTreeMapSync<Digest, Answered>,
+    pub(crate) answers: RedBlackTreeMapSync<Digest, CachedReply>,
     /// Stages with waiting tasks whose needs are at their end.
     pub resolvable: RedBlackTreeSetSync<StageRef>,
-    #[serde(with = "compact::keys")]
+    #[serde(with = "compact_serde::keys")]
     pub queued: RedBlackTreeSetSync<TaskKey>,
-    #[serde(with = "compact::keys")]
+    #[serde(with = "compact_serde::keys")]
     pub active: RedBlackTreeSetSync<TaskKey>,
     /// Active tasks whose attempt is on a lost node for longer than it is waited for, and why: another may take its
     /// place. It is kept if its node returns before.
@@ -167,7 +167,7 @@ pub struct State {
     pub replaceable: RedBlackTreeMapSync<TaskKey, String>,
     /// Queued tasks to which others leave their places.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
-    pub rooms: RedBlackTreeMapSync<TaskKey, Room>,
+    pub rooms: RedBlackTreeMapSync<TaskKey, PreemptionReservation>,
     /// Attempts with a worker that still holds something, or whose log is not sealed.
     pub unsettled: RedBlackTreeSetSync<AttemptKey>,
     pub(crate) open_tasks: u32,
@@ -182,8 +182,8 @@ impl Default for State {
     fn default() -> Self {
         Self {
             version: version::V1,
-            clock: Clock::default(),
-            limits: Limits::default(),
+            clock: StateClock::default(),
+            limits: StateLimits::default(),
             runs: RedBlackTreeMapSync::new_sync(),
             tasks: RedBlackTreeMapSync::new_sync(),
             nodes: RedBlackTreeMapSync::new_sync(),
@@ -195,8 +195,8 @@ impl Default for State {
             secrets: RedBlackTreeMapSync::new_sync(),
             quotas: RedBlackTreeMapSync::new_sync(),
             full: RedBlackTreeSetSync::new_sync(),
-            settings: Settings::default(),
-            backups: Backups::default(),
+            settings: ClusterSettings::default(),
+            backups: BackupStatus::default(),
             authorities: None,
             sealing: None,
             maintenance: RedBlackTreeMapSync::new_sync(),
@@ -228,7 +228,7 @@ impl Default for State {
 
 /// What a command was answered with.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Reply {
+pub enum CommandReply {
     Done,
     Run {
         name: RunName,
@@ -236,9 +236,9 @@ pub enum Reply {
         existed: bool,
     },
     /// For each item: the attempt, or why not.
-    Placed(Vec<Result<AttemptKey, Refusal>>),
+    Placed(Vec<Result<AttemptKey, CommandError>>),
     /// For each item: done, or why not.
-    Items(Vec<Result<(), Refusal>>),
+    Items(Vec<Result<(), CommandError>>),
     Tasks(Vec<TaskKey>),
     Version(u64),
     Revision(u32),
@@ -249,14 +249,14 @@ pub enum Reply {
 
 /// What applying a command gave.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Applied {
-    pub outcome: Result<Reply, Refusal>,
+pub struct ApplyResult {
+    pub outcome: Result<CommandReply, CommandError>,
     pub events: Vec<Arc<Event>>,
 }
 
 /// What a command sees of the entry it came with.
 #[derive(Debug)]
-pub(crate) struct Ctx {
+pub(crate) struct ApplyContext {
     pub(crate) index: u64,
     next: u32,
     events: Vec<Arc<Event>>,
@@ -265,13 +265,13 @@ pub(crate) struct Ctx {
 impl State {
     /// Applies one command. `index` is its entry's; several commands of an entry follow each other, and
     /// their events are numbered on.
-    pub fn apply(&mut self, index: u64, at: Stamp, command: Command) -> Applied {
+    pub fn apply(&mut self, index: u64, at: EntryTimestamp, command: Command) -> ApplyResult {
         self.clock.advance(at);
         self.count_tasks_of_older();
         // The newest number given, whether its event is still here or not.
         let newest = self.events.last().map_or(self.events_floor, |(number, _)| *number);
         let next = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
-        let mut ctx = Ctx { index, next, events: Vec::new() };
+        let mut ctx = ApplyContext { index, next, events: Vec::new() };
         let outcome = self.dispatch(&mut ctx, command);
         debug_assert!(outcome.is_ok() || ctx.events.is_empty(), "a refusal makes no event");
         for event in &ctx.events {
@@ -286,10 +286,15 @@ impl State {
             self.events.remove_mut(&first);
             self.events_floor = first;
         }
-        Applied { outcome, events: ctx.events }
+        ApplyResult { outcome, events: ctx.events }
     }
 
-    pub(crate) fn emit(&self, ctx: &mut Ctx, project: Option<&ProjectName>, kind: EventKind) {
+    pub(crate) fn emit(
+        &self,
+        ctx: &mut ApplyContext,
+        project: Option<&ProjectName>,
+        kind: EventKind,
+    ) {
         let event = Event {
             number: (ctx.index, ctx.next),
             at: self.clock.wall,
@@ -412,33 +417,39 @@ impl State {
             .map(|(_, task)| task)
     }
 
-    pub(crate) fn task_mut(&mut self, key: &TaskKey) -> Result<&mut Task, Refusal> {
-        self.tasks.get_mut(key).map(Arc::make_mut).ok_or_else(|| Refusal::not_found("task", key))
+    pub(crate) fn task_mut(&mut self, key: &TaskKey) -> Result<&mut Task, CommandError> {
+        self.tasks
+            .get_mut(key)
+            .map(Arc::make_mut)
+            .ok_or_else(|| CommandError::not_found("task", key))
     }
 
     pub(crate) fn run_mut(
         &mut self,
         project: &ProjectName,
         name: &RunName,
-    ) -> Result<&mut Run, Refusal> {
+    ) -> Result<&mut Run, CommandError> {
         self.runs
             .get_mut(&(project.clone(), name.clone()))
             .map(Arc::make_mut)
-            .ok_or_else(|| Refusal::not_found("run", name))
+            .ok_or_else(|| CommandError::not_found("run", name))
     }
 
-    pub(crate) fn node_mut(&mut self, name: &NodeName) -> Result<&mut Node, Refusal> {
-        self.nodes.get_mut(name).map(Arc::make_mut).ok_or_else(|| Refusal::not_found("node", name))
+    pub(crate) fn node_mut(&mut self, name: &NodeName) -> Result<&mut Node, CommandError> {
+        self.nodes
+            .get_mut(name)
+            .map(Arc::make_mut)
+            .ok_or_else(|| CommandError::not_found("node", name))
     }
 
     pub(crate) fn deployment_mut(
         &mut self,
         project: &ProjectName,
         name: &DeploymentName,
-    ) -> Result<&mut Deployment, Refusal> {
+    ) -> Result<&mut Deployment, CommandError> {
         self.deployments
             .get_mut(&(project.clone(), name.clone()))
             .map(Arc::make_mut)
-            .ok_or_else(|| Refusal::not_found("deployment", name))
+            .ok_or_else(|| CommandError::not_found("deployment", name))
     }
 }

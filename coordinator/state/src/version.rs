@@ -19,7 +19,7 @@ use runyard_pipeline::StageKind;
 use runyard_types::{DurationMs, Launch};
 
 use crate::command::{Command, WorkerStep};
-use crate::refusal::Refusal;
+use crate::error::CommandError;
 use crate::state::State;
 
 /// That of the first program. A new state begins with it, whatever program makes it: its log may be read by another.
@@ -119,11 +119,11 @@ impl State {
     ///
     /// # Errors
     /// That the upgrade has to be ended first.
-    pub fn admits(&self, command: &Command) -> Result<(), Refusal> {
+    pub fn admits(&self, command: &Command) -> Result<(), CommandError> {
         if command.since() <= self.version {
             return Ok(());
         }
-        Err(Refusal::precondition(format!(
+        Err(CommandError::precondition(format!(
             "this needs state version {}, and the group still goes by {}; when all coordinators are upgraded, `runyard cluster finalize` raises it",
             command.since(),
             self.version

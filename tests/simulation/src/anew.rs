@@ -93,8 +93,8 @@ impl World {
         renew(&mut remains.machine.state, Some(id))?;
         remains.machine.index = generation;
         let state = remains.machine.state.clone();
-        remains.begin_anew(generation).map_err(failed)?;
-        self.begin_anew(generation, id, state);
+        remains.rebootstrap(generation).map_err(failed)?;
+        self.rebootstrap(generation, id, state);
         self.summary.recovered += 1;
         Ok(true)
     }
@@ -113,7 +113,7 @@ impl World {
             .map_err(|error| format!("the backup can't be restored: {error}"))?;
         self.seats.push(seat);
         self.summary.secrets_restored += state.secrets.size() as u64;
-        self.begin_anew(generation, id, state);
+        self.rebootstrap(generation, id, state);
         self.after(1_000, Event::PeerUp(self.seats.len() - 1));
         self.summary.restored += 1;
         Ok(true)
@@ -125,7 +125,7 @@ impl World {
     }
 
     /// `id` is the group from now on, and `state` all that it knows.
-    fn begin_anew(&mut self, generation: u64, id: PeerId, state: State) {
+    fn rebootstrap(&mut self, generation: u64, id: PeerId, state: State) {
         for peer in 0..self.seats.len() {
             if self.seats[peer].id != id {
                 self.server_down(peer);
@@ -145,8 +145,8 @@ impl World {
             host.processes.values_mut().for_each(|process| process.is_old = true);
         }
         self.client.acknowledged.retain(|uid, name| has_run(&state, *uid, name));
-        self.laws.begin_anew(generation, id);
-        self.history.begin_anew(generation, state);
+        self.laws.rebootstrap(generation, id);
+        self.history.rebootstrap(generation, state);
     }
 
     /// An operator stops what runs on nodes and nobody knows.
@@ -188,6 +188,6 @@ impl World {
 /// Makes it the first state of a group of one, with the secrets that it had.
 fn renew(state: &mut State, own: Option<PeerId>) -> Result<(), String> {
     let secrets = Secrets::of(0, state);
-    state.begin_anew(own.map(|own| own.0));
+    state.rebootstrap(own.map(|own| own.0));
     secrets.check_opens(0, state)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use runyard_state::{CancelRun, Command, IdempotencyKey, Once, RetryRun, SubmitRun};
+use runyard_state::{CancelRun, Command, IdempotencyKey, IdempotentCommand, RetryRun, SubmitRun};
 use runyard_types::{Digest, ProjectName, RunName, Uid};
 
 use crate::agent::next_of;
@@ -34,7 +34,7 @@ struct User {
     at: usize,
     pending: Option<Pending>,
     /// The last change that it has asked for, with its key.
-    change: Option<Once>,
+    change: Option<IdempotentCommand>,
 }
 
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Client {
             _ if !new_work => return None,
             0..=3 => {
                 let command = self.change(failed, random)?;
-                let once = Once { key: Digest::of(&number.to_le_bytes()), command };
+                let once = IdempotentCommand { key: Digest::of(&number.to_le_bytes()), command };
                 Asked::Once(Box::new(self.users[who].change.insert(once).clone()))
             }
             // As if its answer were lost.

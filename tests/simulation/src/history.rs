@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_consensus::PeerId;
-use runyard_state::{Applied, EventKind, Refusal, Reply, State};
+use runyard_state::{ApplyResult, CommandError, CommandReply, EventKind, State};
 use runyard_types::{Digest, NodeName, ProjectName, RunName, Uid};
 
 use crate::agent::Agent;
@@ -31,7 +31,7 @@ pub(crate) struct History {
     newest: (u64, State),
     /// Some of the states before.
     states: BTreeMap<u64, State>,
-    applied: BTreeMap<u64, Vec<Applied>>,
+    applied: BTreeMap<u64, Vec<ApplyResult>>,
     /// The run that each key has made.
     made: BTreeMap<Uid, RunName>,
     /// Workers that nobody knows, and that an operator or the group itself has asked to stop.
@@ -41,7 +41,7 @@ pub(crate) struct History {
     /// What attempts had saved when they ended.
     pub(crate) ended: Ended,
     /// What changes that were made have been answered, by their keys.
-    answers: BTreeMap<Digest, Reply>,
+    answers: BTreeMap<Digest, CommandReply>,
     rights: Rights,
     pub(crate) secrets: Secrets,
 }
@@ -66,7 +66,7 @@ impl History {
     }
 
     /// The group began anew with this state: what it has forgotten never was.
-    pub(crate) fn begin_anew(&mut self, index: u64, state: State) {
+    pub(crate) fn rebootstrap(&mut self, index: u64, state: State) {
         self.made.retain(|uid, run| has_run(&state, *uid, run));
         self.answers.retain(|key, _| state.has_answered(key));
         self.states.clear();
@@ -123,7 +123,7 @@ impl History {
     fn check_once(
         &mut self,
         key: Digest,
-        one: &Applied,
+        one: &ApplyResult,
         summary: &mut Summary,
     ) -> Result<(), String> {
         let Some(first) = self.answers.get(&key) else {
@@ -137,8 +137,13 @@ impl History {
         }
     }
 
-    fn count(&mut self, state: &State, one: &Applied, summary: &mut Summary) -> Result<(), String> {
-        if let Err(Refusal::Precondition { what }) = &one.outcome {
+    fn count(
+        &mut self,
+        state: &State,
+        one: &ApplyResult,
+        summary: &mut Summary,
+    ) -> Result<(), String> {
+        if let Err(CommandError::Precondition { what }) = &one.outcome {
             summary.never_served += u64::from(what.contains("has not served"));
         }
         for event in &one.events {

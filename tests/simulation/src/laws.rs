@@ -153,7 +153,7 @@ impl Laws {
     }
 
     /// The group begins anew with one peer; nothing of the log before counts any more.
-    pub(crate) fn begin_anew(&mut self, index: u64, id: PeerId) {
+    pub(crate) fn rebootstrap(&mut self, index: u64, id: PeerId) {
         self.before.clear();
         self.committed.clear();
         self.members = (index, Members::of_voters(vec![id.0]));

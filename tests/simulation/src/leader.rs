@@ -13,7 +13,7 @@ use runyard_leader as leader;
 use runyard_leader::{Abilities, Live, Pushed, TakenIn};
 use runyard_proto::agent::{Hello, Report, SealRequest, WorkerReport};
 use runyard_state::entity::Node;
-use runyard_state::{Command, Seal, SealChannel, State};
+use runyard_state::{Command, SealChannel, SealSegment, State};
 use runyard_types::{Digest, NodeName, ProjectName, WorkerKey};
 use tokio::sync::mpsc;
 
@@ -236,7 +236,7 @@ impl Server {
         match leader::sealed(&view.state, node, &worker, channel, request) {
             Ok(ControlFlow::Continue(_)) => {
                 let (from, to) = (request.from, request.to);
-                let seal = Seal {
+                let seal = SealSegment {
                     node: node.clone(),
                     worker: worker.clone(),
                     channel,
@@ -352,8 +352,15 @@ impl Server {
                 let Some((_, known)) = view.state.worker(&worker) else { continue };
                 let to = known.log.to;
                 let (node, channel) = (name.clone(), SealChannel::Log);
-                let seal =
-                    Seal { node, worker, channel, from: to, to, manifest: None, complete: true };
+                let seal = SealSegment {
+                    node,
+                    worker,
+                    channel,
+                    from: to,
+                    to,
+                    manifest: None,
+                    complete: true,
+                };
                 commands.push(Command::Seal(seal));
             }
         }

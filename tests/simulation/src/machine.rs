@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_consensus::{CannotApply, RestoreError, SnapshotSerializer, StateMachine};
-use runyard_state::{Applied, Command, Entry, STATE_VERSION, State};
+use runyard_state::{ApplyResult, Command, Entry, STATE_VERSION, State};
 use runyard_types::{Digest, DurationMs, decode, encode};
 
 use crate::world::trace;
@@ -13,7 +13,7 @@ use crate::{aliases, deployments, secrets};
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
     pub(crate) index: u64,
-    pub(crate) applied: Vec<Applied>,
+    pub(crate) applied: Vec<ApplyResult>,
     /// Those of its commands that may change an alias, a deployment or a secret, and were not refused.
     pub(crate) moves: Vec<Command>,
     /// For each of its commands, the key by which it is made once.
@@ -86,7 +86,7 @@ pub(crate) fn serialise(index: u64, state: &State) -> Vec<u8> {
 }
 
 impl StateMachine for Machine {
-    type Reply = Vec<Applied>;
+    type Reply = Vec<ApplyResult>;
 
     fn admit(&mut self, _index: u64, data: &[u8]) -> Result<(), CannotApply> {
         let unreadable = |error: &dyn std::error::Error| CannotApply(error.to_string());
@@ -99,7 +99,7 @@ impl StateMachine for Machine {
         Ok(())
     }
 
-    fn apply(&mut self, index: u64, _data: &[u8]) -> Vec<Applied> {
+    fn apply(&mut self, index: u64, _data: &[u8]) -> Vec<ApplyResult> {
         crate::planted::run_as(self.knows == STATE_VERSION);
         self.index = index;
         let Some(entry) = self.next.take() else { return Vec::new() };
@@ -120,7 +120,7 @@ impl StateMachine for Machine {
             at.delta = DurationMs::ZERO;
             applied
         };
-        let applied: Vec<Applied> = entry.commands.into_iter().map(apply).collect();
+        let applied: Vec<ApplyResult> = entry.commands.into_iter().map(apply).collect();
         let state = self.state.clone();
         self.journal.add(Record { index, applied: applied.clone(), moves, keys, state });
         applied

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use runyard_consensus::sim::SimDisk;
 use runyard_consensus::{MembershipChange, PeerId, RaftInput};
-use runyard_state::entity::{Eligibility, Node, Whom};
+use runyard_state::entity::{Eligibility, Node, NodeSelector};
 use runyard_state::{
     CancelMaintenance, Command, DrainNode, PlanMaintenance, RemovePeer, SetEligibility, State,
     TaintNode,
@@ -165,7 +165,7 @@ fn plan(state: &State, random: &mut Random) -> Option<Command> {
     let (node, principal) = (random.pick(&nodes)?.clone(), "ops".to_owned());
     if random.chance(150) {
         return Some(Command::PlanMaintenance(PlanMaintenance {
-            whom: Whom::Node(node),
+            whom: NodeSelector::Node(node),
             from: TimestampMs(state.clock.wall.0 + random.between(1_000, 120_000)),
             lasts: DurationMs(random.between(10_000, 300_000)),
             lead: DurationMs(random.below(60_000)),

@@ -3,8 +3,8 @@
 
 use runyard_consensus::{FatalError, MembershipChange, PeerId, RaftInput};
 use runyard_leader::{allows_two, replaced_peers};
-use runyard_state::entity::{Replacement, TokenKind};
-use runyard_state::{Command, CreateToken, EnterPeer, ReplacePeer, RevokeToken};
+use runyard_state::entity::{PendingReplacement, TokenKind};
+use runyard_state::{Command, CreateToken, JoinPeer, ReplacePeer, RevokeToken};
 use runyard_types::Digest;
 
 use crate::operator::SEATS_MAX;
@@ -56,13 +56,13 @@ impl World {
             None if new.is_none() => self.ask_for_token()?,
             // The new one was taken out before it voted: the old one stays.
             None => self.end_replacing(),
-            Some(Replacement { by: None, token, .. }) => {
+            Some(PendingReplacement { by: None, token, .. }) => {
                 if self.faults && self.random.chance(200) {
                     return self.ask_for_token();
                 }
                 self.come_with(&token)?;
             }
-            Some(Replacement { by: Some(by), .. }) if !has_entered => {
+            Some(PendingReplacement { by: Some(by), .. }) if !has_entered => {
                 self.let_in(PeerId(by))?;
                 if let Some(replacing) = &mut self.replacing {
                     replacing.has_entered = true;
@@ -111,7 +111,7 @@ impl World {
             principal: principal.clone(),
         };
         let stranger =
-            EnterPeer { peer: STRANGERS + asked, secret_hash: secret(&before), token: before };
+            JoinPeer { peer: STRANGERS + asked, secret_hash: secret(&before), token: before };
         self.ask_leader(vec![
             Command::RevokeToken(revoke),
             Command::CreateToken(create),
@@ -129,7 +129,7 @@ impl World {
         if let Some(replacing) = &mut self.replacing {
             replacing.new = Some(new);
         }
-        let enter = EnterPeer { peer: new.0, token: token.to_owned(), secret_hash: secret(token) };
+        let enter = JoinPeer { peer: new.0, token: token.to_owned(), secret_hash: secret(token) };
         self.ask_leader(vec![Command::EnterPeer(enter)])
     }
 

@@ -10,7 +10,7 @@ use runyard_leader as leader;
 use runyard_pipeline::SecretName;
 use runyard_replication::View;
 use runyard_state::entity::{Role, WorkerPhase};
-use runyard_state::{Applied, Command, State};
+use runyard_state::{ApplyResult, Command, State};
 use runyard_types::{NodeName, Parent, ProjectName, WorkerKey, encode};
 
 use crate::people::has_role;
@@ -161,7 +161,7 @@ impl Secrets {
         index: u64,
         (before, after): (&State, &State),
         taken: &[Command],
-        applied: &[Applied],
+        applied: &[ApplyResult],
     ) -> Result<(), String> {
         for command in taken.iter().filter(|command| may_change(command)) {
             let mut values = self.at(index);

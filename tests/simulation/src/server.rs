@@ -13,7 +13,9 @@ use runyard_consensus::{
 use runyard_leader::releases;
 use runyard_proto::agent::Hello;
 use runyard_replication::View;
-use runyard_state::{Applied, ArchiveRuns, Command, Deploy, Entry, Reply, SetPeer, Stamp, State};
+use runyard_state::{
+    ApplyResult, ArchiveRuns, Command, CommandReply, Deploy, Entry, EntryTimestamp, SetPeer, State,
+};
 use runyard_types::{AttemptKey, DurationMs, NodeName, TimestampMs, WorkerKey, encode};
 
 use crate::clock::Clock;
@@ -331,7 +333,7 @@ impl Server {
             return Ok(());
         };
         let delta = DurationMs(turn.now - std::mem::replace(&mut leader.last_entry, turn.now));
-        let at = Stamp { wall: TimestampMs(turn.wall), delta };
+        let at = EntryTimestamp { wall: TimestampMs(turn.wall), delta };
         let data = encode(&Entry { min_version, at, commands });
         secrets::assert_hidden("an entry of the log", &data);
         self.last_id += 1;
@@ -397,7 +399,7 @@ impl Server {
     fn carry_out(
         &mut self,
         turn: &mut Turn<'_>,
-        effects: StepEffects<Vec<Applied>>,
+        effects: StepEffects<Vec<ApplyResult>>,
     ) -> Result<(), FatalError> {
         match self.peer.is_writing() {
             true => _ = self.writes_since.get_or_insert(turn.now),
@@ -459,7 +461,7 @@ impl Server {
         &mut self,
         turn: &mut Turn<'_>,
         after: After,
-        applied: &[Applied],
+        applied: &[ApplyResult],
     ) -> Result<(), FatalError> {
         match after {
             After::Nothing => Ok(()),
@@ -483,7 +485,7 @@ impl Server {
             }
             After::User { user, number } => {
                 let said = match applied.first().map(|one| &one.outcome) {
-                    Some(Ok(Reply::Run { name, .. })) => Said::Run(name.clone()),
+                    Some(Ok(CommandReply::Run { name, .. })) => Said::Run(name.clone()),
                     Some(Ok(_)) => Said::Done,
                     Some(Err(_)) | None => Said::Refused,
                 };

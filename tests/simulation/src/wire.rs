@@ -2,7 +2,7 @@
 
 use runyard_consensus::PeerId;
 use runyard_proto::agent::{DesiredSet, Hello, Report, SealRequest};
-use runyard_state::{Command, Once, SetPeer, SubmitRun};
+use runyard_state::{Command, IdempotentCommand, SetPeer, SubmitRun};
 use runyard_types::{NodeName, RunName, WorkerKey};
 
 use crate::secrets::Setting;
@@ -76,7 +76,7 @@ pub(crate) enum Asked {
     /// Something that may as well come to nothing.
     Change(Box<Command>),
     /// The same with a key, by which it may come again.
-    Once(Box<Once>),
+    Once(Box<IdempotentCommand>),
     SetSecret(Setting),
     /// The newest state. `known`: the newest index that was applied anywhere when this was asked.
     Read {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_state::entity::{Attempt, Liveness, Task, TaskState, WorkerPhase};
-use runyard_state::{Applied, EventKind, State, check_invariants};
+use runyard_state::{ApplyResult, EventKind, State, check_invariants};
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, ProjectName, RunName, Uid, WorkerKey};
 
 use crate::agent::Agent;
@@ -141,7 +141,11 @@ pub(crate) fn check_stopped(
 }
 
 /// What the command has touched, as far as its events tell.
-pub(crate) fn check_touched(state: &State, hosts: &Hosts, applied: &Applied) -> Result<(), String> {
+pub(crate) fn check_touched(
+    state: &State,
+    hosts: &Hosts,
+    applied: &ApplyResult,
+) -> Result<(), String> {
     for event in &applied.events {
         let task = match &event.kind {
             EventKind::AttemptPlaced { task, .. }

@@ -8,9 +8,9 @@ use runyard_state::entity::{
     TokenKind, VersionStatus,
 };
 use runyard_state::{
-    AdvanceRevision, Command, CreateToken, Deploy, FinishAttempt, Grant, IdempotencyKey, JoinNode,
-    NodeHello, Placement, Reply, ReportWorkers, Resolution, ResolveTasks, RevisionStep, SetUser,
-    Stamp, State, SubmitRun, WorkerPlacement, WorkerStep,
+    AdvanceRevision, Command, CommandReply, CreateToken, Deploy, EntryTimestamp, FinishAttempt,
+    Grant, IdempotencyKey, JoinNode, NodeHello, Placement, ReportWorkers, Resolution, ResolveTasks,
+    RevisionStep, SetUser, State, SubmitRun, WorkerPlacement, WorkerStep,
 };
 use runyard_types::{
     AttemptKey, ByteSize, CpuMilli, Digest, DurationMs, NodeName, Outcome, ProjectName, Resources,
@@ -31,7 +31,7 @@ impl Env {
         Self::default()
     }
 
-    pub fn ok(&mut self, command: Command) -> Reply {
+    pub fn ok(&mut self, command: Command) -> CommandReply {
         self.apply_after(1, command)
     }
 
@@ -40,9 +40,9 @@ impl Env {
         self.apply_after(ms, Command::Place(Vec::new()));
     }
 
-    fn apply_after(&mut self, ms: u64, command: Command) -> Reply {
+    fn apply_after(&mut self, ms: u64, command: Command) -> CommandReply {
         self.index += 1;
-        let at = Stamp { wall: TimestampMs(START_MS), delta: DurationMs(ms) };
+        let at = EntryTimestamp { wall: TimestampMs(START_MS), delta: DurationMs(ms) };
         self.state.apply(self.index, at, command).outcome.expect("it is applied")
     }
 
@@ -104,7 +104,7 @@ impl Env {
         };
         let items = vec![(key, resolution)];
         let reply = self.ok(Command::ResolveTasks(ResolveTasks { items }));
-        assert!(matches!(&reply, Reply::Items(items) if items[0].is_ok()), "{reply:?}");
+        assert!(matches!(&reply, CommandReply::Items(items) if items[0].is_ok()), "{reply:?}");
     }
 
     /// More tasks that want a GPU than one pass considers: `crowd-1/a[0]` to `[4095]`, and behind them `crowd-1/b[0]` to `[9]`.
@@ -152,7 +152,7 @@ impl Env {
     fn place_workers(&mut self, key: &str, workers: Vec<WorkerPlacement>) -> AttemptKey {
         let placement = Placement { task: task(key), workers, after: None };
         match self.ok(Command::Place(vec![placement])) {
-            Reply::Placed(mut items) => items.remove(0).expect("it has room"),
+            CommandReply::Placed(mut items) => items.remove(0).expect("it has room"),
             other => panic!("{other:?}"),
         }
     }
@@ -331,7 +331,7 @@ impl Env {
             spec,
             task: by.map(task),
         })));
-        let Reply::Revision(number) = reply else { panic!("{reply:?}") };
+        let CommandReply::Revision(number) = reply else { panic!("{reply:?}") };
         number
     }
 

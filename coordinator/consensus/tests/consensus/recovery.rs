@@ -41,9 +41,9 @@ fn the_last_of_three_goes_on_alone_with_all_that_was_acknowledged_and_others_ent
         "nobody else may have it open"
     );
     let low = found.last_index;
-    assert!(matches!(found.begin_anew(low), Err(StartError::Config { name: "generation", .. })));
+    assert!(matches!(found.rebootstrap(low), Err(StartError::Config { name: "generation", .. })));
 
-    remains(&disk, last).expect("nothing was changed").begin_anew(LIFE).expect("begun");
+    remains(&disk, last).expect("nothing was changed").rebootstrap(LIFE).expect("begun");
     net.restart(last);
     let peer = net.peer(last);
     assert_eq!((peer.status().role, peer.identity().generation), (RaftRole::Leader, LIFE));
@@ -63,7 +63,7 @@ fn the_last_of_three_goes_on_alone_with_all_that_was_acknowledged_and_others_ent
 fn f1_a_power_cut_while_it_begins_anew_leaves_the_old_life_or_the_new_one() {
     let (net, last, acked) = lost(6);
     let disk = &net.members[last].disk;
-    let begin = |disk: &SimDisk| remains(disk, last)?.begin_anew(LIFE);
+    let begin = |disk: &SimDisk| remains(disk, last)?.rebootstrap(LIFE);
     let whole = disk.crash(&CrashMode::KeepAll);
     let before = whole.operations();
     begin(&whole).expect("nothing fails");

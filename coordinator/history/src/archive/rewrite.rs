@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use runyard_blobs::LocalStore;
 use runyard_blobs::segment::{Segment, SegmentRef, SegmentWriter};
-use runyard_state::entity::{Archive, Deleted};
+use runyard_state::entity::{Archive, DeletedRuns};
 use runyard_types::{Digest, ProjectName, RunName, encode};
 
 use super::format::{ArchiveError, Chapter};
@@ -16,7 +16,7 @@ pub fn rewrite(
     store: &LocalStore,
     project: &ProjectName,
     archive: &Archive,
-    deleted: &Deleted,
+    deleted: &DeletedRuns,
     is_gone: impl Fn(&RunName) -> bool,
 ) -> Result<Option<Digest>, ArchiveError> {
     let may_have =

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use runyard_blobs::LocalStore;
 use runyard_replication::{Part, Written};
-use runyard_state::entity::{Archive, Deleted, Run, Task};
+use runyard_state::entity::{Archive, DeletedRuns, Run, Task};
 use runyard_test_state::Env;
 use runyard_types::{Outcome, ProjectName, RunName, TimestampMs};
 
@@ -134,7 +134,7 @@ fn deleted_runs_leave_gaps_and_all_else_is_where_it_was() {
     };
     let before = read(&archive);
     // From the hour 280 on: what is older is not even looked at.
-    let deleted = Deleted { since: TimestampMs(280 * hour), at: TimestampMs(0), runs: 1 };
+    let deleted = DeletedRuns { since: TimestampMs(280 * hour), at: TimestampMs(0), runs: 1 };
     let is_gone = |run: &RunName| run.number == 2;
     let manifest = rewrite(&store, &project, &archive, &deleted, is_gone).expect("it is read");
     let anew = Archive { manifest, ..archive };

@@ -8,7 +8,8 @@ use runyard_blobs::segment::SegmentManifest;
 use runyard_replication::Part;
 use runyard_state::entity::{Archive, GitInfo, TokenKind};
 use runyard_state::{
-    ArchiveRuns, CancelRun, Command, CreateToken, IdempotencyKey, Reply, Stamp, State, SubmitRun,
+    ArchiveRuns, CancelRun, Command, CommandReply, CreateToken, EntryTimestamp, IdempotencyKey,
+    State, SubmitRun,
 };
 use runyard_types::{Digest, DurationMs, ProjectName, RunName, TimestampMs, Uid};
 
@@ -40,9 +41,12 @@ impl World {
         }
     }
 
-    fn apply(&mut self, command: Command) -> Reply {
+    fn apply(&mut self, command: Command) -> CommandReply {
         self.index += 1;
-        let at = Stamp { wall: TimestampMs(1_800_000_000_000 + self.index), delta: DurationMs(1) };
+        let at = EntryTimestamp {
+            wall: TimestampMs(1_800_000_000_000 + self.index),
+            delta: DurationMs(1),
+        };
         self.state.apply(self.index, at, command).outcome.expect("the command is sound")
     }
 
@@ -81,7 +85,7 @@ impl World {
             again: None,
         })));
         match reply {
-            Reply::Run { name, .. } => name,
+            CommandReply::Run { name, .. } => name,
             other => panic!("{other:?}"),
         }
     }

@@ -12,7 +12,8 @@ use runyard_state::entity::{
     Deployment, Liveness, Revision, RevisionSpec, RevisionState, Run, Task, TaskState,
 };
 use runyard_state::{
-    AdvanceRevision, Command, Deploy, FailTask, ReportRevision, RevisionFate, RevisionStep, State,
+    AdvanceRevision, Command, Deploy, FailTask, ReportRevision, RevisionOutcome, RevisionStep,
+    State,
 };
 use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
 
@@ -245,16 +246,19 @@ fn judge(
     let heard = is_live && !is_known;
     if let Some(back) = reports.iter().find(|report| report.rolled_back && heard) {
         let affected = reports.iter().map(|report| report.affected).sum();
-        return (report(RevisionFate::RolledBack { reason: back.reason.clone(), affected }), None);
+        return (
+            report(RevisionOutcome::RolledBack { reason: back.reason.clone(), affected }),
+            None,
+        );
     }
     match revision.state {
         RevisionState::Starting => {
             if let Some(reason) = broken_replica(state, deployment, revision) {
-                return (report(RevisionFate::Failed { reason }), None);
+                return (report(RevisionOutcome::Failed { reason }), None);
             }
             if let Some(failed) = reports.iter().find(|report| report.failed) {
                 let reason = if failed.reason.is_empty() { &failed.detail } else { &failed.reason };
-                return (report(RevisionFate::Failed { reason: reason.clone() }), None);
+                return (report(RevisionOutcome::Failed { reason: reason.clone() }), None);
             }
             let limit = revision.spec.ready_within.0.saturating_add(PREPARE_MS_MAX);
             if elapsed > limit {
@@ -262,7 +266,7 @@ fn judge(
                     "its replicas were not placed and prepared within {} s",
                     elapsed / 1_000
                 );
-                return (report(RevisionFate::Failed { reason }), None);
+                return (report(RevisionOutcome::Failed { reason }), None);
             }
             let ready = reports.iter().any(|report| report.ready);
             let judged = deployment.serving.is_some() && revision.spec.canary_permille < 1000;
@@ -272,12 +276,12 @@ fn judge(
         RevisionState::Canary => {
             if let Some(reason) = broken_replica(state, deployment, revision) {
                 let affected = errors;
-                return (report(RevisionFate::RolledBack { reason, affected }), None);
+                return (report(RevisionOutcome::RolledBack { reason, affected }), None);
             }
             // Its gateway gives it nothing any more.
             if let Some(failed) = reports.iter().find(|report| report.failed) {
                 let (reason, affected) = (failed.detail.clone(), errors);
-                return (report(RevisionFate::RolledBack { reason, affected }), None);
+                return (report(RevisionOutcome::RolledBack { reason, affected }), None);
             }
             match revision.spec.hold.0.checked_sub(elapsed).filter(|left| *left > 0) {
                 Some(left) => (None, Some(left)),
@@ -286,7 +290,7 @@ fn judge(
         }
         RevisionState::Serving => {
             let grown = requests > revision.requests + revision.requests / 10 + 100;
-            (grown.then(|| report(RevisionFate::Counted)).flatten(), Some(1_000))
+            (grown.then(|| report(RevisionOutcome::Counted)).flatten(), Some(1_000))
         }
         RevisionState::Warm => {
             // One is kept for a rollback; an older one would only hold its room.

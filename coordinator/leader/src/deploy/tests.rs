@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use runyard_proto::agent::{RevisionReport, Route};
 use runyard_state::entity::{Deployment, Revision, RevisionSpec, RevisionState, TokenKind};
 use runyard_state::{
-    Command, CreateToken, JoinNode, NodeHello, RevisionFate, RevisionStep, Stamp, State,
+    Command, CreateToken, EntryTimestamp, JoinNode, NodeHello, RevisionOutcome, RevisionStep, State,
 };
 use runyard_types::{ByteSize, CpuMilli, Digest, DurationMs, NodeName, Resources, TimestampMs};
 
@@ -111,7 +111,7 @@ fn state(deployment: &Deployment) -> State {
         Command::NodeHello(Box::new(hello)),
     ];
     for (index, command) in (1..).zip(commands) {
-        let at = Stamp { wall: TimestampMs(1_767_225_600_000), delta: DurationMs(1) };
+        let at = EntryTimestamp { wall: TimestampMs(1_767_225_600_000), delta: DurationMs(1) };
         state.apply(index, at, command).outcome.expect("it is applied");
     }
     let key = (deployment.project.clone(), deployment.name.clone());
@@ -200,7 +200,9 @@ fn a_gateways_rollback_is_taken_in_before_the_warm_one_could_go() {
     let Some(Command::ReportRevision(report)) = due(&live, &deployment, 2) else {
         panic!("the rollback is taken in")
     };
-    let RevisionFate::RolledBack { reason, affected } = report.what else { panic!("a rollback") };
+    let RevisionOutcome::RolledBack { reason, affected } = report.what else {
+        panic!("a rollback")
+    };
     assert_eq!((reason.as_str(), affected), ("31 of 40 requests failed", 31));
     assert!(due(&live, &deployment, 1).is_none(), "it serves all: it must not be stopped");
 }
@@ -252,5 +254,5 @@ fn a_canary_that_its_gateway_has_given_up_is_not_promoted() {
     let Some(Command::ReportRevision(report)) = due(&live, &deployment, 2) else {
         panic!("it is taken back")
     };
-    assert!(matches!(report.what, RevisionFate::RolledBack { reason, .. } if reason == detail));
+    assert!(matches!(report.what, RevisionOutcome::RolledBack { reason, .. } if reason == detail));
 }

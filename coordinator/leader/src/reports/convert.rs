@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use runyard_proto::{agent as wire, v1};
-use runyard_state::entity::{OutputRoot, Reach, TaskResult};
+use runyard_state::entity::{NodeReachability, OutputRoot, TaskResult};
 use runyard_state::{NodeHello, State};
 use runyard_types::{
     ByteSize, Cause, CpuMilli, Digest, DurationMs, ExitReport, NodeName, Outcome, ProjectName,
@@ -43,7 +43,7 @@ pub fn hello(
     let inventory = hello.inventory.clone().unwrap_or_default();
     let reach = match state.knows_ways_between_nodes() {
         true => reach(state, &node, &inventory, seen_at),
-        false => Reach::default(),
+        false => NodeReachability::default(),
     };
     let workers = hello
         .workers
@@ -89,7 +89,7 @@ fn reach(
     node: &NodeName,
     inventory: &wire::Inventory,
     seen_at: Option<IpAddr>,
-) -> Reach {
+) -> NodeReachability {
     let own: Vec<(&str, IpAddr)> = inventory
         .interfaces
         .iter()
@@ -106,7 +106,7 @@ fn reach(
     // Who was told another address by its user is reached there.
     let told_own = inventory.address.parse().is_ok_and(has);
     let behind = seen_at.filter(|address| told_own && !has(*address));
-    Reach { networks, behind: behind.map(|address| address.to_string()) }
+    NodeReachability { networks, behind: behind.map(|address| address.to_string()) }
 }
 
 /// Why nothing new should run on the node; `None` if all is well.

@@ -6,7 +6,7 @@ use runyard_proto::agent::{Phase, RevisionReport, WorkerReport};
 use runyard_replication::View;
 use runyard_state::entity::{Attempt, WorkerPhase};
 use runyard_state::{
-    CHAIN_MAX, Command, ReportWorkers, Seal, SealChannel, State, StopAttempt, WorkerStep,
+    CHAIN_MAX, Command, ReportWorkers, SealChannel, SealSegment, State, StopAttempt, WorkerStep,
 };
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, WorkerKey};
 
@@ -141,7 +141,7 @@ pub fn ingest_reports(
             && (worker.log.complete && report.log_end > worker.log.to);
         let given_up = report.phase == Phase::Released as i32 && attempt.outcome.is_some();
         if given_up && (silent || belied) {
-            commands.push(Command::Seal(Seal {
+            commands.push(Command::Seal(SealSegment {
                 node: node.clone(),
                 worker: key.clone(),
                 channel: SealChannel::Log,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_replication::Part;
 use runyard_state::entity::Task;
-use runyard_state::{LeavingReplica, State};
+use runyard_state::{ArchivedReplica, State};
 use runyard_types::{Digest, ProjectName};
 
 /// Attempts of a project's replicas that come together before they go.
@@ -34,9 +34,9 @@ impl Replica {
     }
 
     /// As the log has it, once the archive has it there.
-    pub(super) fn leaves(&self, offset: u64) -> LeavingReplica {
+    pub(super) fn leaves(&self, offset: u64) -> ArchivedReplica {
         let (task, to, copy) = (self.task.key.clone(), self.to, self.copy);
-        LeavingReplica { task, to, offset, copy }
+        ArchivedReplica { task, to, offset, copy }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_scheduler::{Limits, Plan, schedule};
 use runyard_state::entity::{
-    Liveness, Quota, ResolvedInput, ResolvedSource, Role, TaskResult, Whom,
+    Liveness, NodeSelector, Quota, ResolvedInput, ResolvedSource, Role, TaskResult,
 };
 use runyard_state::{
     CancelRun, Command, LoseAttempt, PlanMaintenance, RetryRun, STATE_VERSION, SetLiveness,
@@ -157,7 +157,7 @@ fn before_its_maintenance_a_node_takes_what_is_likely_to_have_ended_by_then() {
     env.state.version = STATE_VERSION;
     env.node("n1", &[]);
     env.ok(Command::PlanMaintenance(PlanMaintenance {
-        whom: Whom::Node("n1".parse().expect("a name")),
+        whom: NodeSelector::Node("n1".parse().expect("a name")),
         from: TimestampMs(env.state.clock.wall.0 + 2 * HOUR_MS),
         lasts: DurationMs(HOUR_MS),
         lead: DurationMs::ZERO,

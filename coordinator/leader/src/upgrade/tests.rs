@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use runyard_proto::agent::{NodeHealth, UpgradeReport};
-use runyard_state::entity::{Liveness, Program};
+use runyard_state::entity::{AgentBinary, Liveness};
 use runyard_state::{BeginUpgrade, Command, STATE_VERSION, SetHealth, SetLiveness, StepUpgrade};
 use runyard_test_state::Env;
 use runyard_types::{Digest, DurationMs, NodeName};
@@ -30,7 +30,7 @@ impl Fleet {
             fleet.env.node(node, &[]);
             fleet.connect(node, true);
         }
-        let program = Program { root: Digest::of(b"new"), bytes: 3 };
+        let program = AgentBinary { root: Digest::of(b"new"), bytes: 3 };
         fleet.env.ok(Command::BeginUpgrade(BeginUpgrade {
             version: "2.0.0".into(),
             programs: BTreeMap::from([("linux".to_owned(), program)]),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use runyard_consensus::{CannotApply, RestoreError, SnapshotSerializer, StateMachine};
-use runyard_state::{Applied, Command, Entry, HaltPeer, STATE_VERSION, State};
+use runyard_state::{ApplyResult, Command, Entry, HaltPeer, STATE_VERSION, State};
 use runyard_support::{VERSION, error_chain, wall_ms};
 use runyard_telemetry::Histogram;
 use runyard_types::{decode, encode};
@@ -195,7 +195,7 @@ impl Machine {
 }
 
 impl StateMachine for Machine {
-    type Reply = Vec<Applied>;
+    type Reply = Vec<ApplyResult>;
 
     fn admit(&mut self, _index: u64, data: &[u8]) -> Result<(), CannotApply> {
         let unreadable = |error: &dyn std::error::Error| {
@@ -230,7 +230,7 @@ impl StateMachine for Machine {
         Ok(())
     }
 
-    fn apply(&mut self, index: u64, _data: &[u8]) -> Vec<Applied> {
+    fn apply(&mut self, index: u64, _data: &[u8]) -> Vec<ApplyResult> {
         // Read when it was admitted.
         let Some(entry) = self.next.take() else { return Vec::new() };
         let begun = Instant::now();
@@ -305,13 +305,13 @@ fn gone_wrong(halt: &HaltPeer) -> CannotApply {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::Stamp;
+    use runyard_state::EntryTimestamp;
     use runyard_types::TimestampMs;
 
     use super::*;
 
     fn entry(min_version: u32) -> Entry {
-        let at = Stamp { wall: TimestampMs(7), delta: Default::default() };
+        let at = EntryTimestamp { wall: TimestampMs(7), delta: Default::default() };
         Entry { min_version, at, commands: vec![Command::Place(Vec::new())] }
     }
 

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use runyard_proto::agent::enrol_server::Enrol;
 use runyard_proto::agent::{JoinRequest, JoinResponse};
-use runyard_state::entity::{Newcomer, Token, TokenKind};
+use runyard_state::entity::{JoinedMember, Token, TokenKind};
 use runyard_state::{Command, JoinNode};
 use runyard_transport::ca::AgentCertificate;
 use runyard_types::NodeName;
@@ -45,7 +45,7 @@ impl EnrolService {
         csr_der: &[u8],
     ) -> Result<Response<JoinResponse>, Status> {
         if !token.revoked
-            && token.used_by == Some(Newcomer::Node(node.clone()))
+            && token.used_by == Some(JoinedMember::Node(node.clone()))
             && let Ok(answer) = certificate(&self.ctx, node, csr_der)
         {
             return Ok(Response::new(answer));

@@ -6,7 +6,7 @@ use runyard_blobs::segment::{SegmentManifest, SegmentRef};
 use runyard_leader::logs::sealed;
 use runyard_leader::reports::convert;
 use runyard_proto::agent::{Channel, SealRequest, SealResponse};
-use runyard_state::{Command, Reply, Seal, SealChannel};
+use runyard_state::{Command, CommandReply, SealChannel, SealSegment};
 use runyard_support::wall_ms;
 use runyard_types::{Digest, NodeName};
 use tonic::Status;
@@ -72,7 +72,7 @@ pub(super) async fn seal(
     } else {
         None
     };
-    let command = Seal {
+    let command = SealSegment {
         node,
         worker,
         channel,
@@ -86,7 +86,7 @@ pub(super) async fn seal(
         ctx.counters.timings.sealed(request.to.saturating_sub(request.from), request.cut_bytes);
     }
     match reply {
-        Reply::Sealed(to) => Ok(SealResponse { sealed_to: to }),
+        CommandReply::Sealed(to) => Ok(SealResponse { sealed_to: to }),
         _ => Ok(SealResponse { sealed_to: request.to }),
     }
 }

@@ -5,7 +5,7 @@ use runyard_proto::v1::{
     ListUsersRequest, ListUsersResponse, NodeBinding, RemoveUserRequest, RemoveUserResponse,
     RevokeTokenRequest, SetUserRequest, TokenInfo, User,
 };
-use runyard_state::entity::{self, Binding, Grants, Role, Token, TokenKind};
+use runyard_state::entity::{self, Grants, JoinBinding, Role, Token, TokenKind};
 use runyard_state::{
     BindToken, Command, CreateToken, IssueToken, RemoveUser, RevokeToken, SetUser,
 };
@@ -180,13 +180,13 @@ pub(super) async fn create_token(
     Ok(CreateTokenResponse { token, id, expires_ms })
 }
 
-fn binding(asked: NodeBinding) -> Result<Binding, Status> {
+fn binding(asked: NodeBinding) -> Result<JoinBinding, Status> {
     let NodeBinding { labels, networks, devices, taints } = asked;
     for (key, value) in &labels {
         Price::check_label(key, value)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
     }
-    Ok(Binding { labels, networks, devices, taints: names::taints(&taints)? })
+    Ok(JoinBinding { labels, networks, devices, taints: names::taints(&taints)? })
 }
 
 pub(super) async fn list_tokens(
@@ -212,7 +212,7 @@ pub(super) async fn list_tokens(
         project: token.project.as_ref().map(ToString::to_string).unwrap_or_default(),
         role: token.role.map(|role| role.as_str().to_owned()).unwrap_or_default(),
         binding: (!token.binding.is_empty()).then(|| {
-            let Binding { labels, networks, devices, taints } = token.binding.clone();
+            let JoinBinding { labels, networks, devices, taints } = token.binding.clone();
             let taints = taints.into_iter().map(String::from).collect();
             NodeBinding { labels, networks, devices, taints }
         }),

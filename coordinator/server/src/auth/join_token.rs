@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use runyard_replication::Truth;
-use runyard_state::entity::{Newcomer, Token, TokenKind};
+use runyard_state::entity::{JoinedMember, Token, TokenKind};
 use runyard_state::{Command, RaiseTokenAlarm};
 use runyard_support::wall_ms;
 use runyard_transport::token::{TokenId, TokenPurpose, TokenSecret, hash};
@@ -143,10 +143,10 @@ fn refusal(token: &Token, word: &str) -> String {
         )
     };
     match &token.used_by {
-        Some(Newcomer::Node(node)) => {
+        Some(JoinedMember::Node(node)) => {
             stolen(&format!("node {node}"), "runyard nodes ls", &format!("runyard nodes rm {node}"))
         }
-        Some(Newcomer::Peer(peer)) => stolen(
+        Some(JoinedMember::Peer(peer)) => stolen(
             &format!("coordinator {peer:016x}"),
             "runyard cluster status",
             &format!("runyard cluster remove {peer:016x}"),

@@ -75,7 +75,7 @@ mod tests {
     use runyard_pki::authority::Authorities;
     use runyard_pki::error::AuthorityError;
     use runyard_state::State;
-    use runyard_state::entity::{self, Sealing};
+    use runyard_state::entity::{self, Ciphertext};
     use runyard_transport::CaPin;
     use runyard_transport::ca::Ca;
 
@@ -99,15 +99,15 @@ mod tests {
         }
 
         fn state(&self, revision: u64) -> State {
-            let sealed = |ca: &Ca| entity::Authority {
+            let sealed = |ca: &Ca| entity::StoredCa {
                 certificates: ca.to_pem(),
-                key: Sealing(self.key.seal("group", ca.key_der()).expect("sealed")),
+                key: Ciphertext(self.key.seal("group", ca.key_der()).expect("sealed")),
             };
             let (old, new) = (sealed(&self.old), sealed(&self.new));
             let authorities = match revision {
-                1 => entity::Authorities { revision, shown: old, next: Some(new), last: None },
-                2 => entity::Authorities { revision, shown: new, next: None, last: Some(old) },
-                _ => entity::Authorities { revision, shown: new, next: None, last: None },
+                1 => entity::CaBundle { revision, shown: old, next: Some(new), last: None },
+                2 => entity::CaBundle { revision, shown: new, next: None, last: Some(old) },
+                _ => entity::CaBundle { revision, shown: new, next: None, last: None },
             };
             let mut state = State::default();
             state.authorities = Some(authorities.into());

@@ -13,8 +13,8 @@ use runyard_encryption::SealingKey;
 use runyard_proto::peer::group_client::GroupClient;
 use runyard_proto::peer::group_server::Group;
 use runyard_proto::peer::{EnterRequest, EnterResponse, KnownPeer};
-use runyard_state::entity::{Newcomer, Token, TokenKind};
-use runyard_state::{Command, EnterPeer, STATE_VERSION};
+use runyard_state::entity::{JoinedMember, Token, TokenKind};
+use runyard_state::{Command, JoinPeer, STATE_VERSION};
 use runyard_support::VERSION;
 use runyard_transport::retry::{self, Backoff};
 use runyard_transport::token::JoinToken;
@@ -171,7 +171,7 @@ impl EnterService {
             let waits =
                 view.state.peers.get(&peer).is_some_and(|p| !p.removed && p.address.is_empty());
             waits
-                && token.used_by == Some(Newcomer::Peer(peer))
+                && token.used_by == Some(JoinedMember::Peer(peer))
                 && view.state.has_answered(&key.digest())
         };
         match key.filter(came_in) {
@@ -232,12 +232,12 @@ impl Group for EnterService {
         }
         let peer = key.as_ref().map_or_else(init::new_peer, peer_of);
         let (token, secret_hash) = (shown.id.as_str().to_owned(), shown.hash);
-        let command = Command::EnterPeer(EnterPeer { peer, token, secret_hash });
+        let command = Command::EnterPeer(JoinPeer { peer, token, secret_hash });
         if let Err(denied) =
             self.ctx.replicated.propose(with_key(&self.ctx.replicated, key, command)?).await
         {
             // Two may come with one token at the same moment, or one twice.
-            let own = Some(Newcomer::Peer(peer));
+            let own = Some(JoinedMember::Peer(peer));
             return match self.door.look(&shown)? {
                 Some(token) if token.used_by != own => self.again(&token, visitor, key),
                 Some(_) | None => Err(status(denied)),

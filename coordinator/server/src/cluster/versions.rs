@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use runyard_blobs::LocalStore;
 use runyard_pki::identity::Group;
 use runyard_replication::Truth;
-use runyard_state::entity::{ProgramVersion, Settings};
+use runyard_state::entity::{ClusterSettings, ReleaseVersion};
 use runyard_state::{Command, STATE_VERSION, SetSettings, SetVersion, State};
 use runyard_support::{VERSION, replace};
 use tonic::Status;
@@ -123,7 +123,7 @@ pub(crate) async fn finalize(
     let command = SetVersion { version, principal: principal.clone() };
     replicated.propose(Command::SetVersion(command)).await.map_err(status)?;
     if oldest_agent.is_some() {
-        let Settings { revision: expected_revision, backups, allows_two, .. } =
+        let ClusterSettings { revision: expected_revision, backups, allows_two, .. } =
             replicated.local_view().state.settings;
         let command =
             SetSettings { backups, oldest_agent, allows_two, expected_revision, principal };
@@ -133,9 +133,9 @@ pub(crate) async fn finalize(
 }
 
 /// The version that agents must have at least. None can have a newer one than the coordinators do.
-fn oldest(text: &str) -> Result<ProgramVersion, Status> {
-    let own = ProgramVersion::parse(VERSION);
-    match ProgramVersion::parse(text) {
+fn oldest(text: &str) -> Result<ReleaseVersion, Status> {
+    let own = ReleaseVersion::parse(VERSION);
+    match ReleaseVersion::parse(text) {
         None => Err(Status::invalid_argument(format!(
             "`{text}` is no version of runyard; say one like {VERSION}"
         ))),

@@ -80,7 +80,8 @@ mod tests {
     use runyard_proto::v1::LogsRequest;
     use runyard_proto::v1::runs_server::Runs as _;
     use runyard_state::{
-        ArchiveRuns, CancelRun, RemoveDeployment, RevisionStep, STATE_VERSION, Seal, SealChannel,
+        ArchiveRuns, CancelRun, RemoveDeployment, RevisionStep, STATE_VERSION, SealChannel,
+        SealSegment,
     };
     use runyard_test_state::{Env, submission, task};
     use runyard_types::{AttemptKey, Digest, Outcome, ProjectName, RunName, Uid, WorkerKey};
@@ -138,7 +139,7 @@ mod tests {
         let mut manifest = SegmentManifest::default();
         let segment = SegmentRef { from: 0, to, digest, lines, last_at_ms: 7 };
         manifest.push(segment, true).expect("it follows");
-        env.ok(Command::Seal(Seal {
+        env.ok(Command::Seal(SealSegment {
             node: "n1".parse().expect("a name"),
             worker: WorkerKey { attempt: attempt.clone(), rank: 0 },
             channel: SealChannel::Log,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use runyard_backup::{Next, create_scheduled, next_due, prune};
 use runyard_state::entity::BackupSchedule;
-use runyard_state::{Command, NoteBackup};
+use runyard_state::{Command, RecordBackup};
 use runyard_support::wall_ms;
 use runyard_types::TimestampMs;
 use tokio::time::Instant;
@@ -104,7 +104,7 @@ async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
         tokio::task::spawn_blocking(move || create_scheduled(&own.store, &own.group, &view, due))
             .await;
     let (note, failed) = match made.map_err(|_| Status::aborted("it was cut off"))? {
-        Ok(made) => (NoteBackup::Made(made), None),
+        Ok(made) => (RecordBackup::Made(made), None),
         Err(error) => {
             let dir = ctx.store.dir().display();
             // What lies behind it: the rest names files that change with each try.
@@ -112,7 +112,7 @@ async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
             let cause = std::iter::successors(first, |error| error.source()).last();
             let cause = cause.map(ToString::to_string).unwrap_or_default();
             let reason = format!("cannot write to the backups in {dir}: {cause}");
-            (NoteBackup::Failed { reason }, Some(Status::internal(error.to_string())))
+            (RecordBackup::Failed { reason }, Some(Status::internal(error.to_string())))
         }
     };
     ctx.replicated.propose(Command::NoteBackup(note)).await.map_err(status)?;

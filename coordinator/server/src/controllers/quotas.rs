@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use runyard_leader::requeue::Pass;
-use runyard_state::{Command, NoteStored};
+use runyard_state::{Command, RecordStorageUsage};
 use runyard_types::ByteSize;
 use tonic::Status;
 
@@ -21,7 +21,8 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
         next = Pass::After(INTERVAL);
         let stored = ByteSize(ctx.store.stored_bytes(project));
         if (stored >= most) != view.state.full.contains(project) {
-            notes.push(Command::NoteStored(NoteStored { project: project.clone(), stored }));
+            notes
+                .push(Command::NoteStored(RecordStorageUsage { project: project.clone(), stored }));
         }
     }
     if !notes.is_empty() {

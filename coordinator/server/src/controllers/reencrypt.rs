@@ -2,7 +2,7 @@
 
 use runyard_encryption::{open_secret, seal};
 use runyard_leader::requeue::Pass;
-use runyard_state::{Command, SealAnew};
+use runyard_state::{Command, ReencryptSecret};
 use tonic::Status;
 
 use super::context::ControllerContext;
@@ -24,7 +24,7 @@ pub(crate) async fn reencrypt_all(ctx: &ControllerContext) -> Result<bool, Statu
         let value = open_secret(&now, project, name, &secret.sealed)?;
         let sealed = seal(&now, project, name, &value).ok()?;
         let (project, name, key) = (project.clone(), name.clone(), state.sealing_key());
-        Some(Command::SealAnew(SealAnew { project, name, sealed, key }))
+        Some(Command::SealAnew(ReencryptSecret { project, name, sealed, key }))
     });
     let commands: Vec<Command> = commands.take(AT_ONCE).collect();
     if commands.is_empty() {

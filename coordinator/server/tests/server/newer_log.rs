@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use runyard_consensus::{OsDisk, RaftConfig, RestoreError, SnapshotSerializer, StateMachine};
 use runyard_server::{ServerConfig, init, start};
-use runyard_state::{Command, Entry, STATE_VERSION, SetVersion, Stamp};
+use runyard_state::{Command, Entry, EntryTimestamp, STATE_VERSION, SetVersion};
 use runyard_types::encode;
 use tokio_util::sync::CancellationToken;
 
@@ -54,7 +54,7 @@ fn append(dir: &Path, entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn f20_a_coordinator_stops_before_what_it_does_not_understand_and_loses_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
-    let at = Stamp::default();
+    let at = EntryTimestamp::default();
     let newer = encode(&Entry { min_version: 1_000, at, commands: vec![Command::Place(vec![])] });
     for (entry, word) in
         [(newer, "it needs state version 1000"), (b"garbled".to_vec(), "cannot decode")]
@@ -103,7 +103,7 @@ async fn f20_a_program_that_is_too_old_for_the_state_changes_nothing_though_it_r
     init(&dir).expect("init");
     let raised = SetVersion { version: STATE_VERSION + 1, principal: "ops".into() };
     let commands = vec![Command::SetVersion(raised)];
-    let entry = encode(&Entry { min_version: 1, at: Stamp::default(), commands });
+    let entry = encode(&Entry { min_version: 1, at: EntryTimestamp::default(), commands });
     let place = dir.clone();
     tokio::task::spawn_blocking(move || append(&place, &[entry])).await.expect("ran");
     fs_err::write(dir.join("version"), "0.0.9\n").expect("written");

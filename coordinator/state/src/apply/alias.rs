@@ -6,23 +6,24 @@ use runyard_types::ProjectName;
 
 use crate::command::SetAlias;
 use crate::entity::{Alias, AliasMove, Model, RevisionSpec};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn set_alias(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &SetAlias,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let SetAlias { project, model: name, alias, version, principal, override_reason, .. } =
             command;
-        let model = self.model(project, name).ok_or_else(|| Refusal::not_found("model", name))?;
+        let model =
+            self.model(project, name).ok_or_else(|| CommandError::not_found("model", name))?;
         if let Some(version) = version
             && model.version(*version).is_none()
         {
-            return Err(Refusal::not_found("model version", format!("{name}@{version}")));
+            return Err(CommandError::not_found("model version", format!("{name}@{version}")));
         }
         let known = model.aliases.get(alias);
         let revision = known.map_or(0, |known| known.revision);
@@ -30,13 +31,13 @@ impl State {
             let now = known.map_or("not there".to_owned(), |known| {
                 format!("version {} (revision {revision})", known.version)
             });
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{name}@{alias} was moved meanwhile: it is {now} by now; look at it again"
             )));
         }
         let reason = override_reason.as_deref().map(str::trim).filter(|reason| !reason.is_empty());
         if known.is_some_and(|alias| alias.protected) && reason.is_none() {
-            return Err(Refusal::Denied {
+            return Err(CommandError::Denied {
                 what: format!(
                     "{name}@{alias} is protected: it moves by its gate or by rollback; an admin may override it with a reason"
                 ),
@@ -44,7 +45,7 @@ impl State {
         }
         let from = known.map(|alias| alias.version);
         if from.is_none() && version.is_none() {
-            return Err(Refusal::not_found("alias", format!("{name}@{alias}")));
+            return Err(CommandError::not_found("alias", format!("{name}@{alias}")));
         }
         let by = match reason {
             Some(reason) => format!("{principal}, overriding: {reason}"),
@@ -78,13 +79,13 @@ impl State {
                 by,
             },
         );
-        Ok(Reply::Version(version.unwrap_or(0)))
+        Ok(CommandReply::Version(version.unwrap_or(0)))
     }
 
     /// Moves the alias that a revision follows back to what another one served, as a rollback does.
     pub(super) fn move_alias_back(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         project: &ProjectName,
         (spec, good): (&RevisionSpec, &RevisionSpec),
         by: &str,

@@ -6,43 +6,49 @@ use runyard_planted::{Bug, planted};
 use runyard_types::{Digest, DurationMs, ProjectName, RunName, encode};
 
 use crate::command::ArchiveRuns;
-use crate::entity::{Archive, Attempt, Run, Sealed, Task};
+use crate::entity::{Archive, Attempt, Run, SealProgress, Task};
+use crate::error::CommandError;
 use crate::event::Event;
-use crate::refusal::Refusal;
-use crate::state::{Reply, State};
+use crate::state::{CommandReply, State};
 
 /// An agent closes the metrics of a worker soon after its log. One that never does holds nothing up for longer.
-const METRICS_WITHIN: DurationMs = DurationMs(10 * 60_000);
+const METRICS_SEAL_TIMEOUT: DurationMs = DurationMs(10 * 60_000);
 
 /// Tasks that are put into memory anew at one time, in some milliseconds: as many as stay, unless a last run is larger.
-const GATHERED_MAX: usize = 5_000;
+const REALLOCATED_TASKS_MAX: usize = 5_000;
 
 impl State {
     /// All of them go, or none: they are in one segment.
-    pub(crate) fn archive_runs(&mut self, command: ArchiveRuns) -> Result<Reply, Refusal> {
+    pub(crate) fn archive_runs(
+        &mut self,
+        command: ArchiveRuns,
+    ) -> Result<CommandReply, CommandError> {
         let ArchiveRuns { project, runs, copies, events_to, from, to, manifest, replicas, behind } =
             command;
         let known = self.archives.get(&project);
         let mut archive = known.map_or_else(Archive::default, |known| Archive::clone(known));
         if behind.is_some() && behind != archive.manifest {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "the archive of {project} was written anew meanwhile"
             )));
         }
         if archive.end != from || to <= from {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "the archive of {project} ends at {}, and what lies from {from} to {to} does not follow",
                 archive.end
             )));
         }
         for name in &runs {
-            let run = self.run(&project, name).ok_or_else(|| Refusal::not_found("run", name))?;
+            let run =
+                self.run(&project, name).ok_or_else(|| CommandError::not_found("run", name))?;
             if !self.may_leave(run) && !planted(Bug::ArchiveDropsLive) {
-                return Err(Refusal::precondition(format!("run {name} has something left to do")));
+                return Err(CommandError::precondition(format!(
+                    "run {name} has something left to do"
+                )));
             }
         }
         if self.copy_of(&project, &runs) != copies && !planted(Bug::ArchiveDropsLive) {
-            return Err(Refusal::precondition(
+            return Err(CommandError::precondition(
                 "a run was begun again, or got more metrics, after it was copied to the archive",
             ));
         }
@@ -64,7 +70,7 @@ impl State {
         self.archives.insert_mut(project, Arc::new(archive));
         self.drop_archived_events();
         self.gather_events();
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Whether a run is over, all that its workers held is free, and their logs and metrics are sealed.
@@ -82,10 +88,10 @@ impl State {
             Some(at) => Some(DurationMs(self.clock.elapsed.0.saturating_sub(at.0))),
             None => by_wall.map(|at| self.clock.wall.since(at)),
         };
-        let late = since.is_some_and(|since| since > METRICS_WITHIN);
+        let late = since.is_some_and(|since| since > METRICS_SEAL_TIMEOUT);
         // Metrics that were never written are never closed.
-        let has_none = |sealed: &Sealed| sealed.to == 0 && task.result.metrics.is_empty();
-        let metrics = |sealed: &Sealed| sealed.complete || late || has_none(sealed);
+        let has_none = |sealed: &SealProgress| sealed.to == 0 && task.result.metrics.is_empty();
+        let metrics = |sealed: &SealProgress| sealed.complete || late || has_none(sealed);
         attempt.outcome.is_some()
             && attempt.is_released()
             && attempt.workers.iter().all(|w| w.log.complete && metrics(&w.metrics))
@@ -125,12 +131,12 @@ impl State {
     }
 
     /// Why a run can't be changed that is not here.
-    pub(super) fn missing(&self, project: &ProjectName, run: &RunName) -> Refusal {
+    pub(super) fn missing(&self, project: &ProjectName, run: &RunName) -> CommandError {
         match self.is_archived(project, run) {
-            true => Refusal::precondition(format!(
+            true => CommandError::precondition(format!(
                 "run {run} is over and in the archive, where nothing changes; `runyard retry {run}` begins another that does it again"
             )),
-            false => Refusal::not_found("run", run),
+            false => CommandError::not_found("run", run),
         }
     }
 
@@ -173,7 +179,7 @@ impl State {
         let over = self.runs.values().filter(|run| run.project == *project && run.state.is_final());
         let anew: Vec<Arc<Task>> = over
             .flat_map(|run| self.tasks_of(run))
-            .take(GATHERED_MAX)
+            .take(REALLOCATED_TASKS_MAX)
             .map(|task| Arc::new(Task::clone(task)))
             .collect();
         for task in anew {

@@ -4,21 +4,21 @@ use runyard_types::{AttemptKey, Cause, ProjectName, RunName, StageName, TaskKey}
 
 use crate::command::CancelRun;
 use crate::entity::TaskState;
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn cancel_run(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &CancelRun,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let run = self
             .run(&command.project, &command.run)
             .ok_or_else(|| self.missing(&command.project, &command.run))?;
         if run.state.is_final() {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "run {} is {} already",
                 command.run,
                 run.state.as_str()
@@ -40,13 +40,13 @@ impl State {
             },
         );
         let stopped = self.cancel_tasks(ctx, &command.project, &command.run, None, &reason);
-        Ok(Reply::Tasks(stopped))
+        Ok(CommandReply::Tasks(stopped))
     }
 
     /// Ends what has not begun and asks what runs to stop; answers with the latter.
     pub(super) fn cancel_tasks(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         project: &ProjectName,
         run: &RunName,
         stage: Option<&StageName>,

@@ -8,8 +8,8 @@ use runyard_types::{AttemptKey, Cause, NodeName, Parent, TaskKey};
 
 use crate::command::Placement;
 use crate::entity::{Attempt, StageProgress, Task};
-use crate::refusal::Refusal;
-use crate::state::{Ctx, State};
+use crate::error::CommandError;
+use crate::state::{ApplyContext, State};
 
 /// Attempts that may wait one behind the other for one room. How many do is the leader's to say: as many as are over
 /// in a moment.
@@ -22,10 +22,10 @@ impl State {
         task: &Task,
         placement: &Placement,
         before: &AttemptKey,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let key = &task.key;
         let refuse = |why: String| {
-            Err(Refusal::precondition(format!(
+            Err(CommandError::precondition(format!(
                 "task {key} can't wait for the room of {before}: {why}"
             )))
         };
@@ -37,7 +37,7 @@ impl State {
             return refuse("it is a gang".to_owned());
         };
         let (other, ahead) =
-            self.attempt(before).ok_or_else(|| Refusal::not_found("attempt", before))?;
+            self.attempt(before).ok_or_else(|| CommandError::not_found("attempt", before))?;
         let Some(node) = self.nodes.get(&worker.node).filter(|node| node.chains) else {
             return refuse(format!("the agent of {} does not know how", worker.node));
         };
@@ -69,7 +69,7 @@ impl State {
                 return refuse(format!("{CHAIN_MAX} wait for that room already"));
             }
             (_, at) =
-                self.attempt(earlier).ok_or_else(|| Refusal::not_found("attempt", earlier))?;
+                self.attempt(earlier).ok_or_else(|| CommandError::not_found("attempt", earlier))?;
         }
     }
 
@@ -100,7 +100,7 @@ impl State {
     }
 
     /// Asks all that wait on a node to end, so that they are queued again.
-    pub(super) fn give_back_all(&mut self, ctx: &mut Ctx, node: &NodeName, why: &str) {
+    pub(super) fn give_back_all(&mut self, ctx: &mut ApplyContext, node: &NodeName, why: &str) {
         let Some(entity) = self.nodes.get(node) else { return };
         let behind: Vec<AttemptKey> = entity.next.values().cloned().collect();
         for key in behind {
@@ -111,7 +111,7 @@ impl State {
     /// Asks all that wait behind an attempt, one after the other, to end.
     pub(super) fn give_back_behind(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         node: &NodeName,
         first: &AttemptKey,
         why: &str,
@@ -125,7 +125,7 @@ impl State {
     }
 
     /// Asks an attempt that waits to end, so that its task is queued again.
-    pub(super) fn give_back(&mut self, ctx: &mut Ctx, key: &AttemptKey, why: &str) {
+    pub(super) fn give_back(&mut self, ctx: &mut ApplyContext, key: &AttemptKey, why: &str) {
         let waits = |(_, attempt): (_, &Attempt)| attempt.is_behind() && attempt.stop.is_none();
         if !self.attempt(key).is_some_and(waits) {
             return;

@@ -7,38 +7,41 @@ use runyard_pipeline::{self as pipeline, Collect};
 use runyard_types::{AttemptKey, Cause, DurationMs, Outcome, TaskKey};
 
 use crate::command::{LoseCheckpoint, SaveCheckpoint};
-use crate::entity::{Attempt, Checkpoint, Part, Point, Task};
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::entity::{Attempt, Checkpoint, CheckpointPart, CheckpointRef, Task};
+use crate::error::CommandError;
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// The longest name of a file.
 const STEP_BYTES_MAX: usize = 255;
 
 impl State {
-    pub(crate) fn save_checkpoint(&mut self, command: SaveCheckpoint) -> Result<Reply, Refusal> {
+    pub(crate) fn save_checkpoint(
+        &mut self,
+        command: SaveCheckpoint,
+    ) -> Result<CommandReply, CommandError> {
         let SaveCheckpoint { worker, step, saved_at, root, bytes } = command;
         let key = &worker.attempt;
         self.check_current(key)?;
         let rule = self.checkpoint_of(&key.task).cloned().ok_or_else(|| {
-            Refusal::precondition(format!("the stage of {key} has no `checkpoint`"))
+            CommandError::precondition(format!("the stage of {key} has no `checkpoint`"))
         })?;
         if rule.from == Collect::First && worker.rank != 0 {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{worker} saves no checkpoints: by `from: first` they are the first worker's alone"
             )));
         }
         if step.is_empty() || step.len() > STEP_BYTES_MAX {
-            return Err(Refusal::Invalid {
+            return Err(CommandError::Invalid {
                 what: "a checkpoint has a name of 1 to 255 bytes".into(),
             });
         }
         let task = self.task_mut(&key.task)?;
         let Some(attempt) = task.attempt_mut(key.number) else {
-            return Err(Refusal::not_found("attempt", key));
+            return Err(CommandError::not_found("attempt", key));
         };
         let ranks = attempt.workers.len();
         if worker.rank as usize >= ranks {
-            return Err(Refusal::not_found("worker", &worker));
+            return Err(CommandError::not_found("worker", &worker));
         }
         let parts = parts(&rule, ranks);
         let known = |one: &Checkpoint| {
@@ -46,13 +49,15 @@ impl State {
             one.step == step && part.is_some_and(|part| parts > 1 || part.root == root)
         };
         if attempt.progress.iter().flat_map(|progress| &progress.saved).any(known) {
-            return Err(Refusal::precondition(format!("checkpoint {step} of {worker} is known")));
+            return Err(CommandError::precondition(format!(
+                "checkpoint {step} of {worker} is known"
+            )));
         }
         let progress = attempt.progress.get_or_insert_default();
         // The parts of a gang's belong together by their name. Alone, a worker may save under one name again and again.
         let begun = progress.saved.iter().position(|one| parts > 1 && one.step == step);
         if parts > 1 && begun.is_none() && progress.is_crowded(saved_at) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "checkpoint {step} of {worker} is older than all that wait for the parts of other workers"
             )));
         }
@@ -68,30 +73,32 @@ impl State {
             progress.saved.insert(at, new);
         }
         let checkpoint = &mut progress.saved[at];
-        checkpoint.parts.insert(worker.rank, Part { root, bytes });
+        checkpoint.parts.insert(worker.rank, CheckpointPart { root, bytes });
         checkpoint.saved_at = checkpoint.saved_at.max(saved_at);
         checkpoint.whole = checkpoint.parts.len() == parts;
         let (attempt, saved_at) = (key.number, checkpoint.saved_at);
         if checkpoint.whole && progress.last.as_ref().is_none_or(|last| last.saved_at <= saved_at) {
-            progress.last = Some(Point { attempt, step, saved_at });
+            progress.last = Some(CheckpointRef { attempt, step, saved_at });
         }
         progress.make_room();
         keep_newest(task, rule.keep as usize);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// The next attempt begins from the one before it, and that this one found nothing to begin from was no try.
     pub(crate) fn lose_checkpoint(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &LoseCheckpoint,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let LoseCheckpoint { attempt: key, reason } = command;
         self.check_current(key)?;
         let began =
             self.attempt(key).and_then(|(_, attempt)| attempt.progress.as_ref()?.from.clone());
         let Some(point) = began else {
-            return Err(Refusal::precondition(format!("attempt {key} begins from no checkpoint")));
+            return Err(CommandError::precondition(format!(
+                "attempt {key} begins from no checkpoint"
+            )));
         };
         let task = self.task_mut(&key.task)?;
         if let Some(progress) =
@@ -100,7 +107,7 @@ impl State {
             progress.saved.retain(|one| !is_at(one, &point));
         }
         self.wish_end(ctx, key, Cause::Error, reason, true);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// How the stage of a task saves checkpoints, if it does.
@@ -145,17 +152,17 @@ fn parts(rule: &pipeline::Checkpoint, ranks: usize) -> usize {
     }
 }
 
-fn is_at(checkpoint: &Checkpoint, point: &Point) -> bool {
+fn is_at(checkpoint: &Checkpoint, point: &CheckpointRef) -> bool {
     checkpoint.step == point.step && checkpoint.saved_at == point.saved_at
 }
 
 /// What the next attempt of a task begins from.
-pub(super) fn newest_checkpoint(task: &Task) -> Option<Point> {
+pub(super) fn newest_checkpoint(task: &Task) -> Option<CheckpointRef> {
     task.attempts.iter().rev().find_map(|attempt| {
         let saved = &attempt.progress.as_ref()?.saved;
         let newest = saved.iter().rev().find(|one| one.whole)?;
         let (step, saved_at) = (newest.step.clone(), newest.saved_at);
-        Some(Point { attempt: attempt.number, step, saved_at })
+        Some(CheckpointRef { attempt: attempt.number, step, saved_at })
     })
 }
 
@@ -185,7 +192,7 @@ fn keep_newest(task: &mut Task, keep: usize) {
 
 impl Task {
     /// The checkpoint that an attempt begins from, as long as it is kept.
-    pub fn checkpoint(&self, point: &Point) -> Option<&Checkpoint> {
+    pub fn checkpoint(&self, point: &CheckpointRef) -> Option<&Checkpoint> {
         let progress = self.attempt(point.attempt)?.progress.as_ref()?;
         progress.saved.iter().find(|one| is_at(one, point))
     }

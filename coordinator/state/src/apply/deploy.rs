@@ -9,23 +9,28 @@ use crate::command::{Deploy, RemoveDeployment};
 use crate::entity::{
     Deployment, ResolvedInput, Revision, RevisionSpec, RevisionState, Task, TaskState, WorkerPhase,
 };
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    pub(crate) fn deploy(&mut self, ctx: &mut Ctx, command: Deploy) -> Result<Reply, Refusal> {
+    pub(crate) fn deploy(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: Deploy,
+    ) -> Result<CommandReply, CommandError> {
         let Deploy { project, deployment: name, spec, task } = command;
         if spec.replicas == 0 {
-            return Err(Refusal::Invalid {
+            return Err(CommandError::Invalid {
                 what: "a deployment needs at least one replica".to_owned(),
             });
         }
         if let Some(task) = &task {
-            let entity = self.tasks.get(task).ok_or_else(|| Refusal::not_found("task", task))?;
+            let entity =
+                self.tasks.get(task).ok_or_else(|| CommandError::not_found("task", task))?;
             let deploys = matches!(self.kind_of(task), Some(StageKind::Deploy(_)));
             if !deploys || entity.state != TaskState::Active || entity.revision.is_some() {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "{task} is no deploy stage that waits for its revision"
                 )));
             }
@@ -33,7 +38,7 @@ impl State {
         let version =
             self.model(&project, &spec.model).and_then(|model| model.version(spec.model_version));
         if version.is_none_or(|version| version.root != spec.model_root) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{}@{} is not {}",
                 spec.model,
                 spec.model_version,
@@ -44,7 +49,7 @@ impl State {
         if let Some(rolling) =
             self.deployments.get(&key).and_then(|deployment| deployment.rolling())
         {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{name} is rolling out revision {}; one at a time",
                 rolling.number
             )));
@@ -53,19 +58,19 @@ impl State {
             self.task_mut(task)?.revision = Some(number);
             let reason = format!("{name} revision {number} serves just this already");
             self.move_task(ctx, task, TaskState::Succeeded, &reason);
-            return Ok(Reply::Revision(number));
+            return Ok(CommandReply::Revision(number));
         }
-        Ok(Reply::Revision(self.new_revision(ctx, key, spec, task)?))
+        Ok(CommandReply::Revision(self.new_revision(ctx, key, spec, task)?))
     }
 
     /// Starts the next revision of the deployment, and the deployment with it if it is new.
     pub(super) fn new_revision(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         key: (ProjectName, DeploymentName),
         spec: RevisionSpec,
         task: Option<TaskKey>,
-    ) -> Result<u32, Refusal> {
+    ) -> Result<u32, CommandError> {
         let (project, name) = key.clone();
         let mut deployment = self.deployments.get(&key).map_or_else(
             || Deployment {
@@ -137,14 +142,14 @@ impl State {
 
     pub(crate) fn remove_deployment(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &RemoveDeployment,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let RemoveDeployment { project, deployment: name, principal } = command;
         let deployment = self
             .deployment(project, name)
             .filter(|deployment| !deployment.is_removed())
-            .ok_or_else(|| Refusal::not_found("deployment", name))?
+            .ok_or_else(|| CommandError::not_found("deployment", name))?
             .clone();
         let reason = "the deployment was removed";
         for revision in deployment.revisions.iter().filter(|r| r.state.wants_replicas()) {
@@ -159,7 +164,7 @@ impl State {
             Some(project),
             EventKind::DeploymentRemoved { deployment: name.clone(), principal: principal.clone() },
         );
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }
 

@@ -7,7 +7,7 @@
 use runyard_types::{AttemptKey, DurationMs, TaskKey};
 
 use crate::entity::{Liveness, Node, Worker, WorkerPhase};
-use crate::refusal::Refusal;
+use crate::error::CommandError;
 use crate::state::State;
 
 impl State {
@@ -19,7 +19,7 @@ impl State {
 
     /// Notes that the lease of an exclusive attempt is over, whether it has ended or not. Answers whether that was all
     /// there is to do.
-    pub(super) fn end_lease(&mut self, key: &AttemptKey) -> Result<bool, Refusal> {
+    pub(super) fn end_lease(&mut self, key: &AttemptKey) -> Result<bool, CommandError> {
         let Some(lease) = self.lease_of(&key.task) else { return Ok(false) };
         let Some((_, attempt)) = self.attempt(key).filter(|_| self.is_on_lost_node(key)) else {
             return Ok(false);
@@ -28,7 +28,7 @@ impl State {
         let held = attempt.workers.iter().filter(|worker| worker.phase != WorkerPhase::Released);
         let unheard = held.filter_map(|worker| self.silence(worker)).min().unwrap_or_default();
         if unheard < lease {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "attempt {key} is of an exclusive stage with a lease of {lease}, and its node is not heard for {unheard} only"
             )));
         }

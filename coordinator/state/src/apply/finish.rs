@@ -7,10 +7,10 @@ use runyard_planted::{Bug, planted};
 use runyard_types::{AttemptKey, Cause, DurationMs, ExitReport, Outcome, Parent, WorkerKey};
 
 use crate::command::{EvictAttempt, FinishAttempt, StopAttempt};
-use crate::entity::{RevisionState, Stop, TaskState, WorkerPhase};
+use crate::entity::{RevisionState, StopRequest, TaskState, WorkerPhase};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// The longest wait before another attempt.
 const BACKOFF_MS_MAX: u64 = 5 * 60_000;
@@ -18,7 +18,7 @@ const BACKOFF_MS_MAX: u64 = 5 * 60_000;
 const ROLLOUT_ERRORS_MAX: u32 = 3;
 
 /// How an attempt ended, as it was noted.
-pub(super) struct Ended {
+pub(super) struct AttemptEnd {
     pub(super) outcome: Outcome,
     /// Why, in words; empty where it succeeded.
     pub(super) reason: String,
@@ -29,14 +29,14 @@ pub(super) struct Ended {
 impl State {
     pub(crate) fn finish_attempt(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: FinishAttempt,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         self.check_current(&command.attempt)?;
         let key = command.attempt;
         let ranks = self.attempt(&key).map_or(0, |(_, attempt)| attempt.workers.len());
         if command.log_ends.len() > ranks {
-            return Err(Refusal::precondition(format!("attempt {key} has {ranks} workers")));
+            return Err(CommandError::precondition(format!("attempt {key} has {ranks} workers")));
         }
         if let Some((_, attempt)) = self.attempt(&key)
             && command.outcome == Outcome::Succeeded
@@ -46,7 +46,7 @@ impl State {
                 Some(before) => format!("{before} is not released"),
                 None => "its gang was never prepared".to_owned(),
             };
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "attempt {key} can't have succeeded: {why}"
             )));
         }
@@ -82,53 +82,53 @@ impl State {
         }
         self.end_attempt(ctx, &key, command.outcome, command.exit)?;
         self.settle(&key);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn stop_attempt(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &StopAttempt,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         self.check_current(&command.attempt)?;
         if !command.give_back {
             self.request_stop(ctx, &command.attempt, command.cause, &command.reason);
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         // Its turn may have come meanwhile: then it runs.
         if !self.attempt(&command.attempt).is_some_and(|(_, attempt)| attempt.is_behind()) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "attempt {} waits for nobody's room",
                 command.attempt
             )));
         }
         self.give_back(ctx, &command.attempt, &command.reason);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn evict_attempt(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &EvictAttempt,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         self.check_current(&command.attempt)?;
         self.wish_end(ctx, &command.attempt, Cause::Error, &command.reason, true);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Only the current attempt of a task, and only while it lives, can change the task.
-    pub(super) fn check_current(&self, key: &AttemptKey) -> Result<(), Refusal> {
+    pub(super) fn check_current(&self, key: &AttemptKey) -> Result<(), CommandError> {
         let (task, attempt) =
-            self.attempt(key).ok_or_else(|| Refusal::not_found("attempt", key))?;
+            self.attempt(key).ok_or_else(|| CommandError::not_found("attempt", key))?;
         let current = task.newest();
         if key.number != current {
-            return Err(Refusal::Stale {
+            return Err(CommandError::Stale {
                 attempt: key.to_string(),
                 current: format!("{}.{current}", key.task),
             });
         }
         if attempt.outcome.is_some() {
-            return Err(Refusal::precondition(format!("attempt {key} has ended")));
+            return Err(CommandError::precondition(format!("attempt {key} has ended")));
         }
         Ok(())
     }
@@ -138,7 +138,7 @@ impl State {
     /// One that another may replace ends here: nobody is heard who could say that it did.
     pub(super) fn request_stop(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         key: &AttemptKey,
         cause: Cause,
         reason: &str,
@@ -149,7 +149,7 @@ impl State {
     /// The same; with `given_back` because it is no fault of the task's, so that it does not count as a try.
     pub(super) fn wish_end(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         key: &AttemptKey,
         cause: Cause,
         reason: &str,
@@ -165,8 +165,13 @@ impl State {
         if asked.is_some_and(|asked| asked == Cause::Cancelled || cause != Cause::Cancelled) {
             return;
         }
-        attempt.stop =
-            Some(Stop { cause, reason: reason.to_owned(), index, given_back, preempted: false });
+        attempt.stop = Some(StopRequest {
+            cause,
+            reason: reason.to_owned(),
+            index,
+            given_back,
+            preempted: false,
+        });
         self.emit(
             ctx,
             Some(&key.task.project),
@@ -186,12 +191,13 @@ impl State {
     /// Ends an attempt, and with it the task, unless another attempt is due.
     pub(super) fn end_attempt(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         key: &AttemptKey,
         outcome: Outcome,
         exit: Option<ExitReport>,
-    ) -> Result<(), Refusal> {
-        let Ended { outcome, reason, given_back } = self.close_attempt(ctx, key, outcome, exit)?;
+    ) -> Result<(), CommandError> {
+        let AttemptEnd { outcome, reason, given_back } =
+            self.close_attempt(ctx, key, outcome, exit)?;
         let again =
             if given_back { Some(DurationMs::ZERO) } else { self.retry_after(key, &outcome, 0) };
         match again {
@@ -220,17 +226,17 @@ impl State {
     /// Notes how an attempt ended. What becomes of its task is the caller's to say.
     pub(super) fn close_attempt(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         key: &AttemptKey,
         outcome: Outcome,
         exit: Option<ExitReport>,
-    ) -> Result<Ended, Refusal> {
+    ) -> Result<AttemptEnd, CommandError> {
         self.replaceable.remove_mut(&key.task);
         let clock = self.clock;
         let wall = clock.wall;
         let task = self.task_mut(&key.task)?;
         let Some(attempt) = task.attempt_mut(key.number) else {
-            return Err(Refusal::not_found("attempt", key));
+            return Err(CommandError::not_found("attempt", key));
         };
         // Whatever it ended by, nobody wants it any more: it is not tried again.
         let outcome = match (&attempt.stop, outcome) {
@@ -289,7 +295,7 @@ impl State {
         }
         self.note_progress(key, &outcome);
         self.settle(key);
-        Ok(Ended { outcome, reason, given_back })
+        Ok(AttemptEnd { outcome, reason, given_back })
     }
 
     /// The wait before another attempt, if the outcome calls for one. `more`: ends of that cause that the task
@@ -322,7 +328,7 @@ impl State {
     }
 
     /// Cancels the rest of a matrix whose file says so.
-    fn fail_fast(&mut self, ctx: &mut Ctx, key: &AttemptKey) {
+    fn fail_fast(&mut self, ctx: &mut ApplyContext, key: &AttemptKey) {
         let Parent::Stage { run, stage } = &key.task.parent else { return };
         let wanted = self
             .run(&key.task.project, run)

@@ -10,16 +10,16 @@ use crate::entity::{
     Alias, AliasMove, GateDecision, GateOutcome, GateVerdict, Model, ModelVersion, ResolvedSource,
     Task, TaskState, VersionStatus,
 };
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn decide_gate(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: DecideGate,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let DecideGate { task: key, verdict, record, summary, inconclusive, promote, champion } =
             command;
         self.check_undecided(&key)?;
@@ -76,28 +76,30 @@ impl State {
                     format!("inconclusive, waits for `runyard gate approve {key}`: {summary}");
             }
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn approve_gate(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: ApproveGate,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let ApproveGate { task: key, approve, principal, reason, promote } = command;
-        let task = self.tasks.get(&key).ok_or_else(|| Refusal::not_found("task", &key))?;
+        let task = self.tasks.get(&key).ok_or_else(|| CommandError::not_found("task", &key))?;
         let Some(gate) = task.gate.as_ref().filter(|gate| gate.decision == GateDecision::Waiting)
         else {
-            return Err(Refusal::precondition(format!("gate {key} does not wait for an approver")));
+            return Err(CommandError::precondition(format!(
+                "gate {key} does not wait for an approver"
+            )));
         };
         if task.state != TaskState::Active {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "gate {key} is {} already",
                 task.state.as_str()
             )));
         }
         if reason.trim().is_empty() {
-            return Err(Refusal::Invalid {
+            return Err(CommandError::Invalid {
                 what: "an approval needs a reason, which is recorded".to_owned(),
             });
         }
@@ -134,32 +136,32 @@ impl State {
         } else {
             self.move_task(ctx, &key, TaskState::Failed, &format!("refused: {reason}"));
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Ends a gate or deploy stage that has no attempts and could not be carried out.
     pub(crate) fn fail_task(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &FailTask,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let key = &command.task;
-        let task = self.tasks.get(key).ok_or_else(|| Refusal::not_found("task", key))?;
+        let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
         if task.state != TaskState::Active || !task.attempts.is_empty() || task.revision.is_some() {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{key} is not carried out by the leader now"
             )));
         }
         let outcome = Outcome::Ended { cause: command.cause, reason: command.reason.clone() };
         self.move_task(ctx, key, TaskState::of(&outcome), &command.reason);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
-    fn check_undecided(&self, key: &TaskKey) -> Result<(), Refusal> {
-        let task = self.tasks.get(key).ok_or_else(|| Refusal::not_found("task", key))?;
+    fn check_undecided(&self, key: &TaskKey) -> Result<(), CommandError> {
+        let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
         let gate = matches!(self.kind_of(key), Some(StageKind::Gate(_)));
         if !gate || task.state != TaskState::Active || !self.is_undecided(task) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{key} is no gate that waits for its verdict"
             )));
         }
@@ -194,13 +196,13 @@ impl State {
         gate: &TaskKey,
         judged: Option<Digest>,
         then: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let now = self.champion_of(gate);
         if judged == now {
             return Ok(());
         }
         let word = |root: Option<Digest>| root.map_or("none".to_owned(), |root| root.short());
-        Err(Refusal::precondition(format!(
+        Err(CommandError::precondition(format!(
             "gate {gate} was judged against the champion {}, which is {} by now; {then}",
             word(judged),
             word(now)
@@ -208,9 +210,9 @@ impl State {
     }
 
     /// What is promoted must be what the gate's file names, and what that task left, to the digest.
-    fn check_promotion(&self, gate: &TaskKey, promotion: &Promotion) -> Result<(), Refusal> {
+    fn check_promotion(&self, gate: &TaskKey, promotion: &Promotion) -> Result<(), CommandError> {
         let Some(StageKind::Gate(definition)) = self.kind_of(gate) else {
-            return Err(Refusal::precondition(format!("{gate} is no gate")));
+            return Err(CommandError::precondition(format!("{gate} is no gate")));
         };
         let named = definition.promote.as_ref().filter(|promote| {
             promote.model == promotion.model
@@ -220,7 +222,7 @@ impl State {
                     if Some(run) == gate.run() && *stage == promote.stage)
         });
         let Some(promote) = named else {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "gate {gate} does not promote {} to {}@{}",
                 promotion.from, promotion.model, promotion.alias
             )));
@@ -228,18 +230,18 @@ impl State {
         let from = self
             .tasks
             .get(&promotion.from)
-            .ok_or_else(|| Refusal::not_found("task", &promotion.from))?;
+            .ok_or_else(|| CommandError::not_found("task", &promotion.from))?;
         let output = from.result.outputs.get(promote.output.as_str());
         let root = promotion.root;
         if from.state != TaskState::Succeeded || output.is_none_or(|o| o.root != root) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{} has no output {}",
                 promotion.from,
                 root.short()
             )));
         }
         if !self.is_judged(gate, &definition.results, root) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{} did not judge {} of {}",
                 definition.results,
                 root.short(),
@@ -288,7 +290,7 @@ impl State {
     /// The version, where the alias names that very output already: then nothing is done.
     fn promote(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         gate: &TaskKey,
         promotion: &Promotion,
         record: Digest,

@@ -1,9 +1,9 @@
 //! Labels that operators give to nodes. They stay when an agent starts anew, and go before its own.
 
 use crate::command::LabelNode;
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 use super::taint::from_token;
 
@@ -13,11 +13,11 @@ const LABELS_MAX: usize = 64;
 impl State {
     pub(crate) fn label_node(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: LabelNode,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let LabelNode { node: name, add, remove, principal } = command;
-        let node = self.nodes.get(&name).ok_or_else(|| Refusal::not_found("node", &name))?;
+        let node = self.nodes.get(&name).ok_or_else(|| CommandError::not_found("node", &name))?;
         for key in add.keys().chain(&remove) {
             if node.binding.labels.contains_key(key) {
                 return Err(from_token(&format!("the label {key}"), &name));
@@ -25,7 +25,7 @@ impl State {
         }
         for key in &remove {
             if node.labels.contains_key(key) && !node.given_labels.contains_key(key) {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "the label {key} of node {name} comes from its agent: start that without `--label {key}=…`, or give the label another value"
                 )));
             }
@@ -34,16 +34,16 @@ impl State {
         labels.retain(|key, _| !remove.contains(key));
         labels.extend(add);
         if labels == node.given_labels {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         if labels.len() > LABELS_MAX {
-            return Err(Refusal::Invalid {
+            return Err(CommandError::Invalid {
                 what: format!("a node has {LABELS_MAX} labels of operators at most"),
             });
         }
         self.node_mut(&name)?.given_labels.clone_from(&labels);
         let labels = labels.into_iter().map(|(key, value)| format!("{key}={value}")).collect();
         self.emit(ctx, None, EventKind::NodeLabelled { node: name, labels, principal });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }

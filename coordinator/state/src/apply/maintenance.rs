@@ -7,33 +7,33 @@ use std::sync::Arc;
 use runyard_types::{DurationMs, NodeName, TimestampMs};
 
 use crate::command::{CancelMaintenance, DrainNode, PlanMaintenance, SetEligibility};
-use crate::entity::{Eligibility, Maintenance, Node, Whom};
+use crate::entity::{Eligibility, Maintenance, Node, NodeSelector};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// The longest time for which nodes may be away, and the longest that they may be drained before.
-const LASTS_MAX: DurationMs = DurationMs(366 * 86_400_000);
+const DURATION_MAX: DurationMs = DurationMs(366 * 86_400_000);
 /// Times that may be planned.
 const PLANNED_MAX: usize = 1_000;
 
 impl State {
     pub(crate) fn plan_maintenance(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: PlanMaintenance,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let PlanMaintenance { whom, from, lasts, lead, reason, principal, every } = command;
-        let invalid = |what: String| Err(Refusal::Invalid { what });
-        if lasts == DurationMs::ZERO || lasts > LASTS_MAX || lead > LASTS_MAX {
+        let invalid = |what: String| Err(CommandError::Invalid { what });
+        if lasts == DurationMs::ZERO || lasts > DURATION_MAX || lead > DURATION_MAX {
             return invalid(format!(
-                "maintenance lasts up to {LASTS_MAX}, and so does the time before"
+                "maintenance lasts up to {DURATION_MAX}, and so does the time before"
             ));
         }
         let takes = DurationMs(lasts.0.saturating_add(lead.0));
-        if let Some(every) = every.filter(|every| *every <= takes || *every > LASTS_MAX) {
+        if let Some(every) = every.filter(|every| *every <= takes || *every > DURATION_MAX) {
             return invalid(format!(
-                "every {every} can't be: the next maintenance begins when the one before is over, and within {LASTS_MAX}"
+                "every {every} can't be: the next maintenance begins when the one before is over, and within {DURATION_MAX}"
             ));
         }
         let until = TimestampMs(from.0.saturating_add(lasts.0));
@@ -51,14 +51,14 @@ impl State {
         let whom = &planned.whom;
         if !self.nodes.values().any(|node| whom.is(node)) {
             let what = match whom {
-                Whom::Node(_) => "node",
-                Whom::Label(..) => "node with the label",
+                NodeSelector::Node(_) => "node",
+                NodeSelector::Label(..) => "node with the label",
             };
-            return Err(Refusal::not_found(what, whom));
+            return Err(CommandError::not_found(what, whom));
         }
         if self.maintenance.size() >= PLANNED_MAX {
             let what = format!("{PLANNED_MAX} times are planned already: cancel some");
-            return Err(Refusal::Exhausted { what });
+            return Err(CommandError::Exhausted { what });
         }
         self.maintenance_number += 1;
         let number = self.maintenance_number;
@@ -72,30 +72,30 @@ impl State {
         };
         self.maintenance.insert_mut(number, Arc::new(planned));
         self.emit(ctx, None, told);
-        Ok(Reply::Maintenance(number))
+        Ok(CommandReply::Maintenance(number))
     }
 
     pub(crate) fn cancel_maintenance(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: CancelMaintenance,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let CancelMaintenance { number, principal } = command;
         self.planned(number)?;
         self.give_nodes_back(ctx, number, None, &principal)?;
         self.emit(ctx, None, EventKind::MaintenanceCancelled { number, principal });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Drains its nodes that are open; also those that came since it had begun.
     pub(crate) fn begin_maintenance(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         number: u64,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let planned = self.planned(number)?;
         if self.clock.wall < planned.drains_at() {
-            return Err(Refusal::precondition(format!("maintenance {number} is not due yet")));
+            return Err(CommandError::precondition(format!("maintenance {number} is not due yet")));
         }
         let to_close: Vec<NodeName> =
             self.to_close(&planned).map(|node| node.name.clone()).collect();
@@ -107,7 +107,7 @@ impl State {
         for node in to_close {
             self.follow_plans(ctx, node, &planned.principal)?;
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// What is open here though other maintenance has closed it, somebody has opened by hand. That one does not say any more until
@@ -145,14 +145,20 @@ impl State {
         }
     }
 
-    pub(crate) fn end_maintenance(&mut self, ctx: &mut Ctx, number: u64) -> Result<Reply, Refusal> {
+    pub(crate) fn end_maintenance(
+        &mut self,
+        ctx: &mut ApplyContext,
+        number: u64,
+    ) -> Result<CommandReply, CommandError> {
         let planned = self.planned(number)?;
         let wall = self.clock.wall;
         if wall < planned.until {
-            return Err(Refusal::precondition(format!("maintenance {number} is not over yet")));
+            return Err(CommandError::precondition(format!(
+                "maintenance {number} is not over yet"
+            )));
         }
         self.give_nodes_back(ctx, number, planned.next(wall), &planned.principal)?;
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Whether nodes are to be closed for it at `wall`.
@@ -212,11 +218,11 @@ impl State {
     /// somebody has closed it by hand since.
     fn give_nodes_back(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         number: u64,
         next: Option<Maintenance>,
         principal: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         // Whoever is due as well takes over first, so that no node is open for a moment.
         let wall = self.clock.wall;
         let others = self.maintenance.iter().filter(|(other, _)| **other != number);
@@ -243,10 +249,10 @@ impl State {
     /// Has a node drained until the first maintenance begins of all that have closed it; opens it where there is none.
     fn follow_plans(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         node: NodeName,
         principal: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let closing = self.maintenance.values().filter(|planned| planned.holds(&node));
         let first = closing.min_by_key(|planned| planned.from).cloned();
         match first {
@@ -264,8 +270,8 @@ impl State {
         Ok(())
     }
 
-    fn planned(&self, number: u64) -> Result<Arc<Maintenance>, Refusal> {
+    fn planned(&self, number: u64) -> Result<Arc<Maintenance>, CommandError> {
         let known = self.maintenance.get(&number).cloned();
-        known.ok_or_else(|| Refusal::not_found("planned maintenance", number))
+        known.ok_or_else(|| CommandError::not_found("planned maintenance", number))
     }
 }

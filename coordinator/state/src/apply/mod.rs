@@ -2,35 +2,35 @@
 
 mod alias;
 mod archive;
-mod authority;
+mod ca_rotation;
 mod cancel;
 mod chain;
 mod checkpoint;
-mod delete;
+mod delete_run;
 mod deploy;
 mod exclusive;
 mod finish;
 mod gate;
+mod idempotency;
+mod key_rotation;
 mod label;
-mod lost;
+mod log_seal;
+mod lost_attempt;
 mod maintenance;
 mod node;
-mod once;
 mod orphan;
 mod peer;
-mod place;
+mod placement;
 mod preempt;
 mod quota;
 mod reference;
-mod remove;
+mod remove_node;
 mod replica;
 mod report;
 mod resolve;
 mod retry;
 mod revision;
 mod rollback;
-mod seal;
-mod sealing;
 mod secret;
 mod settings;
 mod submit;
@@ -47,11 +47,15 @@ pub use secret::SECRETS_MAX;
 pub(crate) use user::check_users;
 
 use crate::command::Command;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::error::CommandError;
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    pub(crate) fn dispatch(&mut self, ctx: &mut Ctx, command: Command) -> Result<Reply, Refusal> {
+    pub(crate) fn dispatch(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: Command,
+    ) -> Result<CommandReply, CommandError> {
         self.admits(&command)?;
         command.apply_to(self, ctx)
     }

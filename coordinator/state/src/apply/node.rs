@@ -5,27 +5,33 @@ use std::sync::Arc;
 use runyard_types::{DurationMs, NodeName};
 
 use crate::command::{
-    DrainNode, JoinNode, NodeHello, SetApart, SetDevices, SetEligibility, SetHealth, SetLiveness,
+    DrainNode, JoinNode, NodeHello, SetDevices, SetEligibility, SetHealth, SetLiveness,
+    SetUnreachableNodes,
 };
 use crate::entity::{
-    Eligibility, Liveness, Newcomer, Node, NodeDevice, ProgramVersion, TokenKind, Used,
+    AllocatedResources, Eligibility, JoinedMember, Liveness, Node, NodeDevice, ReleaseVersion,
+    TokenKind,
 };
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    pub(crate) fn join_node(&mut self, ctx: &mut Ctx, command: JoinNode) -> Result<Reply, Refusal> {
+    pub(crate) fn join_node(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: JoinNode,
+    ) -> Result<CommandReply, CommandError> {
         let JoinNode { name, fingerprint, token, secret_hash } = command;
         self.check_token(TokenKind::AgentJoin, &token, &secret_hash)?;
         if let Some(node) = self.nodes.get(&name) {
-            return Err(Refusal::conflict(format!(
+            return Err(CommandError::conflict(format!(
                 "there is a node `{name}` already ({}); give this one another name, or remove that one",
                 node.liveness.as_str()
             )));
         }
         let binding = self.tokens.get(&token).map(|token| token.binding.clone());
-        self.use_token(&token, Newcomer::Node(name.clone()));
+        self.use_token(&token, JoinedMember::Node(name.clone()));
         let node = Node {
             name: name.clone(),
             fingerprint,
@@ -63,25 +69,25 @@ impl State {
             workers: Default::default(),
             wedged: Default::default(),
             next: Default::default(),
-            used: Used::default(),
+            used: AllocatedResources::default(),
             orphans: Default::default(),
             forgotten: Default::default(),
         };
         self.nodes.insert_mut(name.clone(), Arc::new(node));
         self.emit(ctx, None, EventKind::NodeJoined { node: name });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn node_hello(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: NodeHello,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let elapsed = self.clock.elapsed;
         let forgotten = self.forgotten_of(&command.workers);
         let node = self.node_mut(&command.name)?;
         if command.session_counter < node.session_counter {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "session {} of node {} is older than {}",
                 command.session_counter, command.name, node.session_counter
             )));
@@ -122,34 +128,38 @@ impl State {
         }
         self.hold_to_oldest(ctx, &command.name);
         self.note_health(ctx, command.name, command.trouble);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn set_health(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: SetHealth,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         self.node_mut(&command.node)?;
         self.note_health(ctx, command.node, command.trouble);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn set_devices(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: SetDevices,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let node = self.node_mut(&command.node)?;
         let devices = node.with_devices(command.devices);
         let before = std::mem::replace(&mut node.devices, devices);
         self.tell_devices(ctx, &command.node, &before);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// What runs there runs on: a gang that has found together may not notice.
-    pub(crate) fn set_apart(&mut self, ctx: &mut Ctx, command: SetApart) -> Result<Reply, Refusal> {
-        let SetApart { node: name, apart } = command;
+    pub(crate) fn set_apart(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: SetUnreachableNodes,
+    ) -> Result<CommandReply, CommandError> {
+        let SetUnreachableNodes { node: name, apart } = command;
         let node = self.node_mut(&name)?;
         let before = std::mem::replace(&mut node.apart, apart.clone());
         // Its words may change without being told.
@@ -157,12 +167,12 @@ impl State {
             let why = apart.into_values().next().unwrap_or_default();
             self.emit(ctx, None, EventKind::NodeApart { node: name, why });
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Tells of devices that fell ill or are well again, and of what those show that are offered. Work on them is the
     /// leader's to stop.
-    fn tell_devices(&self, ctx: &mut Ctx, name: &NodeName, before: &[NodeDevice]) {
+    fn tell_devices(&self, ctx: &mut ApplyContext, name: &NodeName, before: &[NodeDevice]) {
         let Some(node) = self.nodes.get(name) else { return };
         for device in &node.devices {
             let was = before.iter().find(|other| other.uuid == device.uuid);
@@ -185,25 +195,30 @@ impl State {
     }
 
     /// Notes a trouble that came or went; its words may change without being told.
-    fn note_health(&mut self, ctx: &mut Ctx, name: NodeName, trouble: Option<String>) {
+    fn note_health(&mut self, ctx: &mut ApplyContext, name: NodeName, trouble: Option<String>) {
         self.note_unwell(ctx, name, |node| node.trouble = trouble);
     }
 
     /// Whether a node's agent is one that is served. What runs under one that is too old runs to its end.
-    pub(super) fn hold_to_oldest(&mut self, ctx: &mut Ctx, name: &NodeName) {
+    pub(super) fn hold_to_oldest(&mut self, ctx: &mut ApplyContext, name: &NodeName) {
         let oldest = self.settings.oldest_agent;
         self.note_unwell(ctx, name.clone(), |node| {
-            let is_older = |oldest: &ProgramVersion| {
+            let is_older = |oldest: &ReleaseVersion| {
                 // One that only joined has not said it.
                 !node.version.is_empty()
-                    && ProgramVersion::parse(&node.version).is_none_or(|own| own < *oldest)
+                    && ReleaseVersion::parse(&node.version).is_none_or(|own| own < *oldest)
             };
             node.outdated = oldest.filter(is_older);
         });
     }
 
     /// Changes why a node takes nothing new, and tells where it takes something now that did not, or the other way round.
-    fn note_unwell(&mut self, ctx: &mut Ctx, name: NodeName, change: impl FnOnce(&mut Node)) {
+    fn note_unwell(
+        &mut self,
+        ctx: &mut ApplyContext,
+        name: NodeName,
+        change: impl FnOnce(&mut Node),
+    ) {
         let Ok(node) = self.node_mut(&name) else { return };
         let before = node.unwell();
         change(node);
@@ -221,14 +236,14 @@ impl State {
 
     pub(crate) fn set_liveness(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: SetLiveness,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let elapsed = self.clock.elapsed;
         let has_leases = self.has_leases();
         let node = self.node_mut(&command.node)?;
         if node.liveness == command.liveness {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         node.silent_since = match command.liveness {
             Liveness::Ready => None,
@@ -240,15 +255,15 @@ impl State {
         let (name, liveness) = (command.node.clone(), command.liveness.as_str().to_owned());
         self.emit(ctx, None, EventKind::NodeLiveness { node: name, liveness });
         self.keep_attempts(ctx, &command.node);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Who leaves when is the leader's to say.
     pub(crate) fn drain_node(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: DrainNode,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let DrainNode { node, patience, reason, principal } = command;
         let eligibility = Eligibility::Draining;
         let name = node.clone();
@@ -256,18 +271,18 @@ impl State {
         let now = self.clock.elapsed;
         let empty_by = patience.map(|patience| DurationMs(now.0.saturating_add(patience.0)));
         self.node_mut(&name)?.empty_by = empty_by;
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn set_eligibility(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: SetEligibility,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let SetEligibility { node: name, eligibility, reason, principal } = command;
         let node = self.node_mut(&name)?;
         if node.eligibility == eligibility && node.reason == reason {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         node.eligibility = eligibility;
         node.reason.clone_from(&reason);
@@ -287,6 +302,6 @@ impl State {
         if eligibility != Eligibility::Open {
             self.give_back_all(ctx, &name, &format!("node {name} is {word}"));
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }

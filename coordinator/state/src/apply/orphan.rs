@@ -5,17 +5,17 @@
 use runyard_types::{Cause, NodeName, WorkerKey};
 
 use crate::command::{SetOrphans, StopOrphan};
-use crate::entity::{Stop, WorkerPhase};
+use crate::entity::{StopRequest, WorkerPhase};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn set_orphans(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: SetOrphans,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let SetOrphans { node: name, orphans } = command;
         // One that was placed meanwhile is known after all.
         let unknown = |key: &WorkerKey| {
@@ -39,7 +39,7 @@ impl State {
             let (node, principal) = (name.clone(), "the group".into());
             self.stop_orphan(ctx, StopOrphan { node, worker, reason, principal })?;
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Workers that a node has of tasks that go on without them, and that nobody has stopped yet.
@@ -57,23 +57,23 @@ impl State {
 
     pub(crate) fn stop_orphan(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: StopOrphan,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let StopOrphan { node: name, worker, reason, principal } = command;
         let index = ctx.index;
         let node = self.node_mut(&name)?;
         let Some(stop) = node.orphans.get_mut(&worker) else {
-            return Err(Refusal::not_found("orphan", format!("{worker} of node {name}")));
+            return Err(CommandError::not_found("orphan", format!("{worker} of node {name}")));
         };
         if stop.is_some() {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         let why = match reason.trim() {
             "" => format!("stopped by {principal}"),
             reason => format!("stopped by {principal}: {reason}"),
         };
-        *stop = Some(Stop {
+        *stop = Some(StopRequest {
             cause: Cause::Cancelled,
             reason: why,
             index,
@@ -85,6 +85,6 @@ impl State {
             None,
             EventKind::OrphanStopping { node: name, worker: worker.to_string(), principal, reason },
         );
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }

@@ -1,23 +1,23 @@
 //! Coordinators that enter, tell where they are, and leave.
 
-use crate::command::{EnterPeer, HaltPeer, RemovePeer, ReplacePeer, SetPeer};
-use crate::entity::{Newcomer, Peer, Replacement, TokenKind};
+use crate::command::{HaltPeer, JoinPeer, RemovePeer, ReplacePeer, SetPeer};
+use crate::entity::{JoinedMember, Peer, PendingReplacement, TokenKind};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn enter_peer(
         &mut self,
-        ctx: &mut Ctx,
-        command: &EnterPeer,
-    ) -> Result<Reply, Refusal> {
-        let EnterPeer { peer, token, secret_hash } = command;
+        ctx: &mut ApplyContext,
+        command: &JoinPeer,
+    ) -> Result<CommandReply, CommandError> {
+        let JoinPeer { peer, token, secret_hash } = command;
         self.check_token(TokenKind::PeerJoin, token, secret_hash)?;
         if self.peers.contains_key(peer) {
-            return Err(Refusal::conflict(format!("there is a peer {peer:016x} already")));
+            return Err(CommandError::conflict(format!("there is a peer {peer:016x} already")));
         }
-        self.use_token(token, Newcomer::Peer(*peer));
+        self.use_token(token, JoinedMember::Peer(*peer));
         self.peers.insert_mut(*peer, Peer::default());
         self.each_replacement(|replacement| {
             if replacement.token == *token {
@@ -26,15 +26,17 @@ impl State {
             true
         });
         self.emit(ctx, None, EventKind::PeerJoined { peer: *peer });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// The founder of a group enters by this, too.
-    pub(crate) fn set_peer(&mut self, command: SetPeer) -> Result<Reply, Refusal> {
+    pub(crate) fn set_peer(&mut self, command: SetPeer) -> Result<CommandReply, CommandError> {
         let SetPeer { peer, address, addresses, version, state_version } = command;
         let known = self.peers.get(&peer);
         if known.is_some_and(|known| known.removed) {
-            return Err(Refusal::precondition(format!("peer {peer:016x} was removed for ever")));
+            return Err(CommandError::precondition(format!(
+                "peer {peer:016x} was removed for ever"
+            )));
         }
         // One that was halted and speaks again has taken over the others' state.
         let known = Peer {
@@ -47,33 +49,33 @@ impl State {
             replacement: known.and_then(|known| known.replacement.clone()),
         };
         self.peers.insert_mut(peer, known);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// The peer itself never comes this far: its program stops before the entry.
     pub(crate) fn halt_peer(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &HaltPeer,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let HaltPeer { peer, index } = *command;
         let known = self.peers.get_mut(&peer).filter(|known| !known.removed);
-        let known = known.ok_or_else(|| Refusal::not_found("peer", format!("{peer:016x}")))?;
+        let known = known.ok_or_else(|| CommandError::not_found("peer", format!("{peer:016x}")))?;
         known.halted_at = index;
         self.emit(ctx, None, EventKind::PeerHalted { peer, at_index: index });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn remove_peer(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &RemovePeer,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let RemovePeer { peer, principal } = command;
-        let missing = || Refusal::not_found("peer", format!("{peer:016x}"));
+        let missing = || CommandError::not_found("peer", format!("{peer:016x}"));
         let known = self.peers.get(peer).ok_or_else(missing)?;
         if known.removed {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         // Whoever asks for it again is told that it is done.
         let replacement = known.replacement.clone().filter(|it| it.by.is_some());
@@ -82,7 +84,7 @@ impl State {
             **id != *peer && !other.removed && !other.address.is_empty()
         };
         if !self.peers.iter().any(|one| others(&one)) {
-            return Err(Refusal::precondition(
+            return Err(CommandError::precondition(
                 "the last peer of a group cannot leave it".to_owned(),
             ));
         }
@@ -91,25 +93,28 @@ impl State {
         self.each_replacement(|replacement| replacement.by != Some(*peer));
         let kind = EventKind::PeerRemoved { peer: *peer, principal: principal.clone() };
         self.emit(ctx, None, kind);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Asked again with another token, only that one counts.
-    pub(crate) fn replace_peer(&mut self, command: ReplacePeer) -> Result<Reply, Refusal> {
+    pub(crate) fn replace_peer(
+        &mut self,
+        command: ReplacePeer,
+    ) -> Result<CommandReply, CommandError> {
         let ReplacePeer { peer, token, principal } = command;
         let known = self.peers.get_mut(&peer).filter(|known| !known.removed);
-        let known = known.ok_or_else(|| Refusal::not_found("peer", format!("{peer:016x}")))?;
+        let known = known.ok_or_else(|| CommandError::not_found("peer", format!("{peer:016x}")))?;
         if let Some(by) = known.replacement.as_ref().and_then(|replacement| replacement.by) {
-            return Err(Refusal::conflict(format!(
+            return Err(CommandError::conflict(format!(
                 "peer {by:016x} takes the place of {peer:016x} already"
             )));
         }
-        known.replacement = Some(Replacement { token, by: None, principal });
-        Ok(Reply::Done)
+        known.replacement = Some(PendingReplacement { token, by: None, principal });
+        Ok(CommandReply::Done)
     }
 
     /// Changes what is said of who replaces whom; what `keep` refuses is forgotten. Of peers that have left, it is history.
-    fn each_replacement(&mut self, mut keep: impl FnMut(&mut Replacement) -> bool) {
+    fn each_replacement(&mut self, mut keep: impl FnMut(&mut PendingReplacement) -> bool) {
         let replaced =
             self.peers.iter().filter(|(_, peer)| !peer.removed && peer.replacement.is_some());
         let replaced: Vec<u64> = replaced.map(|(id, _)| *id).collect();

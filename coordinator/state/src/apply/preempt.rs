@@ -4,10 +4,10 @@
 use runyard_types::{AttemptKey, Cause, Parent};
 
 use crate::command::Preempt;
-use crate::entity::{Room, Task};
+use crate::entity::{PreemptionReservation, Task};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// The classes of the pipeline file are so far apart; what a submission adds stays within its class.
 const CLASS: i32 = 1_000_000;
@@ -24,10 +24,14 @@ impl Task {
 }
 
 impl State {
-    pub(crate) fn preempt(&mut self, ctx: &mut Ctx, command: Preempt) -> Result<Reply, Refusal> {
+    pub(crate) fn preempt(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: Preempt,
+    ) -> Result<CommandReply, CommandError> {
         let Preempt { task: key, nodes, victims } = command;
         let task = self.tasks.get(&key).filter(|_| self.queued.contains(&key));
-        let class = task.ok_or_else(|| Refusal::not_found("queued task", &key))?.class();
+        let class = task.ok_or_else(|| CommandError::not_found("queued task", &key))?.class();
         for victim in &victims {
             self.check_victim(victim, class)?;
         }
@@ -49,14 +53,14 @@ impl State {
                 EventKind::AttemptPreempted { attempt, task, by },
             );
         }
-        self.rooms.insert_mut(key, Room { nodes, victims });
-        Ok(Reply::Done)
+        self.rooms.insert_mut(key, PreemptionReservation { nodes, victims });
+        Ok(CommandReply::Done)
     }
 
-    fn check_victim(&self, key: &AttemptKey, class: i32) -> Result<(), Refusal> {
+    fn check_victim(&self, key: &AttemptKey, class: i32) -> Result<(), CommandError> {
         self.check_current(key)?;
         let Some((task, attempt)) = self.attempt(key) else {
-            return Err(Refusal::not_found("attempt", key));
+            return Err(CommandError::not_found("attempt", key));
         };
         let why = if attempt.stop.is_some() {
             "it leaves already"
@@ -69,11 +73,11 @@ impl State {
         } else {
             return Ok(());
         };
-        Err(Refusal::precondition(format!("attempt {key} does not give way: {why}")))
+        Err(CommandError::precondition(format!("attempt {key} does not give way: {why}")))
     }
 
     /// Whether some have not left yet who are to make room.
-    pub fn is_being_made(&self, room: &Room) -> bool {
+    pub fn is_being_made(&self, room: &PreemptionReservation) -> bool {
         let holds = |victim: &AttemptKey| {
             let attempt = self.attempt(victim).map(|(_, attempt)| attempt);
             attempt.is_some_and(|attempt| attempt.workers.iter().any(|worker| self.holds(worker)))

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use runyard_types::{ByteSize, Parent, ProjectName, TaskKey};
 
-use crate::command::{NoteStored, SetQuota};
+use crate::command::{RecordStorageUsage, SetQuota};
 use crate::entity::{Liveness, Quota, User};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// Admins that a refusal names.
 const NAMED_MAX: usize = 3;
@@ -57,10 +57,14 @@ impl State {
         self.live_runs.keys().chain(self.project_tasks.keys())
     }
 
-    pub(crate) fn set_quota(&mut self, ctx: &mut Ctx, command: SetQuota) -> Result<Reply, Refusal> {
+    pub(crate) fn set_quota(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: SetQuota,
+    ) -> Result<CommandReply, CommandError> {
         let SetQuota { project, quota, principal } = command;
         if self.quotas.get(&project).copied().unwrap_or_default() == quota {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         let Quota { runs, tasks, stored, gpus } = quota;
         let kind = EventKind::QuotaSet { runs, tasks, stored, gpus, principal };
@@ -72,12 +76,16 @@ impl State {
         } else {
             self.quotas.insert_mut(project, quota);
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Tells once that a project has stored all that its quota gives it. When it has room again, that is forgotten.
-    pub(crate) fn note_stored(&mut self, ctx: &mut Ctx, command: NoteStored) -> Reply {
-        let NoteStored { project, stored } = command;
+    pub(crate) fn note_stored(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: RecordStorageUsage,
+    ) -> CommandReply {
+        let RecordStorageUsage { project, stored } = command;
         let most = self.quotas.get(&project).and_then(|quota| quota.stored);
         match most.filter(|most| stored >= *most) {
             Some(most) if !self.full.contains(&project) => {
@@ -89,11 +97,15 @@ impl State {
                 self.full.remove_mut(&project);
             }
         }
-        Reply::Done
+        CommandReply::Done
     }
 
     /// Whether a project may hold another run, and so many tasks more.
-    pub(super) fn check_quota(&self, project: &ProjectName, count: u32) -> Result<(), Refusal> {
+    pub(super) fn check_quota(
+        &self,
+        project: &ProjectName,
+        count: u32,
+    ) -> Result<(), CommandError> {
         let Some(quota) = self.quotas.get(project) else { return Ok(()) };
         let (runs, tasks) = self.held_by(project);
         let over = match *quota {
@@ -113,7 +125,7 @@ impl State {
     ///
     /// # Errors
     /// That its quota is used up, and whom to ask.
-    pub fn check_stored(&self, project: &ProjectName, has: ByteSize) -> Result<(), Refusal> {
+    pub fn check_stored(&self, project: &ProjectName, has: ByteSize) -> Result<(), CommandError> {
         match self.quotas.get(project).and_then(|quota| quota.stored) {
             Some(most) if has >= most => {
                 let over = format!("has {has} in the blob store, and its quota is {most}");
@@ -123,11 +135,11 @@ impl State {
         }
     }
 
-    fn exhausted(&self, project: &ProjectName, over: &str, or: &str) -> Refusal {
+    fn exhausted(&self, project: &ProjectName, over: &str, or: &str) -> CommandError {
         let admins = self.users.values().filter(|user| user.is_admin()).take(NAMED_MAX);
         let admins: Vec<&str> = admins.map(|user: &User| user.name.as_str()).collect();
         let admins = if admins.is_empty() { "an admin".to_owned() } else { admins.join(" or ") };
-        Refusal::Exhausted {
+        CommandError::Exhausted {
             what: format!(
                 "project {project} {over}; {or}ask {admins} for more: `runyard quota set {project}`"
             ),
@@ -176,24 +188,25 @@ mod tests {
     use runyard_types::{Digest, DurationMs, TimestampMs, Uid, decode, encode};
 
     use super::*;
+    use crate::clock::EntryTimestamp;
     use crate::command::{CancelRun, Command, IdempotencyKey, SetVersion, SubmitRun};
     use crate::entity::Role;
     use crate::invariants::check_invariants;
-    use crate::stamp::Stamp;
 
     const GRID: &str = "version: 1\nname: grid\nstages:\n  a: { run: x, matrix: { axes: { n: [1, 2, 3] } } }\n  b: { run: x, needs: a }\n";
     const WALL_MS: u64 = 1_767_225_600_000;
 
     #[derive(Default)]
-    struct Env {
+    struct QuotaFixture {
         state: State,
         index: u64,
     }
 
-    impl Env {
-        fn apply(&mut self, command: Command) -> Result<Reply, String> {
+    impl QuotaFixture {
+        fn apply(&mut self, command: Command) -> Result<CommandReply, String> {
             self.index += 1;
-            let at = Stamp { wall: TimestampMs(WALL_MS + self.index), delta: DurationMs(1) };
+            let at =
+                EntryTimestamp { wall: TimestampMs(WALL_MS + self.index), delta: DurationMs(1) };
             let outcome = self.state.apply(self.index, at, command).outcome;
             assert_eq!(check_invariants(&self.state), []);
             outcome.map_err(|refusal| refusal.to_string())
@@ -217,7 +230,7 @@ mod tests {
                 priority: 0,
                 again: None,
             })))?;
-            let Reply::Run { name, .. } = answer else { panic!("{answer:?}") };
+            let CommandReply::Run { name, .. } = answer else { panic!("{answer:?}") };
             Ok(name.to_string())
         }
 
@@ -227,7 +240,7 @@ mod tests {
             self.apply(Command::CancelRun(command)).expect("it always passes");
         }
 
-        fn set(&mut self, runs: Option<u32>, tasks: Option<u32>) -> Result<Reply, String> {
+        fn set(&mut self, runs: Option<u32>, tasks: Option<u32>) -> Result<CommandReply, String> {
             let (project, principal) = (project("vision"), "ada".into());
             let quota = Quota { runs, tasks, ..Quota::default() };
             self.apply(Command::SetQuota(SetQuota { project, quota, principal }))
@@ -240,7 +253,7 @@ mod tests {
 
     #[test]
     fn a39_a_project_is_held_to_its_quota_and_no_other_is() {
-        let mut env = Env::default();
+        let mut env = QuotaFixture::default();
         assert!(env.set(Some(1), None).expect_err("too early").contains("cluster finalize"));
         let raise = SetVersion { version: 2, principal: "ada".into() };
         env.apply(Command::SetVersion(raise)).expect("nobody is behind");
@@ -268,10 +281,10 @@ mod tests {
 
     #[test]
     fn a_quota_alone_makes_no_project() {
-        let mut env = Env::default();
+        let mut env = QuotaFixture::default();
         env.state.version = 3;
         env.set(Some(2), None).expect("set");
-        let knows = |env: &Env, name: &str| env.state.knows_project(&project(name));
+        let knows = |env: &QuotaFixture, name: &str| env.state.knows_project(&project(name));
         assert!(!knows(&env, "vision") && knows(&env, "default"));
         let run = env.submit("vision").expect("room");
         env.cancel("vision", &run);
@@ -284,7 +297,7 @@ mod tests {
 
     #[test]
     fn a39_a_project_that_has_stored_its_quota_is_given_nothing_new() {
-        let mut env = Env::default();
+        let mut env = QuotaFixture::default();
         let (own, half) = (project("vision"), ByteSize(500_000));
         let quota = Quota { stored: Some(ByteSize(1_000_000)), ..Quota::default() };
         let set = SetQuota { project: own.clone(), quota, principal: "ada".into() };
@@ -307,7 +320,7 @@ mod tests {
 
     #[test]
     fn that_a_project_has_stored_its_quota_is_told_once_and_anew_for_another_one() {
-        let mut env = Env::default();
+        let mut env = QuotaFixture::default();
         env.state.version = 3;
         let old = encode(&env.state);
         assert!(!old.windows(4).any(|part| part == b"full"), "an older program reads it");
@@ -316,8 +329,8 @@ mod tests {
             let quota = Quota { stored: Some(ByteSize(most)), ..Quota::default() };
             Command::SetQuota(SetQuota { project: own.clone(), quota, principal: "ada".into() })
         };
-        let told = |env: &mut Env, stored| {
-            let note = NoteStored { project: own.clone(), stored: ByteSize(stored) };
+        let told = |env: &mut QuotaFixture, stored| {
+            let note = RecordStorageUsage { project: own.clone(), stored: ByteSize(stored) };
             let before = env.state.events.size();
             env.apply(Command::NoteStored(note)).expect("it always passes");
             env.state.events.size() - before
@@ -332,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_state_of_a_program_that_did_not_count_is_counted() {
-        let mut env = Env::default();
+        let mut env = QuotaFixture::default();
         let run = env.submit("vision").expect("room");
         let mut older = env.state.clone();
         older.project_tasks = Default::default();

@@ -6,30 +6,37 @@ use runyard_types::{DurationMs, Parent, TaskKey};
 
 use crate::command::AddReferenceTask;
 use crate::entity::{StageProgress, Task, TaskState};
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::error::CommandError;
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn add_reference_task(
         &mut self,
-        _ctx: &mut Ctx,
+        _ctx: &mut ApplyContext,
         command: AddReferenceTask,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let AddReferenceTask { project, run: name, stage, name: added, input, root } = command;
-        let run = self.run(&project, &name).ok_or_else(|| Refusal::not_found("run", &name))?;
+        let run = self.run(&project, &name).ok_or_else(|| CommandError::not_found("run", &name))?;
         if run.state.is_final() {
-            return Err(Refusal::precondition(format!("run {name} is {}", run.state.as_str())));
+            return Err(CommandError::precondition(format!(
+                "run {name} is {}",
+                run.state.as_str()
+            )));
         }
         if let Some(reason) = &run.cancelled {
-            return Err(Refusal::precondition(format!("run {name} is about to end: {reason}")));
+            return Err(CommandError::precondition(format!(
+                "run {name} is about to end: {reason}"
+            )));
         }
         if run.stages.contains_key(&added) {
-            return Err(Refusal::conflict(format!("run {name} has a stage `{added}` already")));
+            return Err(CommandError::conflict(format!(
+                "run {name} has a stage `{added}` already"
+            )));
         }
         let definition = run
             .pipeline
             .stage(stage.as_str())
-            .ok_or_else(|| Refusal::not_found("stage", &stage))?
+            .ok_or_else(|| CommandError::not_found("stage", &stage))?
             .clone();
         let priority = run.priority;
         let key = TaskKey {
@@ -72,6 +79,6 @@ impl State {
             StageProgress { waiting: 1, auxiliary: true, ..StageProgress::default() },
         );
         self.resolvable.insert_mut((project, name, added));
-        Ok(Reply::Tasks(vec![key]))
+        Ok(CommandReply::Tasks(vec![key]))
     }
 }

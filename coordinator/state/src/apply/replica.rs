@@ -3,9 +3,9 @@
 use runyard_types::{Digest, Parent, ProjectName, TaskKey, encode};
 
 use super::archive::add_sealed;
-use crate::command::LeavingReplica;
-use crate::entity::{Earlier, Task};
-use crate::refusal::Refusal;
+use crate::command::ArchivedReplica;
+use crate::entity::{ArchivedAttempts, Task};
+use crate::error::CommandError;
 use crate::state::State;
 
 impl State {
@@ -36,28 +36,28 @@ impl State {
     pub(super) fn check_leaving(
         &self,
         project: &ProjectName,
-        replica: &LeavingReplica,
-    ) -> Result<(), Refusal> {
-        let LeavingReplica { task: key, to, copy, .. } = replica;
+        replica: &ArchivedReplica,
+    ) -> Result<(), CommandError> {
+        let ArchivedReplica { task: key, to, copy, .. } = replica;
         let task = self.tasks.get(key).filter(|task| task.key.project == *project);
-        let task = task.ok_or_else(|| Refusal::not_found("replica", key))?;
+        let task = task.ok_or_else(|| CommandError::not_found("replica", key))?;
         if self.replica_may_leave(task).is_none_or(|last| last < *to) {
-            return Err(Refusal::precondition(format!("{key} has something left to do")));
+            return Err(CommandError::precondition(format!("{key} has something left to do")));
         }
         if self.copy_of_attempts(task, *to) != *copy {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{key} got more metrics after it was copied to the archive"
             )));
         }
         Ok(())
     }
 
-    pub(super) fn let_replica_go(&mut self, replica: LeavingReplica) {
-        let LeavingReplica { task: key, to, offset, .. } = replica;
+    pub(super) fn let_replica_go(&mut self, replica: ArchivedReplica) {
+        let ArchivedReplica { task: key, to, offset, .. } = replica;
         let Ok(task) = self.task_mut(&key) else { return };
         if to < task.newest() || !task.state.is_final() {
             task.attempts.retain(|attempt| attempt.number > to);
-            task.earlier = Some(Box::new(Earlier { attempts: to, offset }));
+            task.earlier = Some(Box::new(ArchivedAttempts { attempts: to, offset }));
             return;
         }
         self.tasks.remove_mut(&key);

@@ -4,29 +4,35 @@ use runyard_types::{Cause, NodeName, Outcome, WorkerKey};
 
 use crate::command::{ReportWorkers, WorkerStep};
 use crate::entity::{Worker, WorkerPhase};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    pub(crate) fn report_workers(&mut self, ctx: &mut Ctx, command: ReportWorkers) -> Reply {
+    pub(crate) fn report_workers(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: ReportWorkers,
+    ) -> CommandReply {
         let node = command.node;
         let items =
             command.items.into_iter().map(|(key, step)| self.report_worker(ctx, &node, &key, step));
-        Reply::Items(items.collect())
+        CommandReply::Items(items.collect())
     }
 
     fn report_worker(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         node: &NodeName,
         key: &WorkerKey,
         step: WorkerStep,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let (attempt, worker) =
-            self.worker(key).ok_or_else(|| Refusal::not_found("worker", key))?;
+            self.worker(key).ok_or_else(|| CommandError::not_found("worker", key))?;
         if worker.node != *node {
-            return Err(Refusal::Denied { what: format!("worker {key} is not on node {node}") });
+            return Err(CommandError::Denied {
+                what: format!("worker {key} is not on node {node}"),
+            });
         }
         let (phase, ended, go) = (worker.phase, attempt.outcome.is_some(), attempt.go);
         let (wedged, idle) = (worker.wedged.is_some(), worker.idle.is_some());
@@ -40,7 +46,7 @@ impl State {
                     Some(before) => format!("{before} is not released"),
                     None => "its gang is not prepared".to_owned(),
                 };
-                return Err(Refusal::precondition(format!("worker {key} may not run: {why}")));
+                return Err(CommandError::precondition(format!("worker {key} may not run: {why}")));
             }
             WorkerStep::Running { port } => {
                 self.forward(key, phase, WorkerPhase::Running, port, ended)?
@@ -95,7 +101,7 @@ impl State {
         to: WorkerPhase,
         port: u16,
         ended: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         // A gang's worker whose attempt has ended may not start; it may only finish and release.
         if from >= to || ended {
             return Err(backward(key, from));
@@ -112,7 +118,7 @@ impl State {
         &mut self,
         key: &WorkerKey,
         from: WorkerPhase,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         if from == WorkerPhase::Released {
             return Err(backward(key, from));
         }
@@ -140,7 +146,7 @@ impl State {
     }
 
     /// What follows for the attempt as a whole.
-    fn after_step(&mut self, ctx: &mut Ctx, key: &WorkerKey) -> Result<(), Refusal> {
+    fn after_step(&mut self, ctx: &mut ApplyContext, key: &WorkerKey) -> Result<(), CommandError> {
         let wall = self.clock.wall;
         let task = self.task_mut(&key.attempt.task)?;
         let Some(attempt) = task.attempt_mut(key.attempt.number) else { return Ok(()) };
@@ -189,12 +195,12 @@ impl State {
         &mut self,
         key: &WorkerKey,
         change: impl FnOnce(&mut Worker),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let task = self.task_mut(&key.attempt.task)?;
         let worker = task
             .attempt_mut(key.attempt.number)
             .and_then(|attempt| attempt.workers.get_mut(key.rank as usize))
-            .ok_or_else(|| Refusal::not_found("worker", key))?;
+            .ok_or_else(|| CommandError::not_found("worker", key))?;
         change(worker);
         Ok(())
     }
@@ -216,6 +222,6 @@ impl State {
     }
 }
 
-fn backward(key: &WorkerKey, phase: WorkerPhase) -> Refusal {
-    Refusal::precondition(format!("worker {key} is past that step already ({phase:?})"))
+fn backward(key: &WorkerKey, phase: WorkerPhase) -> CommandError {
+    CommandError::precondition(format!("worker {key} is past that step already ({phase:?})"))
 }

@@ -6,34 +6,39 @@ use runyard_types::{Cause, TaskKey};
 use super::checkpoint::forget_checkpoints;
 use crate::command::{Resolution, ResolveTasks};
 use crate::entity::{ResolvedInput, ResolvedSource, TaskState};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    pub(crate) fn resolve_tasks(&mut self, ctx: &mut Ctx, command: ResolveTasks) -> Reply {
+    pub(crate) fn resolve_tasks(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: ResolveTasks,
+    ) -> CommandReply {
         let items = command
             .items
             .into_iter()
             .map(|(key, resolution)| self.resolve_task(ctx, &key, resolution));
-        Reply::Items(items.collect())
+        CommandReply::Items(items.collect())
     }
 
     fn resolve_task(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         key: &TaskKey,
         resolution: Resolution,
-    ) -> Result<(), Refusal> {
-        let task = self.tasks.get(key).ok_or_else(|| Refusal::not_found("task", key))?;
+    ) -> Result<(), CommandError> {
+        let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
         if task.state != TaskState::Waiting {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "task {key} is {}, not waiting",
                 task.state.as_str()
             )));
         }
         if let (Some(run), Some(stage)) = (key.run(), task.stage.as_ref()) {
-            let run = self.run(&key.project, run).ok_or_else(|| Refusal::not_found("run", run))?;
+            let run =
+                self.run(&key.project, run).ok_or_else(|| CommandError::not_found("run", run))?;
             let needs = run
                 .pipeline
                 .stage(stage.as_str())
@@ -42,7 +47,9 @@ impl State {
             if let Some(open) =
                 needs.iter().find(|need| run.stages.get(*need).is_some_and(|p| !p.is_final()))
             {
-                return Err(Refusal::precondition(format!("task {key} still waits for {open}")));
+                return Err(CommandError::precondition(format!(
+                    "task {key} still waits for {open}"
+                )));
             }
         }
         let leaders = matches!(self.kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)));
@@ -52,7 +59,7 @@ impl State {
             Resolution::Skip { .. } | Resolution::Fail { .. } => true,
         };
         if !fits {
-            return Err(Refusal::precondition(if leaders {
+            return Err(CommandError::precondition(if leaders {
                 format!("{key} is carried out by the leader, no worker can run it")
             } else {
                 format!("{key} runs on a worker, the leader can't carry it out")

@@ -7,20 +7,20 @@ use runyard_types::{DurationMs, Parent, StageName, TaskKey};
 
 use crate::command::RetryRun;
 use crate::entity::{Run, RunState, TaskState};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn retry_run(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &RetryRun,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let RetryRun { project, run: name, stage, principal } = command;
         let run = self.run(project, name).ok_or_else(|| self.missing(project, name))?.clone();
         if !run.state.is_final() {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "run {name} is {}; cancel it first, or wait for its end",
                 run.state.as_str()
             )));
@@ -28,7 +28,7 @@ impl State {
         if let Some(stage) = stage
             && run.pipeline.stage(stage.as_str()).is_none()
         {
-            return Err(Refusal::not_found("stage", format!("{name}/{stage}")));
+            return Err(CommandError::not_found("stage", format!("{name}/{stage}")));
         }
         let picked = |task: &crate::entity::Task| {
             matches!(
@@ -52,7 +52,7 @@ impl State {
         let again = again.iter().flat_map(|stage| self.stage_tasks(project, name, stage));
         keys.extend(again.map(|task| task.key.clone()));
         if keys.is_empty() {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "run {name} has nothing to retry: all its tasks succeeded"
             )));
         }
@@ -90,7 +90,7 @@ impl State {
             self.move_task(ctx, key, TaskState::Waiting, "");
         }
         let entity =
-            self.run(project, name).ok_or_else(|| Refusal::not_found("run", name))?.clone();
+            self.run(project, name).ok_or_else(|| CommandError::not_found("run", name))?.clone();
         // Also the stages that a gate asked for, which the file does not name.
         for (stage, progress) in &entity.stages {
             let needs = run.pipeline.stage(stage.as_str()).map_or(&[][..], |stage| &stage.needs);
@@ -100,7 +100,7 @@ impl State {
                 self.resolvable.insert_mut((project.clone(), name.clone(), stage.clone()));
             }
         }
-        Ok(Reply::Tasks(keys.into_iter().collect()))
+        Ok(CommandReply::Tasks(keys.into_iter().collect()))
     }
 
     /// The stages that are done again before a deploy stage: the run's own gate that had moved the alias which

@@ -3,28 +3,28 @@
 use runyard_pipeline::StageKind;
 use runyard_types::{AttemptKey, Cause, DeploymentName, ProjectName, TaskKey};
 
-use crate::command::{AdvanceRevision, ReportRevision, RevisionFate, RevisionStep};
+use crate::command::{AdvanceRevision, ReportRevision, RevisionOutcome, RevisionStep};
 use crate::entity::{Revision, RevisionState, TaskState, VersionStatus};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn advance_revision(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &AdvanceRevision,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let AdvanceRevision { project, deployment: name, revision: number, to, reason } = command;
         let deployment = self
             .deployment(project, name)
-            .ok_or_else(|| Refusal::not_found("deployment", name))?
+            .ok_or_else(|| CommandError::not_found("deployment", name))?
             .clone();
         let revision = deployment
             .revision(*number)
-            .ok_or_else(|| Refusal::not_found("revision", format!("{number} of {name}")))?;
+            .ok_or_else(|| CommandError::not_found("revision", format!("{number} of {name}")))?;
         if *number <= deployment.latch && *to != RevisionStep::Retire {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{name} revision {number} was rolled back; revisions up to {} are refused",
                 deployment.latch
             )));
@@ -68,7 +68,7 @@ impl State {
                 self.stop_replicas(ctx, project, name, *number, "replaced");
             }
             (RevisionStep::MakeRoom, RevisionState::Starting) if before.is_some() => {
-                let Some(before) = before else { return Ok(Reply::Done) };
+                let Some(before) = before else { return Ok(CommandReply::Done) };
                 let why = format!(
                     "stopped for revision {number}, for there is no room for both; it is started anew if that fails"
                 );
@@ -79,39 +79,39 @@ impl State {
                 (entity.serving, entity.made_room) = (None, Some(before));
             }
             (_, state) => {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "{name} revision {number} is {}",
                     state.as_str()
                 )));
             }
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn report_revision(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: ReportRevision,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let ReportRevision { project, deployment: name, revision: number, what, requests, errors } =
             command;
         let deployment = self
             .deployment(&project, &name)
-            .ok_or_else(|| Refusal::not_found("deployment", &name))?
+            .ok_or_else(|| CommandError::not_found("deployment", &name))?
             .clone();
         let revision = deployment
             .revision(number)
-            .ok_or_else(|| Refusal::not_found("revision", format!("{number} of {name}")))?;
+            .ok_or_else(|| CommandError::not_found("revision", format!("{number} of {name}")))?;
         let state = revision.state;
         let allowed = match &what {
-            RevisionFate::Counted => true,
-            RevisionFate::Failed { .. } => state == RevisionState::Starting,
-            RevisionFate::RolledBack { .. } => {
+            RevisionOutcome::Counted => true,
+            RevisionOutcome::Failed { .. } => state == RevisionState::Starting,
+            RevisionOutcome::RolledBack { .. } => {
                 matches!(state, RevisionState::Canary | RevisionState::Serving)
             }
         };
         if !allowed {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{name} revision {number} is {}",
                 state.as_str()
             )));
@@ -121,26 +121,26 @@ impl State {
             revision.errors = revision.errors.max(errors);
         }
         match what {
-            RevisionFate::Counted => {}
-            RevisionFate::Failed { reason } => {
+            RevisionOutcome::Counted => {}
+            RevisionOutcome::Failed { reason } => {
                 self.fail_start(ctx, (&project, &name), number, ("failed start", &reason))?;
             }
-            RevisionFate::RolledBack { reason, affected } => {
+            RevisionOutcome::RolledBack { reason, affected } => {
                 self.follow_back(ctx, (&project, &name), number, &reason, affected)?;
             }
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Ends a revision that has never served, and goes on without it. `what` it was, for the record of the alias, and
     /// why.
     pub(super) fn fail_start(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         (project, name): (&ProjectName, &DeploymentName),
         number: u32,
         (what, reason): (&str, &str),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         self.give_up_revision(ctx, project, name, number, RevisionState::Failed, reason)?;
         self.go_on_without(ctx, (project, name), number, what)
     }
@@ -152,11 +152,11 @@ impl State {
     /// if there is one.
     pub(super) fn go_on_without(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         names: (&ProjectName, &DeploymentName),
         number: u32,
         what: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let (project, name) = names;
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(()) };
         let (Some(standing), Some(ended)) = (deployment.standing(), deployment.revision(number))
@@ -189,10 +189,10 @@ impl State {
     /// rollout need not wait for it.
     fn start_at_once(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         names: (&ProjectName, &DeploymentName),
         (stopped, next): (&Revision, &Revision),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let (project, name) = names;
         let key = (project.clone(), name.clone());
         let number = self.new_revision(ctx, key, next.spec.anew(), None)?;
@@ -220,13 +220,13 @@ impl State {
     /// Ends a revision that does not serve: its replicas stop, its stage fails, what served goes on.
     pub(super) fn give_up_revision(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         project: &ProjectName,
         name: &DeploymentName,
         number: u32,
         state: RevisionState,
         reason: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         self.set_revision_state(ctx, project, name, number, state, reason);
         self.stop_replicas(ctx, project, name, number, reason);
         let task = self
@@ -271,7 +271,12 @@ impl State {
     }
 
     /// Takes back what a cancelled deploy stage has begun and not brought to its end.
-    pub(super) fn withdraw_revision_of(&mut self, ctx: &mut Ctx, task: &TaskKey, reason: &str) {
+    pub(super) fn withdraw_revision_of(
+        &mut self,
+        ctx: &mut ApplyContext,
+        task: &TaskKey,
+        reason: &str,
+    ) {
         let Some(StageKind::Deploy(deploy)) = self.kind_of(task) else { return };
         let name = deploy.name.clone();
         let Some(number) = self.tasks.get(task).and_then(|task| task.revision) else { return };
@@ -288,7 +293,7 @@ impl State {
 
     pub(super) fn set_revision_state(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         project: &ProjectName,
         name: &DeploymentName,
         number: u32,
@@ -312,7 +317,7 @@ impl State {
 
     pub(super) fn stop_replicas(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         project: &ProjectName,
         name: &DeploymentName,
         number: u32,

@@ -4,21 +4,27 @@ use runyard_types::{DeploymentName, ProjectName};
 
 use crate::command::Rollback;
 use crate::entity::{Deployment, Revision, RevisionState, VersionStatus};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    pub(crate) fn rollback(&mut self, ctx: &mut Ctx, command: &Rollback) -> Result<Reply, Refusal> {
+    pub(crate) fn rollback(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: &Rollback,
+    ) -> Result<CommandReply, CommandError> {
         let Rollback { project, deployment: name, to, principal, reason } = command;
         let deployment = self
             .deployment(project, name)
-            .ok_or_else(|| Refusal::not_found("deployment", name))?
+            .ok_or_else(|| CommandError::not_found("deployment", name))?
             .clone();
         let from = match deployment.rolling() {
             Some(rolling) => rolling.number,
             None => deployment.serving.ok_or_else(|| {
-                Refusal::precondition(format!("{name} serves nothing that could be rolled back"))
+                CommandError::precondition(format!(
+                    "{name} serves nothing that could be rolled back"
+                ))
             })?,
         };
         let is_way_back = deployment.rolling().is_some_and(|it| is_way_back(&deployment, it));
@@ -35,7 +41,7 @@ impl State {
             }
             let why = format!("rolled back by {principal}: {reason}");
             self.fail_start(ctx, (project, name), from, ("rollback", &why))?;
-            return Ok(Reply::Revision(from));
+            return Ok(CommandReply::Revision(from));
         }
         let target = deployment.successor(from);
         let is_up = |number: u32| {
@@ -50,7 +56,7 @@ impl State {
                 .ok_or_else(|| no_way_back(name, target, *to))?;
             let bad = deployment.revision(from).unwrap_or(earlier);
             self.start_earlier(ctx, (project, name), (bad, earlier), principal, reason, 0)?;
-            return Ok(Reply::Revision(from));
+            return Ok(CommandReply::Revision(from));
         };
         if to.is_some() {
             // Whoever names a revision wants just that, whatever was said of it.
@@ -67,19 +73,19 @@ impl State {
                 self.go_back(ctx, names, (from, wanted), principal, reason, 0)?;
             }
         }
-        Ok(Reply::Revision(from))
+        Ok(CommandReply::Revision(from))
     }
 
     /// Takes in that a gateway has gone back from a revision by itself. What it went back to may be gone meanwhile,
     /// if the gateway was cut off: then an earlier one is started anew.
     pub(super) fn follow_back(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         names: (&ProjectName, &DeploymentName),
         from: u32,
         reason: &str,
         affected: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let (project, name) = names;
         let by = "the gateway's watch";
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(()) };
@@ -105,13 +111,13 @@ impl State {
     /// Goes back to a revision whose replicas are gone: it is started anew, and `bad` serves until it is ready.
     pub(super) fn start_earlier(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         names: (&ProjectName, &DeploymentName),
         (bad, earlier): (&Revision, &Revision),
         by: &str,
         reason: &str,
         affected: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let ((project, name), from) = (names, bad.number);
         self.pass_verdict(ctx, names, bad, earlier);
         let key = (project.clone(), name.clone());
@@ -140,20 +146,20 @@ impl State {
     /// as well, another one is to take over.
     pub(super) fn go_back(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         names: (&ProjectName, &DeploymentName),
         (from, to): (u32, u32),
         by: &str,
         reason: &str,
         affected: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let (project, name) = names;
         let deployment = self
             .deployment(project, name)
-            .ok_or_else(|| Refusal::not_found("deployment", name))?
+            .ok_or_else(|| CommandError::not_found("deployment", name))?
             .clone();
         let known = |number: u32| {
-            let missing = || Refusal::not_found("revision", format!("{number} of {name}"));
+            let missing = || CommandError::not_found("revision", format!("{number} of {name}"));
             deployment.revision(number).ok_or_else(missing)
         };
         let (bad, good) = (known(from)?, known(to)?);
@@ -200,7 +206,7 @@ impl State {
     /// is not judged against the bad one. Where code or settings alone were changed, the model is not what was bad.
     pub(super) fn pass_verdict(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         (project, name): (&ProjectName, &DeploymentName),
         bad: &Revision,
         good: &Revision,
@@ -216,7 +222,7 @@ impl State {
     /// Stops what else is warm with the model of `bad`: gateways would go back to it by themselves.
     fn retire_alike(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         (project, name): (&ProjectName, &DeploymentName),
         bad: &Revision,
         good: &Revision,
@@ -332,9 +338,9 @@ fn is_way_back(deployment: &Deployment, revision: &Revision) -> bool {
     })
 }
 
-fn no_way_back(name: &DeploymentName, target: Option<u32>, to: Option<u32>) -> Refusal {
+fn no_way_back(name: &DeploymentName, target: Option<u32>, to: Option<u32>) -> CommandError {
     let can = target.map_or_else(|| "none".to_owned(), |target| format!("revision {target}"));
-    Refusal::precondition(match to {
+    CommandError::precondition(match to {
         Some(to) => format!(
             "revision {to} of {name} has not served, or was rolled back; {can} can be rolled back to"
         ),

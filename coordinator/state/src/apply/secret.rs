@@ -2,9 +2,9 @@
 
 use crate::command::{RemoveSecret, SetSecret};
 use crate::entity::Secret;
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// Secrets of one project. Each may take as much as a pipeline, and all are in memory.
 pub const SECRETS_MAX: usize = 256;
@@ -12,9 +12,9 @@ pub const SECRETS_MAX: usize = 256;
 impl State {
     pub(crate) fn set_secret(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: SetSecret,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let SetSecret { project, name, sealed, key: sealing_key, principal } = command;
         self.check_sealing_key(sealing_key)?;
         let key = (project, name);
@@ -24,7 +24,7 @@ impl State {
         if before == 0 {
             let own = self.secrets.keys().filter(|(other, _)| other == project).count();
             if own >= SECRETS_MAX {
-                return Err(Refusal::Exhausted {
+                return Err(CommandError::Exhausted {
                     what: format!(
                         "project {project} has {own} secrets, its limit is {SECRETS_MAX}; remove one first: `runyard secrets rm NAME`"
                     ),
@@ -38,22 +38,22 @@ impl State {
         let name = key.1.to_string();
         self.emit(ctx, Some(project), EventKind::SecretSet { name, revision, principal });
         self.secrets.insert_mut(key, secret.into());
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn remove_secret(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: RemoveSecret,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let RemoveSecret { project, name, principal } = command;
         let key = (project, name);
         if !self.secrets.remove_mut(&key) {
-            return Err(Refusal::not_found("secret", &key.1));
+            return Err(CommandError::not_found("secret", &key.1));
         }
         let name = key.1.to_string();
         self.emit(ctx, Some(&key.0), EventKind::SecretRemoved { name, principal });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }
 
@@ -63,9 +63,9 @@ mod tests {
     use runyard_types::{ProjectName, TimestampMs, decode, encode};
 
     use super::*;
+    use crate::clock::EntryTimestamp;
     use crate::command::{Command, SetVersion};
-    use crate::entity::Sealing;
-    use crate::stamp::Stamp;
+    use crate::entity::Ciphertext;
 
     fn project(name: &str) -> ProjectName {
         name.parse().expect("a name")
@@ -73,7 +73,7 @@ mod tests {
 
     fn set(place: &str, name: &str, sealed: &[u8]) -> Command {
         let (project, name) = (project(place), SecretName::new(name).expect("a name"));
-        let sealed = Sealing(sealed.to_vec());
+        let sealed = Ciphertext(sealed.to_vec());
         Command::SetSecret(SetSecret { project, name, sealed, key: 0, principal: "ada".into() })
     }
 
@@ -88,7 +88,7 @@ mod tests {
         let mut index = 0;
         let mut apply = |state: &mut State, command: Command| {
             index += 1;
-            let at = Stamp { wall: TimestampMs(index), ..Stamp::default() };
+            let at = EntryTimestamp { wall: TimestampMs(index), ..EntryTimestamp::default() };
             let applied = state.apply(index, at, command);
             let said = applied.events.iter().map(|event| event.kind.message());
             let said = said.collect::<Vec<_>>().join("; ");

@@ -2,20 +2,21 @@
 
 use runyard_types::{DurationMs, NodeName};
 
-use crate::command::{NoteBackup, SetSettings};
-use crate::entity::{BackupSchedule, Backups, Settings};
+use crate::command::{RecordBackup, SetSettings};
+use crate::entity::{BackupSchedule, BackupStatus, ClusterSettings};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// The shortest and the longest time from one backup to the next.
-const EVERY: (DurationMs, DurationMs) = (DurationMs(1_000), DurationMs(366 * 86_400_000));
+const BACKUP_INTERVAL_RANGE: (DurationMs, DurationMs) =
+    (DurationMs(1_000), DurationMs(366 * 86_400_000));
 /// Backups that may be kept.
 const KEEP_MAX: u32 = 10_000;
 
-fn check(schedule: &BackupSchedule) -> Result<(), Refusal> {
-    let refuse = |what: String| Err(Refusal::Invalid { what });
-    let (shortest, longest) = EVERY;
+fn check(schedule: &BackupSchedule) -> Result<(), CommandError> {
+    let refuse = |what: String| Err(CommandError::Invalid { what });
+    let (shortest, longest) = BACKUP_INTERVAL_RANGE;
     match schedule {
         BackupSchedule { every: Some(every), .. } if !(shortest..=longest).contains(every) => {
             refuse(format!("a backup every {every} can't be: say {shortest} to {longest}"))
@@ -30,21 +31,21 @@ fn check(schedule: &BackupSchedule) -> Result<(), Refusal> {
 impl State {
     pub(crate) fn set_settings(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: SetSettings,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let SetSettings { backups, oldest_agent, allows_two, expected_revision, principal } =
             command;
         let known = self.settings.revision;
         if expected_revision != known {
-            return Err(Refusal::conflict(format!(
+            return Err(CommandError::conflict(format!(
                 "somebody else changed the group's settings meanwhile: they are at revision {known}, not {expected_revision}; look at them, and try again"
             )));
         }
         check(&backups)?;
-        let settings = Settings { revision: known, backups, oldest_agent, allows_two };
+        let settings = ClusterSettings { revision: known, backups, oldest_agent, allows_two };
         if settings == self.settings {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         let before = std::mem::replace(&mut self.settings, settings);
         self.settings.revision += 1;
@@ -57,29 +58,33 @@ impl State {
             let nodes: Vec<NodeName> = self.nodes.keys().cloned().collect();
             nodes.iter().for_each(|node| self.hold_to_oldest(ctx, node));
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// A leader may tell again what the one before it told, or come too late.
-    pub(crate) fn note_backup(&mut self, ctx: &mut Ctx, command: NoteBackup) -> Reply {
+    pub(crate) fn note_backup(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: RecordBackup,
+    ) -> CommandReply {
         match command {
-            NoteBackup::Made(made) => {
+            RecordBackup::Made(made) => {
                 if self.backups.made.as_ref() == Some(&made) {
-                    return Reply::Done;
+                    return CommandReply::Done;
                 }
                 let (file, bytes) = (made.file.clone(), made.bytes);
-                self.backups = Backups { made: Some(made), trouble: None };
+                self.backups = BackupStatus { made: Some(made), trouble: None };
                 self.emit(ctx, None, EventKind::BackupMade { file, bytes });
             }
-            NoteBackup::Failed { reason } => {
+            RecordBackup::Failed { reason } => {
                 if self.backups.trouble.as_ref() == Some(&reason) {
-                    return Reply::Done;
+                    return CommandReply::Done;
                 }
                 self.backups.trouble = Some(reason.clone());
                 self.emit(ctx, None, EventKind::BackupFailed { reason });
             }
         }
-        Reply::Done
+        CommandReply::Done
     }
 }
 
@@ -88,22 +93,22 @@ mod tests {
     use runyard_types::{TimestampMs, decode, encode};
 
     use super::*;
+    use crate::clock::EntryTimestamp;
     use crate::command::Command;
-    use crate::entity::MadeBackup;
-    use crate::stamp::Stamp;
+    use crate::entity::CompletedBackup;
     use crate::version::STATE_VERSION;
 
     #[derive(Default)]
-    struct Env {
+    struct SettingsFixture {
         state: State,
         index: u64,
     }
 
-    impl Env {
+    impl SettingsFixture {
         /// What the command was answered with, and how many events it made.
-        fn apply(&mut self, command: Command) -> (Result<Reply, String>, usize) {
+        fn apply(&mut self, command: Command) -> (Result<CommandReply, String>, usize) {
             self.index += 1;
-            let at = Stamp { wall: TimestampMs(self.index), delta: DurationMs(1) };
+            let at = EntryTimestamp { wall: TimestampMs(self.index), delta: DurationMs(1) };
             let applied = self.state.apply(self.index, at, command);
             (applied.outcome.map_err(|refusal| refusal.to_string()), applied.events.len())
         }
@@ -113,7 +118,7 @@ mod tests {
             every: Option<u64>,
             keep: u32,
             expected_revision: u64,
-        ) -> Result<Reply, String> {
+        ) -> Result<CommandReply, String> {
             let backups = BackupSchedule { every: every.map(DurationMs), keep };
             let principal = "ada".to_owned();
             let (oldest_agent, allows_two) = (None, false);
@@ -125,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_schedule_is_changed_within_bounds_by_who_knows_the_one_before() {
-        let mut env = Env::default();
+        let mut env = SettingsFixture::default();
         let old = encode(&env.state);
         assert!(!old.windows(8).any(|part| part == b"settings"), "an older program reads it");
         assert!(env.set(None, 1, 0).expect_err("too early").contains("cluster finalize"));
@@ -147,23 +152,23 @@ mod tests {
 
     #[test]
     fn what_becomes_of_backups_is_told_once() {
-        let mut env = Env::default();
+        let mut env = SettingsFixture::default();
         env.state.version = STATE_VERSION;
         let mut note = |note| {
             let (outcome, events) = env.apply(Command::NoteBackup(note));
-            assert_eq!(outcome, Ok(Reply::Done));
+            assert_eq!(outcome, Ok(CommandReply::Done));
             (events, env.state.backups.clone())
         };
-        let failed = |reason: &str| NoteBackup::Failed { reason: reason.to_owned() };
+        let failed = |reason: &str| RecordBackup::Failed { reason: reason.to_owned() };
         let at = TimestampMs(7);
-        let made = MadeBackup { due: at, saved: at, file: "one".into(), bytes: 9 };
-        assert_eq!(note(NoteBackup::Made(made.clone())).0, 1);
-        assert_eq!(note(NoteBackup::Made(made.clone())).0, 0, "by the next leader");
+        let made = CompletedBackup { due: at, saved: at, file: "one".into(), bytes: 9 };
+        assert_eq!(note(RecordBackup::Made(made.clone())).0, 1);
+        assert_eq!(note(RecordBackup::Made(made.clone())).0, 0, "by the next leader");
         assert_eq!(note(failed("full")).0, 1);
         assert_eq!(note(failed("full")).0, 0);
         let (events, known) = note(failed("read-only"));
         assert_eq!((events, known.made.as_ref()), (1, Some(&made)), "the newest is known still");
-        let next = MadeBackup { due: TimestampMs(8), ..made };
-        assert_eq!(note(NoteBackup::Made(next)).1.trouble, None);
+        let next = CompletedBackup { due: TimestampMs(8), ..made };
+        assert_eq!(note(RecordBackup::Made(next)).1.trouble, None);
     }
 }

@@ -9,25 +9,25 @@ use runyard_types::{DurationMs, Parent, ProjectName, RunName, TaskKey, Timestamp
 
 use crate::command::SubmitRun;
 use crate::entity::{Run, RunState, StageProgress, Task, TaskState};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Remembered, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State, SubmissionRecord};
 
 impl State {
     pub(crate) fn submit_run(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: SubmitRun,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let key = (command.idempotency.principal.clone(), command.idempotency.key);
         if let Some(known) = self.remembered.get(&key) {
             if known.request != command.idempotency.request {
-                return Err(Refusal::conflict(format!(
+                return Err(CommandError::conflict(format!(
                     "the idempotency key {} was used for another request, which became {}; use a new key",
                     key.1, known.run
                 )));
             }
-            return Ok(Reply::Run { name: known.run.clone(), uid: key.1, existed: true });
+            return Ok(CommandReply::Run { name: known.run.clone(), uid: key.1, existed: true });
         }
         self.check_key_age(key.1)?;
         let (count, points) = expand(&command.pipeline, self.limits.open_tasks)?;
@@ -42,7 +42,7 @@ impl State {
         self.forgotten_at.insert_mut((until, key.0.clone(), key.1));
         self.remembered.insert_mut(
             key.clone(),
-            Remembered { request: command.idempotency.request, run: name.clone(), until },
+            SubmissionRecord { request: command.idempotency.request, run: name.clone(), until },
         );
 
         let pipeline = Arc::new(command.pipeline);
@@ -91,7 +91,7 @@ impl State {
         self.emit(ctx, Some(&command.project), kind);
         self.count_live_run(&command.project, true);
         self.runs.insert_mut((command.project, name.clone()), Arc::new(run));
-        Ok(Reply::Run { name, uid: key.1, existed: false })
+        Ok(CommandReply::Run { name, uid: key.1, existed: false })
     }
 
     /// Whether a submission with this key of this principal was accepted, and is remembered: it is answered as before.
@@ -105,24 +105,24 @@ impl State {
     /// clock that jumped ahead and was put right must not shut everybody out until time has caught up. That
     /// clock may go back, and so a second rule: what is dated no later than a key that was forgotten is refused.
     /// One dated far ahead would have to be remembered for as long.
-    fn check_key_age(&self, key: Uid) -> Result<(), Refusal> {
+    fn check_key_age(&self, key: Uid) -> Result<(), CommandError> {
         let (now, at, limit) = (self.clock.newest.0, key.timestamp_ms(), self.limits.key_age);
         let age = now.saturating_sub(at);
         if age > limit.0 {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "the idempotency key {key} is {} old, over the {limit} that keys are accepted for; use a new key, and if this one is new, compare this machine's clock with the coordinator's",
                 DurationMs(age)
             )));
         }
         let ahead = at.saturating_sub(now);
         if ahead > limit.0 {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "the idempotency key {key} is dated {} ahead, over {limit}; set this machine's clock, or the coordinator's, and use a new key",
                 DurationMs(ahead)
             )));
         }
         if at <= self.keys_floor.0 {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "the idempotency key {key} is as old as keys that are forgotten already, so it cannot be told whether it was used; use a new key, and check the coordinator's clock, which went back"
             )));
         }
@@ -130,10 +130,10 @@ impl State {
     }
 
     /// Whether another run of so many tasks may be taken in, or put back to work.
-    pub(super) fn check_room(&self, project: &ProjectName, count: u32) -> Result<(), Refusal> {
+    pub(super) fn check_room(&self, project: &ProjectName, count: u32) -> Result<(), CommandError> {
         let live = self.live_runs.get(project).copied().unwrap_or(0);
         if live >= self.limits.live_runs {
-            return Err(Refusal::Exhausted {
+            return Err(CommandError::Exhausted {
                 what: format!(
                     "project {project} has {live} live runs, its limit is {}; wait for runs to end, or cancel some",
                     self.limits.live_runs
@@ -142,7 +142,7 @@ impl State {
         }
         self.check_quota(project, count)?;
         if self.open_tasks.saturating_add(count) > self.limits.open_tasks {
-            return Err(Refusal::Exhausted {
+            return Err(CommandError::Exhausted {
                 what: format!(
                     "the group holds {} open tasks and {count} more would pass its limit of {}; wait for runs to end, or cancel some",
                     self.open_tasks, self.limits.open_tasks
@@ -191,8 +191,8 @@ impl State {
 
 /// How many tasks the pipeline has, and for each stage what they differ in; refuses one that could never end. With more than
 /// `most` of them it will be refused, so those are only counted.
-fn expand(pipeline: &Pipeline, most: u32) -> Result<(u32, Vec<Vec<Point>>), Refusal> {
-    let invalid = |what: String| Refusal::Invalid { what };
+fn expand(pipeline: &Pipeline, most: u32) -> Result<(u32, Vec<Vec<Point>>), CommandError> {
+    let invalid = |what: String| CommandError::Invalid { what };
     let (mut count, mut all) = (0u32, Vec::new());
     for stage in &pipeline.stages {
         let points = expand_matrix(stage)

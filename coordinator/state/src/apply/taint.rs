@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use runyard_types::{NodeName, Taint};
 
 use crate::command::TaintNode;
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// Taints of one node at most.
 const TAINTS_MAX: usize = 64;
 
 /// What a join token says of a node, nobody takes back.
-pub(super) fn from_token(what: &str, node: &NodeName) -> Refusal {
-    Refusal::precondition(format!(
+pub(super) fn from_token(what: &str, node: &NodeName) -> CommandError {
+    CommandError::precondition(format!(
         "{what} of node {node} comes from the token that it joined with: take the node out of the group, and let it join with another one"
     ))
 }
@@ -22,18 +22,18 @@ pub(super) fn from_token(what: &str, node: &NodeName) -> Refusal {
 impl State {
     pub(crate) fn taint_node(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: TaintNode,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let TaintNode { node: name, add, remove, principal } = command;
-        let node = self.nodes.get(&name).ok_or_else(|| Refusal::not_found("node", &name))?;
+        let node = self.nodes.get(&name).ok_or_else(|| CommandError::not_found("node", &name))?;
         let has = |taints: &BTreeSet<Taint>, key: &str| taints.iter().any(|one| one.key() == key);
         for key in &remove {
             if has(&node.binding.taints, key) {
                 return Err(from_token(&format!("the taint {key}"), &name));
             }
             if has(&node.own_taints, key) {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "the taint {key} of node {name} comes from its agent: start that without `--taint {key}`"
                 )));
             }
@@ -43,16 +43,16 @@ impl State {
         taints.retain(|taint| !goes(taint));
         taints.extend(add);
         if taints == node.taints {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         if taints.len() > TAINTS_MAX {
-            return Err(Refusal::Invalid {
+            return Err(CommandError::Invalid {
                 what: format!("a node has {TAINTS_MAX} taints at most"),
             });
         }
         self.node_mut(&name)?.taints.clone_from(&taints);
         let taints = taints.into_iter().map(String::from).collect();
         self.emit(ctx, None, EventKind::NodeTainted { node: name, taints, principal });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }

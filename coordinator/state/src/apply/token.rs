@@ -5,29 +5,29 @@ use std::ops::Bound;
 use runyard_types::{Digest, DurationMs, TimestampMs};
 
 use crate::command::{BindToken, CreateToken, RaiseTokenAlarm, RevokeToken};
-use crate::entity::{Binding, Newcomer, Token, TokenKind};
+use crate::entity::{JoinBinding, JoinedMember, Token, TokenKind};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// For so long one is remembered that is over: whoever shows it is told why it is refused, and who came in by it.
-const REMEMBERED: DurationMs = DurationMs(30 * 86_400_000);
+const EXPIRED_TOKEN_RETENTION: DurationMs = DurationMs(30 * 86_400_000);
 /// Tokens that are looked at with each new one.
-const LOOKED_AT: usize = 16;
+const EXPIRY_SCAN_BATCH: usize = 16;
 
 impl State {
     pub(crate) fn create_token(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: CreateToken,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let CreateToken { id, kind, name, hash, ttl, principal } = command;
         let token = self.new_token(id, kind, name, hash, ttl)?;
         if kind == TokenKind::User {
             self.make_admin(&token.name);
         }
         self.put_token(ctx, token, principal);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// One that opens all that its kind can.
@@ -38,9 +38,9 @@ impl State {
         name: String,
         hash: Digest,
         ttl: Option<DurationMs>,
-    ) -> Result<Token, Refusal> {
+    ) -> Result<Token, CommandError> {
         if self.tokens.contains_key(&id) {
-            return Err(Refusal::conflict(format!("there is a token `{id}` already")));
+            return Err(CommandError::conflict(format!("there is a token `{id}` already")));
         }
         let created_at = self.clock.wall;
         let expires_at = ttl.map(|ttl| TimestampMs(created_at.0.saturating_add(ttl.0)));
@@ -58,11 +58,11 @@ impl State {
             is_issued: false,
             role: None,
             project: None,
-            binding: Binding::default(),
+            binding: JoinBinding::default(),
         })
     }
 
-    pub(super) fn put_token(&mut self, ctx: &mut Ctx, token: Token, principal: String) {
+    pub(super) fn put_token(&mut self, ctx: &mut ApplyContext, token: Token, principal: String) {
         let id = token.id.clone();
         let kind = match token.kind {
             TokenKind::User => "user",
@@ -84,10 +84,12 @@ impl State {
         let now = self.clock.newest;
         let is_forgotten = |token: &Token| {
             (token.kind != TokenKind::User || token.is_issued)
-                && token.over_since(now).is_some_and(|since| now.since(since) >= REMEMBERED)
+                && token
+                    .over_since(now)
+                    .is_some_and(|since| now.since(since) >= EXPIRED_TOKEN_RETENTION)
         };
         let behind = self.tokens.range::<str, _>((Bound::Excluded(new), Bound::Unbounded));
-        let sample = behind.chain(self.tokens.iter()).take(LOOKED_AT);
+        let sample = behind.chain(self.tokens.iter()).take(EXPIRY_SCAN_BATCH);
         let over: Vec<String> =
             sample.filter(|(_, token)| is_forgotten(token)).map(|(id, _)| id.clone()).collect();
         for id in over {
@@ -110,32 +112,33 @@ impl State {
         kind: TokenKind,
         id: &str,
         secret_hash: &Digest,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let good = |token: &&Token| {
             token.kind == kind
                 && token.hash == *secret_hash
                 && token.why_over(self.clock.wall).is_none()
         };
-        self.tokens.get(id).filter(good).map(drop).ok_or_else(|| Refusal::Denied {
+        self.tokens.get(id).filter(good).map(drop).ok_or_else(|| CommandError::Denied {
             what: "the join token is unknown, used, revoked or expired; make a new one with `runyard token create`"
                 .to_owned(),
         })
     }
 
     /// Says what is true of the node that a join token will let in. It comes with the token, before anybody has that.
-    pub(crate) fn bind_token(&mut self, command: BindToken) -> Result<Reply, Refusal> {
+    pub(crate) fn bind_token(&mut self, command: BindToken) -> Result<CommandReply, CommandError> {
         let BindToken { id, binding } = command;
         let open = self
             .tokens
             .get_mut(&id)
             .filter(|token| token.kind == TokenKind::AgentJoin && !token.used);
-        let token = open.ok_or_else(|| Refusal::not_found("unused join token of an agent", &id))?;
+        let token =
+            open.ok_or_else(|| CommandError::not_found("unused join token of an agent", &id))?;
         token.binding = binding;
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// It let somebody in, and lets nobody in any more.
-    pub(super) fn use_token(&mut self, id: &str, by: Newcomer) {
+    pub(super) fn use_token(&mut self, id: &str, by: JoinedMember) {
         self.end_token(id, |token| (token.used, token.used_by) = (true, Some(by)));
     }
 
@@ -143,32 +146,32 @@ impl State {
     /// no event.
     pub(crate) fn raise_token_alarm(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: RaiseTokenAlarm,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let RaiseTokenAlarm { id, secret_hash, asked, address, times } = command;
         let token = self
             .tokens
             .get(&id)
             .filter(|token| token.kind != TokenKind::User && token.hash == secret_hash)
-            .ok_or_else(|| Refusal::not_found("join token", &id))?;
+            .ok_or_else(|| CommandError::not_found("join token", &id))?;
         let Some(why) = token.why_over(self.clock.wall) else {
-            return Err(Refusal::precondition(format!("the join token `{id}` is good")));
+            return Err(CommandError::precondition(format!("the join token `{id}` is good")));
         };
         let (why, first) = (why.to_owned(), token.used_by.clone());
         self.emit(ctx, None, EventKind::TokenAlarm { id, why, first, asked, address, times });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn revoke_token(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &RevokeToken,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let RevokeToken { id, principal } = command;
-        let token = self.tokens.get(id).ok_or_else(|| Refusal::not_found("token", id))?;
+        let token = self.tokens.get(id).ok_or_else(|| CommandError::not_found("token", id))?;
         if token.revoked {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         let asker = self.asker(principal);
         if asker.by_token {
@@ -177,6 +180,6 @@ impl State {
         }
         self.end_token(id, |token| token.revoked = true);
         self.emit(ctx, None, EventKind::TokenRevoked { id: id.clone(), principal: asker.name });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }

@@ -6,13 +6,19 @@ use runyard_types::{Parent, ProjectName, RunName, StageName, TaskKey};
 
 use crate::entity::{RunState, TaskState};
 use crate::event::EventKind;
-use crate::state::{Ctx, State};
+use crate::state::{ApplyContext, State};
 
 impl State {
     /// Moves a task to `to`, keeps the indexes, and carries on to its stage and run.
     ///
     /// The task must exist: callers have looked it up.
-    pub(super) fn move_task(&mut self, ctx: &mut Ctx, key: &TaskKey, to: TaskState, reason: &str) {
+    pub(super) fn move_task(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &TaskKey,
+        to: TaskState,
+        reason: &str,
+    ) {
         let wall = self.clock.wall;
         let Some(task) = self.tasks.get_mut(key).map(Arc::make_mut) else { return };
         let from = std::mem::replace(&mut task.state, to);
@@ -66,7 +72,7 @@ impl State {
 
     fn count_task(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         (project, run, stage): (&ProjectName, &RunName, &StageName),
         from: TaskState,
         to: TaskState,
@@ -110,7 +116,7 @@ impl State {
         }
     }
 
-    fn finish_run_if_done(&mut self, ctx: &mut Ctx, project: &ProjectName, run: &RunName) {
+    fn finish_run_if_done(&mut self, ctx: &mut ApplyContext, project: &ProjectName, run: &RunName) {
         let wall = self.clock.wall;
         let Ok(entity) = self.run_mut(project, run) else { return };
         if entity.state.is_final()

@@ -2,23 +2,23 @@
 
 use std::sync::Arc;
 
-use crate::command::{BeginUpgrade, SteerUpgrade, StepUpgrade, UpgradeStep, UpgradeWish};
-use crate::entity::{NodeUpgrade, Order, Upgrade, UpgradeState};
+use crate::command::{BeginUpgrade, ControlUpgrade, StepUpgrade, UpgradeAction, UpgradeStep};
+use crate::entity::{NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeState};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn begin_upgrade(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: BeginUpgrade,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let BeginUpgrade { version, programs, nodes, batch, settle, within, principal } = command;
         self.upgrade.as_deref().map_or(Ok(()), check_over)?;
         if programs.is_empty() || nodes.is_empty() || batch == 0 {
             let what = "an upgrade needs a program, and at least one node at a time".to_owned();
-            return Err(Refusal::Invalid { what });
+            return Err(CommandError::Invalid { what });
         }
         let mut upgrade = Upgrade {
             version,
@@ -33,7 +33,8 @@ impl State {
             nodes: Default::default(),
         };
         for name in nodes {
-            let node = self.nodes.get(&name).ok_or_else(|| Refusal::not_found("node", &name))?;
+            let node =
+                self.nodes.get(&name).ok_or_else(|| CommandError::not_found("node", &name))?;
             let has_it = self.upgrade.as_ref().is_some_and(|before| {
                 before.programs == upgrade.programs
                     && before.nodes.get(&name) == Some(&NodeUpgrade::Done)
@@ -51,35 +52,35 @@ impl State {
         self.upgrade = Some(Arc::new(upgrade));
         self.tell_upgrade(ctx, None);
         self.end_upgrade(ctx);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn steer_upgrade(
         &mut self,
-        ctx: &mut Ctx,
-        command: SteerUpgrade,
-    ) -> Result<Reply, Refusal> {
-        let SteerUpgrade { to, reason, principal } = command;
+        ctx: &mut ApplyContext,
+        command: ControlUpgrade,
+    ) -> Result<CommandReply, CommandError> {
+        let ControlUpgrade { to, reason, principal } = command;
         let upgrade = self.upgrade_mut()?;
         let state = upgrade.state;
         if state.is_over() {
             let what = format!("the upgrade to {} is {}", upgrade.version, state.as_str());
-            return Err(Refusal::precondition(what));
+            return Err(CommandError::precondition(what));
         }
         upgrade.state = match to {
             // One that has halted rests already, and says why.
-            UpgradeWish::Pause if state == UpgradeState::Halted => return Ok(Reply::Done),
-            UpgradeWish::Pause => UpgradeState::Paused,
-            UpgradeWish::Resume => UpgradeState::Running,
-            UpgradeWish::Cancel => UpgradeState::Cancelled,
+            UpgradeAction::Pause if state == UpgradeState::Halted => return Ok(CommandReply::Done),
+            UpgradeAction::Pause => UpgradeState::Paused,
+            UpgradeAction::Resume => UpgradeState::Running,
+            UpgradeAction::Cancel => UpgradeState::Cancelled,
         };
         if upgrade.state == state {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         for node in upgrade.nodes.values_mut() {
             match (to, &*node) {
-                (UpgradeWish::Resume, NodeUpgrade::Failed { .. }) => *node = NodeUpgrade::Waiting,
-                (UpgradeWish::Cancel, NodeUpgrade::Waiting) => {
+                (UpgradeAction::Resume, NodeUpgrade::Failed { .. }) => *node = NodeUpgrade::Waiting,
+                (UpgradeAction::Cancel, NodeUpgrade::Waiting) => {
                     *node = NodeUpgrade::Left { reason: "the upgrade was called off".into() };
                 }
                 _ => {}
@@ -87,14 +88,14 @@ impl State {
         }
         upgrade.reason = reason;
         self.tell_upgrade(ctx, Some(principal));
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn step_upgrade(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: StepUpgrade,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let StepUpgrade { node: name, step } = command;
         let now = self.clock.elapsed;
         let known = self.nodes.get(&name);
@@ -104,19 +105,21 @@ impl State {
         let upgrade = self.upgrade_mut()?;
         let moving = upgrade.moving().count();
         let (state, batch) = (upgrade.state, upgrade.batch as usize);
-        let node =
-            upgrade.nodes.get_mut(&name).ok_or_else(|| Refusal::not_found("upgrade of", &name))?;
+        let node = upgrade
+            .nodes
+            .get_mut(&name)
+            .ok_or_else(|| CommandError::not_found("upgrade of", &name))?;
         let next = match (&*node, step) {
             (NodeUpgrade::Waiting, UpgradeStep::Ask)
                 if state == UpgradeState::Running && moving < batch =>
             {
-                NodeUpgrade::Asked(Order { number: ctx.index, since: now, ill })
+                NodeUpgrade::Asked(NodeUpgradeOrder { number: ctx.index, since: now, ill })
             }
             (NodeUpgrade::Waiting, UpgradeStep::Leave { reason }) => NodeUpgrade::Left { reason },
             (NodeUpgrade::Asked(order), UpgradeStep::Settle { order: said })
                 if order.number == said =>
             {
-                NodeUpgrade::Settling(Order { since: now, ..*order })
+                NodeUpgrade::Settling(NodeUpgradeOrder { since: now, ..*order })
             }
             (NodeUpgrade::Settling(order), UpgradeStep::Finish { order: said })
                 if order.number == said =>
@@ -128,7 +131,7 @@ impl State {
                 UpgradeStep::Fail { order: said, reason },
             ) if order.number == said => NodeUpgrade::Failed { reason },
             (node, step) => {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "node {name} is {} in an upgrade that is {}, which does not go with {step:?}",
                     node.as_str(),
                     state.as_str()
@@ -151,16 +154,16 @@ impl State {
             }
         }
         self.end_upgrade(ctx);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
-    fn upgrade_mut(&mut self) -> Result<&mut Upgrade, Refusal> {
+    fn upgrade_mut(&mut self) -> Result<&mut Upgrade, CommandError> {
         let upgrade = self.upgrade.as_mut().map(Arc::make_mut);
-        upgrade.ok_or_else(|| Refusal::precondition("no upgrade of nodes was begun"))
+        upgrade.ok_or_else(|| CommandError::precondition("no upgrade of nodes was begun"))
     }
 
     /// It is done when nobody waits or is on the way, and nobody has failed.
-    fn end_upgrade(&mut self, ctx: &mut Ctx) {
+    fn end_upgrade(&mut self, ctx: &mut ApplyContext) {
         let Some(upgrade) = self.upgrade.as_mut() else { return };
         let is_final =
             |node: &NodeUpgrade| matches!(node, NodeUpgrade::Done | NodeUpgrade::Left { .. });
@@ -174,7 +177,7 @@ impl State {
     }
 
     /// `principal`: who wanted that, where it is not who began it.
-    fn tell_upgrade(&self, ctx: &mut Ctx, principal: Option<String>) {
+    fn tell_upgrade(&self, ctx: &mut ApplyContext, principal: Option<String>) {
         let Some(upgrade) = &self.upgrade else { return };
         let kind = EventKind::UpgradeMoved {
             version: upgrade.version.clone(),
@@ -188,15 +191,15 @@ impl State {
 }
 
 /// Whether another may take its place.
-fn check_over(upgrade: &Upgrade) -> Result<(), Refusal> {
+fn check_over(upgrade: &Upgrade) -> Result<(), CommandError> {
     if let Some((node, _)) = upgrade.moving().next() {
-        return Err(Refusal::conflict(format!(
+        return Err(CommandError::conflict(format!(
             "node {node} is on its way to {}; wait for it: `runyard nodes upgrade status`",
             upgrade.version
         )));
     }
     match upgrade.state {
-        UpgradeState::Running | UpgradeState::Paused => Err(Refusal::conflict(format!(
+        UpgradeState::Running | UpgradeState::Paused => Err(CommandError::conflict(format!(
             "the upgrade to {} is {}; `runyard nodes upgrade cancel` calls it off",
             upgrade.version,
             upgrade.state.as_str()

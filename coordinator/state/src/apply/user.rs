@@ -4,9 +4,9 @@ use runyard_types::ProjectName;
 
 use crate::command::{IssueToken, RemoveUser, SetUser};
 use crate::entity::{Grants, Role, Token, TokenKind, User};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     /// What the bearer of a token may do at this moment: the lesser of what its user may and of what it was made for.
@@ -43,7 +43,11 @@ impl State {
         self.users.insert_mut(name.to_owned(), user);
     }
 
-    pub(crate) fn set_user(&mut self, ctx: &mut Ctx, command: SetUser) -> Result<Reply, Refusal> {
+    pub(crate) fn set_user(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: SetUser,
+    ) -> Result<CommandReply, CommandError> {
         let SetUser { name, grant, disabled, principal } = command;
         let asker = self.asker(&principal);
         let known = self.users.get(&name).cloned();
@@ -53,7 +57,7 @@ impl State {
         if let Some(grant) = grant {
             self.check_manages(&asker, grant.project.as_ref())?;
             if is_new && grant.role.is_none() {
-                return Err(Refusal::not_found("user", &name));
+                return Err(CommandError::not_found("user", &name));
             }
             let (before, place) = match &grant.project {
                 Some(project) => {
@@ -85,7 +89,7 @@ impl State {
             changes.push(if disabled { "disabled" } else { "enabled" }.to_owned());
         }
         if changes.is_empty() && !is_new {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         if !user.is_admin() {
             self.check_not_last_admin(&name)?;
@@ -94,19 +98,19 @@ impl State {
         self.users.insert_mut(name.clone(), user);
         let (change, principal) = (changes.join(", "), asker.name);
         self.emit(ctx, None, EventKind::UserChanged { name, change, principal });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn remove_user(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: RemoveUser,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let RemoveUser { name, principal } = command;
         let asker = self.asker(&principal);
         self.check_manages(&asker, None)?;
         if !self.users.contains_key(&name) {
-            return Err(Refusal::not_found("user", &name));
+            return Err(CommandError::not_found("user", &name));
         }
         self.check_not_last_admin(&name)?;
         self.check_way_in(&asker, &name, |token| token.name != name)?;
@@ -119,62 +123,62 @@ impl State {
             self.end_token(&id, |token| token.revoked = true);
         }
         self.emit(ctx, None, EventKind::UserRemoved { name, principal: asker.name });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     pub(crate) fn issue_token(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: IssueToken,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let IssueToken { id, user, hash, role, project, ttl, principal } = command;
         let asker = self.asker(&principal);
         // Whoever could make one that is good elsewhere, too, could become anybody.
         self.check_manages(&asker, project.as_ref())?;
-        let known = self.users.get(&user).ok_or_else(|| Refusal::not_found("user", &user))?;
+        let known = self.users.get(&user).ok_or_else(|| CommandError::not_found("user", &user))?;
         check_speaks_for(&asker, known, project.as_ref())?;
         let token = self.new_token(id, TokenKind::User, user, hash, ttl)?;
         let is_issued = self.forgets_tokens();
         self.put_token(ctx, Token { role, project, is_issued, ..token }, asker.name);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Who is behind the `principal` of a command about users and tokens. The server names callers by the id of the
     /// token that they showed, so that no more is judged than this opens, whatever its user may with another. A log of
     /// a time before that has the names of users, and is read as it was written.
-    pub(super) fn asker(&self, principal: &str) -> Asker {
+    pub(super) fn asker(&self, principal: &str) -> Requester {
         if let Some(token) = self.tokens.get(principal) {
             let grants = self.grants_of(token);
-            return Asker { name: token.name.clone(), grants, by_token: true };
+            return Requester { name: token.name.clone(), grants, by_token: true };
         }
         let user = self.users.get(principal).filter(|user| !user.disabled);
         let grants = user.map(|user| user.grants.clone()).unwrap_or_default();
-        Asker { name: principal.to_owned(), grants, by_token: false }
+        Requester { name: principal.to_owned(), grants, by_token: false }
     }
 
     /// Nobody gives, or takes, what they don't hold themselves: what was checked when the call came may have changed.
     pub(super) fn check_manages(
         &self,
-        asker: &Asker,
+        asker: &Requester,
         project: Option<&ProjectName>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         if asker.grants.role_in(project) == Some(Role::Admin) {
             return Ok(());
         }
         let place =
             project.map_or_else(|| "of all projects".to_owned(), |p| format!("of project {p}"));
         let with = if asker.by_token { " with this token" } else { " any more" };
-        Err(Refusal::Denied { what: format!("{} is no admin {place}{with}", asker.name) })
+        Err(CommandError::Denied { what: format!("{} is no admin {place}{with}", asker.name) })
     }
 
     /// Somebody must keep a good token that opens the whole group; `stays` says which are left after the change, which
     /// is about `user`.
     pub(super) fn check_way_in(
         &self,
-        asker: &Asker,
+        asker: &Requester,
         user: &str,
         stays: impl Fn(&Token) -> bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         // Whoever is named without his token has one all the same, and keeps it unless it goes with him.
         if !asker.by_token && asker.name != user {
             return Ok(());
@@ -188,15 +192,15 @@ impl State {
         if lost.is_empty() || !left.is_empty() {
             return Ok(());
         }
-        Err(Refusal::precondition(
+        Err(CommandError::precondition(
             "the last token of an admin of all projects goes with it; make another one first, for somebody who stays: `runyard token create user NAME`",
         ))
     }
 
-    fn check_not_last_admin(&self, name: &str) -> Result<(), Refusal> {
+    fn check_not_last_admin(&self, name: &str) -> Result<(), CommandError> {
         let is_admin = self.users.get(name).is_some_and(User::is_admin);
         if is_admin && !self.users.values().any(|other| other.name != name && other.is_admin()) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{name} is the last admin of all projects; make another one first: `runyard user set NAME --role admin --all-projects`"
             )));
         }
@@ -205,7 +209,7 @@ impl State {
 }
 
 /// Who asks for a change of users or tokens.
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) name: String,
     grants: Grants,
     /// Whether the token is known that was shown.
@@ -215,10 +219,10 @@ pub(super) struct Asker {
 /// What somebody does with a token is done in its user's name. Whoever manages one project has no other's name to give
 /// away than that of users who are its own.
 fn check_speaks_for(
-    asker: &Asker,
+    asker: &Requester,
     user: &User,
     project: Option<&ProjectName>,
-) -> Result<(), Refusal> {
+) -> Result<(), CommandError> {
     let is_own = |grants: &Grants| {
         grants.everywhere.is_none() && grants.projects.keys().all(|held| Some(held) == project)
     };
@@ -229,7 +233,7 @@ fn check_speaks_for(
     {
         return Ok(());
     }
-    Err(Refusal::Denied {
+    Err(CommandError::Denied {
         what: format!(
             "{} has roles outside this project: an admin of all projects can make the token",
             user.name
@@ -260,16 +264,16 @@ mod tests {
     use runyard_types::{Digest, DurationMs, TimestampMs};
 
     use super::*;
+    use crate::clock::EntryTimestamp;
     use crate::command::{Command, CreateToken, Grant, RevokeToken};
-    use crate::stamp::Stamp;
 
     /// A group whose users show tokens, as callers of a server do.
-    struct World {
+    struct UserFixture {
         state: State,
         index: u64,
     }
 
-    impl World {
+    impl UserFixture {
         /// `ada` is admin of all projects by the token `ada`; `bob` of one, by `bob`.
         fn new() -> Self {
             let mut world = Self { state: State::default(), index: 0 };
@@ -287,9 +291,9 @@ mod tests {
             world
         }
 
-        fn apply(&mut self, command: Command) -> Result<Reply, Refusal> {
+        fn apply(&mut self, command: Command) -> Result<CommandReply, CommandError> {
             self.index += 1;
-            let at = Stamp { wall: TimestampMs(self.index), ..Stamp::default() };
+            let at = EntryTimestamp { wall: TimestampMs(self.index), ..EntryTimestamp::default() };
             self.state.apply(self.index, at, command).outcome
         }
 
@@ -301,7 +305,7 @@ mod tests {
         fn denied(&mut self, command: Command) -> String {
             let shown = format!("{command:?}");
             match self.apply(command) {
-                Err(Refusal::Denied { what }) => what,
+                Err(CommandError::Denied { what }) => what,
                 other => panic!("{shown}: {other:?}"),
             }
         }
@@ -309,7 +313,9 @@ mod tests {
         fn kept(&mut self, command: Command) {
             let shown = format!("{command:?}");
             match self.apply(command) {
-                Err(Refusal::Precondition { what }) => assert!(what.contains("the last"), "{what}"),
+                Err(CommandError::Precondition { what }) => {
+                    assert!(what.contains("the last"), "{what}")
+                }
                 other => panic!("{shown}: {other:?}"),
             }
         }
@@ -352,7 +358,7 @@ mod tests {
 
     #[test]
     fn a24_what_is_judged_is_the_token_that_was_shown_and_not_its_user() {
-        let mut world = World::new();
+        let mut world = UserFixture::new();
         // She may do everything, and what she left with a machine of one project may not.
         world.ok(issue("ada-1", "ada", "ci", Some("vision")));
         for disabled in [true, false] {
@@ -374,7 +380,7 @@ mod tests {
 
     #[test]
     fn a24_an_admin_of_one_project_gives_tokens_to_its_own_people_alone() {
-        let mut world = World::new();
+        let mut world = UserFixture::new();
         world.ok(set("bob-1", "cy", Some("vision"), Some(Role::Submitter), None));
         world.ok(set("ada-1", "eve", Some("speech"), Some(Role::Viewer), None));
         for user in ["ada", "eve"] {
@@ -390,7 +396,7 @@ mod tests {
 
     #[test]
     fn the_last_token_that_opens_the_group_stays() {
-        let mut world = World::new();
+        let mut world = UserFixture::new();
         // An admin without a token, with one for less, and with one that is over, lets nobody in.
         world.ok(set("ada-1", "eve", None, Some(Role::Admin), None));
         world.ok(issue("ada-1", "eve", "narrow", Some("vision")));

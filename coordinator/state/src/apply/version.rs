@@ -1,22 +1,22 @@
 //! Raising the state's version, when all who keep the state know the new one.
 
 use crate::command::SetVersion;
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn set_version(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: SetVersion,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let SetVersion { version, principal } = command;
         if version == self.version {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         if version < self.version {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "the state has version {} and never goes back; a backup of before the upgrade does",
                 self.version
             )));
@@ -26,7 +26,7 @@ impl State {
             !peer.removed && !peer.address.is_empty() && peer.known_version() < version
         });
         if let Some((id, peer)) = behind {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "coordinator {id:016x} at {} runs version {} of runyard, which knows state version {} and not {version}; upgrade it first, or take it out of the group with `runyard cluster remove {id:016x}`",
                 peer.address,
                 peer.version,
@@ -35,6 +35,6 @@ impl State {
         }
         let from = std::mem::replace(&mut self.version, version);
         self.emit(ctx, None, EventKind::VersionRaised { from, to: version, principal });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }

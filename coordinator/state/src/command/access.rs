@@ -4,8 +4,8 @@ use runyard_pipeline::SecretName;
 use runyard_types::{ByteSize, Digest, DurationMs, NodeName, ProjectName};
 use serde::{Deserialize, Serialize};
 
-use crate::compact::is_default;
-use crate::entity::{Authorities, Binding, Quota, Role, Sealing, TokenKind};
+use crate::compact_serde::is_default;
+use crate::entity::{CaBundle, Ciphertext, JoinBinding, Quota, Role, TokenKind};
 
 /// Makes a token known by its hash. That of a user makes its user an admin, as the first of a group must be; all
 /// others come by [`IssueToken`].
@@ -23,7 +23,7 @@ pub struct CreateToken {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BindToken {
     pub id: String,
-    pub binding: Binding,
+    pub binding: JoinBinding,
 }
 
 /// Makes a token useless.
@@ -92,31 +92,31 @@ pub struct SetSecret {
     pub project: ProjectName,
     pub name: SecretName,
     /// Sealed before it was proposed: no log has the value.
-    pub sealed: Sealing,
+    pub sealed: Ciphertext,
     /// The number of the sealing key that sealed it. Refused where the group has another one by now.
     #[serde(default, skip_serializing_if = "is_default")]
     pub key: u64,
     pub principal: String,
 }
 
-/// Puts another sealing key in the place of the group's. Secrets follow by [`SealAnew`].
+/// Puts another sealing key in the place of the group's. Secrets follow by [`ReencryptSecret`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetSealingKey {
+pub struct SetEncryptionKey {
     /// Refused where it is not the next.
     pub number: u64,
     /// The new one, sealed with the one before.
-    pub handed_on: Sealing,
+    pub handed_on: Ciphertext,
     /// The authorities that the state has, if it has any, sealed with the new one.
-    pub authorities: Option<Authorities>,
+    pub authorities: Option<CaBundle>,
     pub principal: String,
 }
 
 /// Seals the value that a secret has with the sealing key of now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealAnew {
+pub struct ReencryptSecret {
     pub project: ProjectName,
     pub name: SecretName,
-    pub sealed: Sealing,
+    pub sealed: Ciphertext,
     /// As in [`SetSecret`].
     pub key: u64,
 }
@@ -139,7 +139,7 @@ pub struct SetQuota {
 
 /// Says how much a project has in the blob store, when that has reached its quota, or is below it again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoteStored {
+pub struct RecordStorageUsage {
     pub project: ProjectName,
     pub stored: ByteSize,
 }

@@ -3,7 +3,7 @@
 use runyard_types::{Digest, ProjectName, RunName, TaskKey, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::Deleted;
+use crate::entity::DeletedRuns;
 use crate::event::EventNumber;
 
 /// Lets finished runs and old events of a project leave the state. They are in the blob store, as a part of the
@@ -22,7 +22,7 @@ pub struct ArchiveRuns {
     /// The blob that lists the log's segments, this part's included.
     pub manifest: Digest,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub replicas: Vec<LeavingReplica>,
+    pub replicas: Vec<ArchivedReplica>,
     /// The list of segments behind which the part was written, if it is to be the same still.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<Digest>,
@@ -30,7 +30,7 @@ pub struct ArchiveRuns {
 
 /// A replica whose first attempts leave the state; with all of them, the replica itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeavingReplica {
+pub struct ArchivedReplica {
     pub task: TaskKey,
     /// The last attempt that leaves.
     pub to: u32,
@@ -58,5 +58,5 @@ pub struct RewriteArchive {
     pub from: Digest,
     pub to: Digest,
     /// What was deleted until then.
-    pub deleted: Deleted,
+    pub deleted: DeletedRuns,
 }

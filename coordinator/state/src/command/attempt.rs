@@ -131,7 +131,7 @@ pub struct LoseCheckpoint {
 
 /// Makes a part of a worker's log or metrics the store's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seal {
+pub struct SealSegment {
     pub node: NodeName,
     pub worker: WorkerKey,
     pub channel: SealChannel,

@@ -3,27 +3,27 @@
 mod access;
 mod archive;
 mod attempt;
-mod group;
+mod cluster;
+mod idempotency;
 mod model;
 mod node;
-mod once;
 mod run;
 mod upgrade;
 
 use serde::{Deserialize, Serialize};
 
-use crate::refusal::Refusal;
-use crate::stamp::Stamp;
-use crate::state::{Ctx, Reply, State};
+use crate::clock::EntryTimestamp;
+use crate::error::CommandError;
+use crate::state::{ApplyContext, CommandReply, State};
 use crate::version::{V1, V2, V3};
 
 pub use access::*;
 pub use archive::*;
 pub use attempt::*;
-pub use group::*;
+pub use cluster::*;
+pub use idempotency::*;
 pub use model::*;
 pub use node::*;
-pub use once::*;
 pub use run::*;
 pub use upgrade::*;
 
@@ -32,7 +32,7 @@ pub use upgrade::*;
 pub struct Entry {
     /// The oldest state version that can apply it; a peer that can't stops before it.
     pub min_version: u32,
-    pub at: Stamp,
+    pub at: EntryTimestamp,
     pub commands: Vec<Command>,
 }
 
@@ -60,8 +60,8 @@ macro_rules! commands {
             pub(crate) fn apply_to(
                 self,
                 $state: &mut State,
-                $ctx: &mut Ctx,
-            ) -> Result<Reply, Refusal> {
+                $ctx: &mut ApplyContext,
+            ) -> Result<CommandReply, CommandError> {
                 match self {
                     $(Self::$variant($command) => $apply,)*
                 }
@@ -85,7 +85,7 @@ commands! {
     LoseAttempt(LoseAttempt) since V1 => state.lose_attempt(ctx, command);
     StopAttempt(StopAttempt) since V1 => state.stop_attempt(ctx, &command);
     FailTask(FailTask) since V1 => state.fail_task(ctx, &command);
-    Seal(Seal) since V1 => state.seal(&command);
+    Seal(SealSegment) since V1 => state.seal(&command);
     DecideGate(Box<DecideGate>) since V1 => state.decide_gate(ctx, *command);
     ApproveGate(ApproveGate) since V1 => state.approve_gate(ctx, command);
     SetAlias(SetAlias) since V1 => state.set_alias(ctx, &command);
@@ -102,7 +102,7 @@ commands! {
     SetOrphans(SetOrphans) since V1 => state.set_orphans(ctx, command);
     StopOrphan(StopOrphan) since V1 => state.stop_orphan(ctx, command);
     RemoveNode(RemoveNode) since V1 => state.remove_node(ctx, &command);
-    EnterPeer(EnterPeer) since V1 => state.enter_peer(ctx, &command);
+    EnterPeer(JoinPeer) since V1 => state.enter_peer(ctx, &command);
     SetPeer(SetPeer) since V1 => state.set_peer(command);
     RemovePeer(RemovePeer) since V1 => state.remove_peer(ctx, &command);
     CreateToken(CreateToken) since V1 => state.create_token(ctx, command);
@@ -122,7 +122,7 @@ commands! {
     RewriteArchive(RewriteArchive) since V3 => state.rewrite_archive(command);
     ReplacePeer(ReplacePeer) since V3 => state.replace_peer(command);
     SetSettings(SetSettings) since V3 => state.set_settings(ctx, command);
-    NoteBackup(NoteBackup) since V3 => Ok(state.note_backup(ctx, command));
+    NoteBackup(RecordBackup) since V3 => Ok(state.note_backup(ctx, command));
     SetDevices(SetDevices) since V3 => state.set_devices(ctx, command);
     SaveCheckpoint(SaveCheckpoint) since V3 => state.save_checkpoint(command);
     LoseCheckpoint(LoseCheckpoint) since V3 => state.lose_checkpoint(ctx, &command);
@@ -135,13 +135,13 @@ commands! {
     EndMaintenance(u64) since V3 => state.end_maintenance(ctx, command);
     Preempt(Preempt) since V3 => state.preempt(ctx, command);
     BeginUpgrade(BeginUpgrade) since V3 => state.begin_upgrade(ctx, command);
-    SteerUpgrade(SteerUpgrade) since V3 => state.steer_upgrade(ctx, command);
+    SteerUpgrade(ControlUpgrade) since V3 => state.steer_upgrade(ctx, command);
     StepUpgrade(StepUpgrade) since V3 => state.step_upgrade(ctx, command);
     LabelNode(LabelNode) since V3 => state.label_node(ctx, command);
-    SetAuthorities(Box<SetAuthorities>) since V3 => state.set_authorities(ctx, *command);
-    SetSealingKey(Box<SetSealingKey>) since V3 => state.set_sealing_key(ctx, *command);
-    SealAnew(SealAnew) since V3 => state.seal_anew(command);
-    NoteStored(NoteStored) since V3 => Ok(state.note_stored(ctx, command));
-    Once(Box<Once>) since V3 => state.once(ctx, *command);
-    SetApart(SetApart) since V3 => state.set_apart(ctx, command);
+    SetAuthorities(Box<SetCaBundle>) since V3 => state.set_authorities(ctx, *command);
+    SetSealingKey(Box<SetEncryptionKey>) since V3 => state.set_sealing_key(ctx, *command);
+    SealAnew(ReencryptSecret) since V3 => state.reencrypt_secret(command);
+    NoteStored(RecordStorageUsage) since V3 => Ok(state.note_stored(ctx, command));
+    Once(Box<IdempotentCommand>) since V3 => state.once(ctx, *command);
+    SetApart(SetUnreachableNodes) since V3 => state.set_apart(ctx, command);
 }

@@ -98,14 +98,14 @@ pub struct ReportRevision {
     pub project: ProjectName,
     pub deployment: DeploymentName,
     pub revision: u32,
-    pub what: RevisionFate,
+    pub what: RevisionOutcome,
     pub requests: u64,
     pub errors: u64,
 }
 
 /// What a gateway saw of a revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RevisionFate {
+pub enum RevisionOutcome {
     /// Counters only.
     Counted,
     /// Did not become ready in time.

@@ -7,7 +7,7 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{Eligibility, Liveness, NodeDevice, Reach, Whom};
+use crate::entity::{Eligibility, Liveness, NodeDevice, NodeReachability, NodeSelector};
 
 /// Makes a node known: its join token is used up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,8 +33,8 @@ pub struct NodeHello {
     pub isolation: String,
     pub address: String,
     pub gateway: String,
-    #[serde(default, skip_serializing_if = "Reach::is_plain")]
-    pub reach: Reach,
+    #[serde(default, skip_serializing_if = "NodeReachability::is_plain")]
+    pub reach: NodeReachability,
     pub platform: String,
     pub mounts: Vec<String>,
     /// What runs containers there; empty where nothing does.
@@ -132,7 +132,7 @@ pub struct LabelNode {
 /// An operator says when nodes will be away.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanMaintenance {
-    pub whom: Whom,
+    pub whom: NodeSelector,
     pub from: TimestampMs,
     pub lasts: DurationMs,
     /// For so long before, nothing new begins there, and who saves checkpoints leaves. At the beginning all leave.
@@ -161,7 +161,7 @@ pub struct SetHealth {
 
 /// The leader has found whether a node and its neighbours reach each other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetApart {
+pub struct SetUnreachableNodes {
     pub node: NodeName,
     /// Why no gang spans it, by network as the node has it; empty if all is well.
     pub apart: BTreeMap<String, String>,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use runyard_types::{DurationMs, NodeName};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::Program;
+use crate::entity::AgentBinary;
 
 /// Brings another program to agents, one batch of nodes after the other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ pub struct BeginUpgrade {
     /// What the program says that it is.
     pub version: String,
     /// By the system and machine that they are for, as `linux-x86_64`.
-    pub programs: BTreeMap<String, Program>,
+    pub programs: BTreeMap<String, AgentBinary>,
     pub nodes: Vec<NodeName>,
     /// So many nodes at one time.
     pub batch: u32,
@@ -26,15 +26,15 @@ pub struct BeginUpgrade {
 
 /// An operator's word on an upgrade that is under way. Nodes that were asked go on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SteerUpgrade {
-    pub to: UpgradeWish,
+pub struct ControlUpgrade {
+    pub to: UpgradeAction,
     pub reason: String,
     pub principal: String,
 }
 
 /// What an upgrade is to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum UpgradeWish {
+pub enum UpgradeAction {
     Pause,
     /// Those that have failed are asked again.
     Resume,

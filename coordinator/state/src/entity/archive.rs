@@ -17,15 +17,15 @@ pub struct Archive {
     pub end: u64,
     /// The project's events up to and including this are in it.
     pub events_to: EventNumber,
-    pub pipelines: BTreeMap<PipelineName, Past>,
+    pub pipelines: BTreeMap<PipelineName, PipelineArchive>,
     /// What its log still has of deleted runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deleted: Option<Deleted>,
+    pub deleted: Option<DeletedRuns>,
 }
 
 /// Runs that were deleted since the archive was last written anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deleted {
+pub struct DeletedRuns {
     /// Segments that ended before have nothing of them.
     pub since: TimestampMs,
     /// When the last of them was.
@@ -36,7 +36,7 @@ pub struct Deleted {
 
 /// The archived runs of a pipeline.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Past {
+pub struct PipelineArchive {
     /// Their numbers, each pair the first and the last of those that follow each other.
     pub runs: Vec<(u64, u64)>,
     /// How often each gate has judged in them.
@@ -55,7 +55,7 @@ impl Archive {
     }
 }
 
-impl Past {
+impl PipelineArchive {
     fn has(&self, number: u64) -> bool {
         let behind = self.runs.partition_point(|(first, _)| *first <= number);
         behind > 0 && self.runs[behind - 1].1 >= number
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn numbers_that_follow_each_other_take_one_pair_in_whatever_order_they_come() {
-        let mut past = Past::default();
+        let mut past = PipelineArchive::default();
         let mut known = std::collections::BTreeSet::new();
         for number in [5, 1, 3, 9, 2, 4, 8, 7, 20] {
             assert!(!past.has(number));

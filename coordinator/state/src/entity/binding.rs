@@ -9,7 +9,7 @@ use super::{Node, NodeDevice};
 
 /// What is true of a node whatever its agent says.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Binding {
+pub struct JoinBinding {
     /// Labels that have these values.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
@@ -24,7 +24,7 @@ pub struct Binding {
     pub taints: BTreeSet<Taint>,
 }
 
-impl Binding {
+impl JoinBinding {
     /// Whether the agent is believed in all.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -35,7 +35,7 @@ impl Node {
     /// Puts what its agent has said right.
     pub(crate) fn hold_to_binding(&mut self) {
         // Its taints count beside those that its agent names.
-        let Binding { labels, networks, devices, taints: _ } = &self.binding;
+        let JoinBinding { labels, networks, devices, taints: _ } = &self.binding;
         self.labels.extend(labels.clone());
         if !networks.is_empty() {
             self.networks.clone_from(networks);

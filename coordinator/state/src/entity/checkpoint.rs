@@ -10,22 +10,22 @@ const PARTIAL_MAX: usize = 20;
 
 /// How far an attempt came, where its stage saves checkpoints.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct CheckpointProgress {
     /// What it began from; `None`: from the beginning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub from: Option<Point>,
+    pub from: Option<CheckpointRef>,
     /// What it has saved and is kept, the newest last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub saved: Vec<Checkpoint>,
     /// The newest that was whole, whether it is kept or not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last: Option<Point>,
+    pub last: Option<CheckpointRef>,
     /// How long it had worked since when it ended: that is lost. `None` of one that lives or succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<DurationMs>,
 }
 
-impl Progress {
+impl CheckpointProgress {
     /// Whether newer ones that wait for parts leave no place for another that was complete then.
     pub fn is_crowded(&self, saved_at: TimestampMs) -> bool {
         let waiting = || self.saved.iter().filter(|one| !one.whole);
@@ -45,7 +45,7 @@ impl Progress {
 
 /// Names a checkpoint of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Point {
+pub struct CheckpointRef {
     /// The number of the attempt that saved it.
     pub attempt: u32,
     /// Its name below the stage's folder of checkpoints.
@@ -60,14 +60,14 @@ pub struct Checkpoint {
     pub step: String,
     pub saved_at: TimestampMs,
     /// By the rank of the worker that wrote it.
-    pub parts: BTreeMap<u32, Part>,
+    pub parts: BTreeMap<u32, CheckpointPart>,
     /// It has all the parts that it is to have: it can be gone on from.
     pub whole: bool,
 }
 
 /// What a worker wrote of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct CheckpointPart {
     /// The tree in which it lies by its name.
     pub root: Digest,
     pub bytes: u64,

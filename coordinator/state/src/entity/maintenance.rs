@@ -11,7 +11,7 @@ use super::Node;
 /// A time for which nodes are to be empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Maintenance {
-    pub whom: Whom,
+    pub whom: NodeSelector,
     pub from: TimestampMs,
     pub until: TimestampMs,
     /// For so long before, the nodes are drained.
@@ -33,13 +33,13 @@ pub struct Maintenance {
 /// Which nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Whom {
+pub enum NodeSelector {
     Node(NodeName),
     /// All that have it, whenever they come.
     Label(String, String),
 }
 
-impl Whom {
+impl NodeSelector {
     /// Whether a node is meant.
     pub fn is(&self, node: &Node) -> bool {
         match self {
@@ -49,7 +49,7 @@ impl Whom {
     }
 }
 
-impl fmt::Display for Whom {
+impl fmt::Display for NodeSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(name) => write!(f, "{name}"),

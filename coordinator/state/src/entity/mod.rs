@@ -1,8 +1,8 @@
 //! What the state holds, one entity a file. Passive data; `apply` alone changes it.
 
 mod archive;
-mod authority;
 mod binding;
+mod ca;
 mod checkpoint;
 mod deployment;
 mod maintenance;
@@ -10,7 +10,7 @@ mod model;
 mod node;
 mod peer;
 mod quota;
-mod room;
+mod reservation;
 mod run;
 mod secret;
 mod settings;
@@ -19,24 +19,27 @@ mod token;
 mod upgrade;
 mod user;
 
-pub use archive::{Archive, Deleted, Past};
-pub use authority::{Authorities, Authority};
-pub use binding::Binding;
-pub use checkpoint::{Checkpoint, Part, Point, Progress};
+pub use archive::{Archive, DeletedRuns, PipelineArchive};
+pub use binding::JoinBinding;
+pub use ca::{CaBundle, StoredCa};
+pub use checkpoint::{Checkpoint, CheckpointPart, CheckpointProgress, CheckpointRef};
 pub use deployment::{Deployment, PythonEnvironment, Revision, RevisionSpec, RevisionState};
-pub use maintenance::{Maintenance, Whom};
+pub use maintenance::{Maintenance, NodeSelector};
 pub use model::{Alias, AliasMove, Model, ModelVersion, VersionStatus};
-pub use node::{Eligibility, Liveness, Node, NodeDevice, Reach, Used};
-pub use peer::{Peer, Replacement};
+pub use node::{AllocatedResources, Eligibility, Liveness, Node, NodeDevice, NodeReachability};
+pub use peer::{Peer, PendingReplacement};
 pub use quota::Quota;
-pub use room::Room;
-pub use run::{GitInfo, Run, RunState, Spent, StageProgress};
-pub use secret::{Sealing, SealingKeys, Secret};
-pub use settings::{BackupSchedule, Backups, MadeBackup, ProgramVersion, Settings};
-pub use task::{
-    Attempt, DeviceUse, Earlier, GateDecision, GateOutcome, GateVerdict, OutputRoot, ResolvedInput,
-    ResolvedSource, Sealed, Stop, Task, TaskResult, TaskState, Worker, WorkerPhase,
+pub use reservation::PreemptionReservation;
+pub use run::{GitInfo, ResourceUsage, Run, RunState, StageProgress};
+pub use secret::{Ciphertext, EncryptionKeyChain, Secret};
+pub use settings::{
+    BackupSchedule, BackupStatus, ClusterSettings, CompletedBackup, ReleaseVersion,
 };
-pub use token::{Newcomer, Token, TokenKind};
-pub use upgrade::{NodeUpgrade, Order, Program, Upgrade, UpgradeState};
+pub use task::{
+    ArchivedAttempts, Attempt, DeviceUse, GateDecision, GateOutcome, GateVerdict, OutputRoot,
+    ResolvedInput, ResolvedSource, SealProgress, StopRequest, Task, TaskResult, TaskState, Worker,
+    WorkerPhase,
+};
+pub use token::{JoinedMember, Token, TokenKind};
+pub use upgrade::{AgentBinary, NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeState};
 pub use user::{Grants, Role, User};

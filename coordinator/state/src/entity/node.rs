@@ -8,7 +8,7 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Binding, ProgramVersion, Stop};
+use super::{JoinBinding, ReleaseVersion, StopRequest};
 
 /// A host with an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub struct Node {
     pub trouble: Option<String>,
     /// The oldest version of agents that is served, if its own is older: nothing new runs there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outdated: Option<ProgramVersion>,
+    pub outdated: Option<ReleaseVersion>,
     pub boot_id: String,
     pub session_counter: u64,
     pub version: String,
@@ -50,8 +50,8 @@ pub struct Node {
     pub isolation: String,
     pub address: String,
     pub gateway: String,
-    #[serde(default, skip_serializing_if = "Reach::is_plain")]
-    pub reach: Reach,
+    #[serde(default, skip_serializing_if = "NodeReachability::is_plain")]
+    pub reach: NodeReachability,
     /// Why no gang spans it, as its neighbours or it were not reached: by the network that a gang wants, if the node has an
     /// address of its own there, and else under no name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -71,8 +71,8 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub own_taints: BTreeSet<Taint>,
     /// What the token by which it joined says of it.
-    #[serde(default, skip_serializing_if = "Binding::is_empty")]
-    pub binding: Binding,
+    #[serde(default, skip_serializing_if = "JoinBinding::is_empty")]
+    pub binding: JoinBinding,
     /// Its agent can hold a worker back until the one before it is gone.
     #[serde(default)]
     pub chains: bool,
@@ -84,9 +84,9 @@ pub struct Node {
     /// Who waits for whose room: by the attempt before, the one after it.
     #[serde(default)]
     pub next: BTreeMap<AttemptKey, AttemptKey>,
-    pub used: Used,
+    pub used: AllocatedResources,
     /// Workers that it has and nobody knows: kept until an operator stops them, with that wish.
-    pub orphans: BTreeMap<WorkerKey, Option<Stop>>,
+    pub orphans: BTreeMap<WorkerKey, Option<StopRequest>>,
     /// Of which attempts it had something at its last hello that the state does not know: those of before the group
     /// began anew. Their names are not given again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -149,7 +149,7 @@ impl Node {
 
 /// How other nodes reach one, where its address does not say all.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reach {
+pub struct NodeReachability {
     /// Its address in networks that are named as an interface of its host, such as `ib0`.
     pub networks: BTreeMap<String, String>,
     /// The address at which the coordinators see it, where that is none of its own: it is behind NAT. Only who is seen there,
@@ -157,7 +157,7 @@ pub struct Reach {
     pub behind: Option<String>,
 }
 
-impl Reach {
+impl NodeReachability {
     /// Whether its address says all.
     pub fn is_plain(&self) -> bool {
         *self == Self::default()
@@ -166,7 +166,7 @@ impl Reach {
 
 /// What unreleased workers hold that wait for nobody.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Used {
+pub struct AllocatedResources {
     pub cpu: CpuMilli,
     pub memory: ByteSize,
     /// Holder by device UUID.

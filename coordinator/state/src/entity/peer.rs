@@ -23,12 +23,12 @@ pub struct Peer {
     pub halted_at: u64,
     /// Who takes its place, if it is not to stay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replacement: Option<Replacement>,
+    pub replacement: Option<PendingReplacement>,
 }
 
 /// That another coordinator takes the place of one, which leaves when the other one votes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
+pub struct PendingReplacement {
     /// The join token for the other one.
     pub token: String,
     /// That one, once it has come.

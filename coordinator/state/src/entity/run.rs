@@ -116,12 +116,12 @@ pub struct StageProgress {
     pub took_ms: VecDeque<u64>,
     /// By attempts that are over.
     #[serde(default)]
-    pub spent: Spent,
+    pub spent: ResourceUsage,
 }
 
 /// What attempts have used.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spent {
+pub struct ResourceUsage {
     /// Of all their devices together.
     pub device_ms: u64,
     pub cpu_ms: u64,
@@ -133,7 +133,7 @@ pub struct Spent {
     pub cost: BTreeMap<String, u64>,
 }
 
-impl std::ops::AddAssign for Spent {
+impl std::ops::AddAssign for ResourceUsage {
     fn add_assign(&mut self, other: Self) {
         self.device_ms += other.device_ms;
         self.cpu_ms += other.cpu_ms;
@@ -146,13 +146,13 @@ impl std::ops::AddAssign for Spent {
 }
 
 /// Durations kept for a stage.
-const TOOK_MAX: usize = 4;
+const DURATION_SAMPLES_MAX: usize = 4;
 
 impl StageProgress {
     /// Notes how long an attempt with a result had its room.
     pub(crate) fn took(&mut self, ms: u64) {
         self.took_ms.push_back(ms);
-        while self.took_ms.len() > TOOK_MAX {
+        while self.took_ms.len() > DURATION_SAMPLES_MAX {
             self.took_ms.pop_front();
         }
     }

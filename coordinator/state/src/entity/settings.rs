@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 /// Settings of the group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Settings {
+pub struct ClusterSettings {
     /// Counts its changes, so that of two who change it at once one is told.
     pub revision: u64,
     pub backups: BackupSchedule,
     /// Agents of an older program get no new work; `None`: any does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub oldest_agent: Option<ProgramVersion>,
+    pub oldest_agent: Option<ReleaseVersion>,
     /// Two coordinators may vote, though neither can be lost then; else the second one waits for a third.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_two: bool,
@@ -21,9 +21,9 @@ pub struct Settings {
 
 /// A version of the program: major, minor, patch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ProgramVersion(pub u32, pub u32, pub u32);
+pub struct ReleaseVersion(pub u32, pub u32, pub u32);
 
-impl ProgramVersion {
+impl ReleaseVersion {
     /// Reads `0.2.0`; what a build adds behind `-` or `+` counts for nothing. `None`: it is no version.
     pub fn parse(text: &str) -> Option<Self> {
         let numbers = text.split(['-', '+']).next()?;
@@ -33,7 +33,7 @@ impl ProgramVersion {
     }
 }
 
-impl fmt::Display for ProgramVersion {
+impl fmt::Display for ReleaseVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(major, minor, patch) = self;
         write!(f, "{major}.{minor}.{patch}")
@@ -58,16 +58,16 @@ impl Default for BackupSchedule {
 
 /// What became of the backups by schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Backups {
+pub struct BackupStatus {
     /// The newest.
-    pub made: Option<MadeBackup>,
+    pub made: Option<CompletedBackup>,
     /// Why the one after it could not be made so far.
     pub trouble: Option<String>,
 }
 
 /// A backup by schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MadeBackup {
+pub struct CompletedBackup {
     /// When it was due; it may have been made much later.
     pub due: TimestampMs,
     /// The time of what it holds.

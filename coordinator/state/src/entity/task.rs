@@ -8,11 +8,11 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::checkpoint::Progress;
-use super::run::Spent;
-use crate::compact::is_default;
-use crate::seldom::{Plain, Seldom, Values};
-use crate::stamp::Clock;
+use super::checkpoint::CheckpointProgress;
+use super::run::ResourceUsage;
+use crate::clock::StateClock;
+use crate::compact_serde::is_default;
+use crate::compact_types::{BoxedDefault, CompactMap, DefaultRef};
 
 /// One instance of a stage, or a replica of a revision.
 ///
@@ -28,7 +28,7 @@ pub struct Task {
     pub label: String,
     /// The matrix values of this task.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub values_in: Values,
+    pub values_in: CompactMap,
     pub state: TaskState,
     pub resources: Resources,
     /// Workers of an attempt, each on a node of its own.
@@ -69,7 +69,7 @@ pub struct Task {
     #[serde(default, skip_serializing_if = "is_default")]
     pub cache_reason: String,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub result: Seldom<TaskResult>,
+    pub result: BoxedDefault<TaskResult>,
     /// Why it ended as it did, or what it waits for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reason: String,
@@ -80,12 +80,12 @@ pub struct Task {
     pub revision: Option<u32>,
     /// Attempts that left the state before their task did: those of a replica that is often started anew.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub earlier: Option<Box<Earlier>>,
+    pub earlier: Option<Box<ArchivedAttempts>>,
 }
 
 /// The first attempts of a task, in the archive of its project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Earlier {
+pub struct ArchivedAttempts {
     /// The number of the last of them.
     pub attempts: u32,
     /// Where the archive's log has the last of them. What is there names those before.
@@ -142,7 +142,7 @@ pub struct TaskResult {
     pub mounts_unsure: BTreeSet<String>,
 }
 
-impl Plain for TaskResult {
+impl DefaultRef for TaskResult {
     fn plain() -> &'static Self {
         static NOTHING: TaskResult = TaskResult {
             outputs: BTreeMap::new(),
@@ -278,7 +278,7 @@ pub struct Attempt {
     #[serde(default)]
     pub decisive: Option<u32>,
     /// Somebody wants it to end.
-    pub stop: Option<Stop>,
+    pub stop: Option<StopRequest>,
     /// Number that outside systems can check to refuse an older attempt.
     pub fencing_token: u64,
     /// The attempt on its node for whose room it waits. It stays where this one ended before its turn.
@@ -305,7 +305,7 @@ pub struct Attempt {
     pub hour_costs: BTreeMap<String, u64>,
     /// Only where its stage saves checkpoints, and there is something to say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub progress: Option<Box<Progress>>,
+    pub progress: Option<Box<CheckpointProgress>>,
 }
 
 impl Attempt {
@@ -320,7 +320,7 @@ impl Attempt {
     }
 
     /// For how long it has had its room when the state's summed clock, which stood at `clock`, is at `now`.
-    pub fn had_room(&self, clock: Clock, now: DurationMs) -> DurationMs {
+    pub fn had_room(&self, clock: StateClock, now: DurationMs) -> DurationMs {
         let since = now.0.saturating_sub(clock.elapsed.0);
         match self.placed {
             Some(at) => DurationMs(now.0.saturating_sub(at.0)),
@@ -329,11 +329,11 @@ impl Attempt {
     }
 
     /// What it has used until `now`, or its end. Processor time and energy are known at the end only.
-    pub fn spent(&self, now: TimestampMs) -> Spent {
+    pub fn spent(&self, now: TimestampMs) -> ResourceUsage {
         let end = self.ended_at.unwrap_or(now);
         let devices: u64 = self.workers.iter().map(|worker| worker.devices.len() as u64).sum();
         let ran_ms = end.since(self.started_at.unwrap_or(end)).0;
-        Spent {
+        ResourceUsage {
             device_ms: ran_ms * devices,
             cpu_ms: self.exit.as_ref().map_or(0, |exit| exit.cpu.0),
             energy_joules: self
@@ -379,7 +379,7 @@ pub struct DeviceUse {
 
 /// A wish that an attempt ends. It reaches the agents as tombstones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stop {
+pub struct StopRequest {
     pub cause: Cause,
     pub reason: String,
     /// Log index of the command that asked for it.
@@ -407,8 +407,8 @@ pub struct Worker {
     /// Which devices it leaves idle for longer than its stage's rule allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle: Option<String>,
-    pub log: Sealed,
-    pub metrics: Sealed,
+    pub log: SealProgress,
+    pub metrics: SealProgress,
 }
 
 /// Forward-only.
@@ -425,7 +425,7 @@ pub enum WorkerPhase {
 
 /// How far a worker's bytes are in the blob store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sealed {
+pub struct SealProgress {
     pub to: u64,
     /// The blob that lists the segments.
     pub manifest: Option<Digest>,
@@ -499,10 +499,10 @@ mod tests {
     #[test]
     fn a_mount_of_a_version_that_surveyed_none_is_still_read() {
         #[derive(Serialize)]
-        enum Before {
+        enum LegacySource {
             Mount { path: String, digest: bool },
         }
-        let before = encode(&Before::Mount { path: "/data".into(), digest: false });
+        let before = encode(&LegacySource::Mount { path: "/data".into(), digest: false });
         let now: ResolvedSource = decode("a source", &before).expect("it is read");
         let path = "/data".to_owned();
         assert_eq!(now, ResolvedSource::Mount { path, digest: false, found: None });

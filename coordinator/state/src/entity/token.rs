@@ -5,7 +5,7 @@ use std::fmt;
 use runyard_types::{Digest, NodeName, ProjectName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::{Binding, Role};
+use super::{JoinBinding, Role};
 
 /// A secret that opens something; only its hash is known here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct Token {
     pub used: bool,
     /// Whom a join token let in; a version before this one did not note it.
     #[serde(default)]
-    pub used_by: Option<Newcomer>,
+    pub used_by: Option<JoinedMember>,
     pub revoked: bool,
     /// When it was used or revoked; a version before this one did not note it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,8 +38,8 @@ pub struct Token {
     #[serde(default)]
     pub project: Option<ProjectName>,
     /// What a join token says of the node that it lets in.
-    #[serde(default, skip_serializing_if = "Binding::is_empty")]
-    pub binding: Binding,
+    #[serde(default, skip_serializing_if = "JoinBinding::is_empty")]
+    pub binding: JoinBinding,
 }
 
 impl Token {
@@ -66,12 +66,12 @@ impl Token {
 /// Who came into the group by a join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Newcomer {
+pub enum JoinedMember {
     Node(NodeName),
     Peer(u64),
 }
 
-impl fmt::Display for Newcomer {
+impl fmt::Display for JoinedMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(node) => write!(f, "node {node}"),

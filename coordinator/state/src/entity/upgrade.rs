@@ -11,7 +11,7 @@ pub struct Upgrade {
     /// What the new program says that it is.
     pub version: String,
     /// By the system and machine that they are for, as `linux-x86_64`.
-    pub programs: BTreeMap<String, Program>,
+    pub programs: BTreeMap<String, AgentBinary>,
     /// So many nodes are on their way at one time.
     pub batch: u32,
     /// How long a node is to be ready and well as the new version before the next ones are asked.
@@ -29,7 +29,7 @@ pub struct Upgrade {
 
 /// A program in the blob store: a tree with one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Program {
+pub struct AgentBinary {
     pub root: Digest,
     pub bytes: u64,
 }
@@ -70,9 +70,9 @@ impl UpgradeState {
 pub enum NodeUpgrade {
     Waiting,
     /// Its agent was asked to go on as the new program.
-    Asked(Order),
+    Asked(NodeUpgradeOrder),
     /// It did, and is looked at for a while.
-    Settling(Order),
+    Settling(NodeUpgradeOrder),
     Done,
     Failed {
         reason: String,
@@ -85,7 +85,7 @@ pub enum NodeUpgrade {
 
 /// A node on its way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct NodeUpgradeOrder {
     /// By which its agent tells this order from any other: the entry that made it.
     pub number: u64,
     /// On the elapsed clock: when the node came to this step.
@@ -116,7 +116,7 @@ impl NodeUpgrade {
     }
 
     /// The order that it is carrying out.
-    pub fn order(&self) -> Option<&Order> {
+    pub fn order(&self) -> Option<&NodeUpgradeOrder> {
         match self {
             Self::Asked(order) | Self::Settling(order) => Some(order),
             Self::Waiting | Self::Done | Self::Failed { .. } | Self::Left { .. } => None,
@@ -126,7 +126,7 @@ impl NodeUpgrade {
 
 impl Upgrade {
     /// The program for a node's platform, of which the system and the machine count.
-    pub fn program(&self, platform: &str) -> Option<&Program> {
+    pub fn program(&self, platform: &str) -> Option<&AgentBinary> {
         let is_its = |name: &String| {
             platform
                 .strip_prefix(name.as_str())
@@ -136,7 +136,7 @@ impl Upgrade {
     }
 
     /// The nodes that are on their way.
-    pub fn moving(&self) -> impl Iterator<Item = (&NodeName, &Order)> {
+    pub fn moving(&self) -> impl Iterator<Item = (&NodeName, &NodeUpgradeOrder)> {
         self.nodes.iter().filter_map(|(name, node)| Some((name, node.order()?)))
     }
 }

@@ -3,7 +3,7 @@
 use runyard_types::{ByteSize, DeploymentName, DurationMs, ModelName, NodeName, RunName, TaskKey};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{Newcomer, ProgramVersion};
+use crate::entity::{JoinedMember, ReleaseVersion};
 
 /// Generates [`EventKind`] and its accessors from one row per kind.
 ///
@@ -444,7 +444,7 @@ event_kinds! {
         id: String,
         /// `used`, `revoked` or `expired`.
         why: String,
-        first: Option<Newcomer>,
+        first: Option<JoinedMember>,
         /// The node that it was to be; `None` for a coordinator.
         asked: Option<NodeName>,
         address: String,
@@ -537,7 +537,7 @@ event_kinds! {
         },
     }
     /// Agents of an older program get no new work from now on; `None`: any does.
-    OldestAgentSet { oldest: Option<ProgramVersion>, principal: String } => {
+    OldestAgentSet { oldest: Option<ReleaseVersion>, principal: String } => {
         name: "agent.required",
         subject: "group".to_owned(),
         message: match oldest {

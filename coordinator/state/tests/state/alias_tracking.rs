@@ -1,7 +1,7 @@
 //! What a deployment follows: its alias, by whomever it is moved; and what it leaves alone.
 
 use runyard_state::entity::{GateVerdict, RevisionState};
-use runyard_state::{Command, Reply, RevisionStep, SetAlias};
+use runyard_state::{Command, CommandReply, RevisionStep, SetAlias};
 use runyard_types::Outcome;
 
 use super::common::{TestEnv, leaving, model_root, project};
@@ -25,7 +25,7 @@ pub(crate) fn set_alias(version: u64) -> Command {
 fn rollout(env: &mut TestEnv, run: &str) -> u32 {
     let version = env.champion().expect("promoted");
     let reply = env.ok(deploy(version, Some(&format!("{run}/serve"))));
-    let Reply::Revision(number) = reply else { panic!("{reply:?}") };
+    let CommandReply::Revision(number) = reply else { panic!("{reply:?}") };
     for index in 0..2 {
         let attempt = env.place(&format!("digits@{number}/replica[{index}]"), &["n1"]);
         env.run_worker(&format!("{attempt}:0"));
@@ -71,7 +71,7 @@ fn the_same_model_is_neither_registered_nor_deployed_again() {
     assert!(gate.contains("it is digits@champion already (version 1)"), "{gate}");
 
     let reply = env.ok(deploy(1, Some(&format!("{run}/serve"))));
-    assert_eq!(reply, Reply::Revision(number), "what serves is named");
+    assert_eq!(reply, CommandReply::Revision(number), "what serves is named");
     assert_eq!(env.deployment().revisions.len(), 1, "no second revision");
     let serve = env.task(&format!("{run}/serve"));
     assert_eq!(serve.state.as_str(), "succeeded");
@@ -88,7 +88,7 @@ fn a_changed_command_is_deployed_though_the_model_is_the_same() {
     changed.command = "python serve.py --fast".into();
     let Command::Deploy(mut command) = deploy(1, None) else { unreachable!("it is a deploy") };
     command.spec = changed;
-    assert_eq!(env.ok(Command::Deploy(command)), Reply::Revision(2));
+    assert_eq!(env.ok(Command::Deploy(command)), CommandReply::Revision(2));
 }
 
 #[test]

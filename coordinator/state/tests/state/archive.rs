@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use runyard_state::entity::{Earlier, GateVerdict, Run, TaskResult};
+use runyard_state::entity::{ArchivedAttempts, GateVerdict, Run, TaskResult};
 use runyard_state::{
-    ArchiveRuns, Command, DeleteRun, LeavingReplica, Reply, RewriteArchive, Seal, SealChannel,
-    SubmitRun,
+    ArchiveRuns, ArchivedReplica, Command, CommandReply, DeleteRun, RewriteArchive, SealChannel,
+    SealSegment, SubmitRun,
 };
 use runyard_types::{Digest, Outcome, RunName, TaskKey, TimestampMs, WorkerKey};
 
@@ -43,7 +43,7 @@ fn close(env: &mut TestEnv, run: &str) {
         env.close_logs(&key);
         let (_, known) = env.state.attempt(&attempt(&key)).expect("an attempt");
         for (rank, worker) in known.workers.clone().into_iter().enumerate() {
-            env.ok(Command::Seal(Seal {
+            env.ok(Command::Seal(SealSegment {
                 node: worker.node,
                 worker: WorkerKey { attempt: attempt(&key), rank: rank as u32 },
                 channel: SealChannel::Metrics,
@@ -87,7 +87,7 @@ fn a_run_leaves_when_nothing_is_left_to_do_and_its_key_and_number_stay() {
     assert!(env.refused(Command::ArchiveRuns(command)).contains("does not follow"));
 
     match env.ok(submit()) {
-        Reply::Run { name, existed: true, .. } => assert_eq!(name, run),
+        CommandReply::Run { name, existed: true, .. } => assert_eq!(name, run),
         other => panic!("{other:?}"),
     }
     assert_eq!(env.submit(TWO).number, 3, "its number is not given again");
@@ -168,10 +168,10 @@ fn metrics_that_are_late_are_waited_for_from_the_time_when_all_else_is_there() {
 }
 
 /// A replica that leaves with its attempts up to one.
-fn leaving(env: &TestEnv, key: &str, to: u32) -> LeavingReplica {
+fn leaving(env: &TestEnv, key: &str, to: u32) -> ArchivedReplica {
     let key = TaskKey::parse(&project(), key).expect("a key");
     let copy = env.state.copy_of_attempts(&env.state.tasks[&key], to);
-    LeavingReplica { task: key, to, offset: 7, copy }
+    ArchivedReplica { task: key, to, offset: 7, copy }
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn replicas_leave_with_their_revision_and_old_attempts_of_live_ones_before() {
     env.ok(copied);
     let task = &env.state.tasks[&key];
     assert_eq!((task.attempts.len(), task.newest()), (2, 4), "{task:?}");
-    assert_eq!(task.earlier.as_deref(), Some(&Earlier { attempts: 2, offset: 7 }));
+    assert_eq!(task.earlier.as_deref(), Some(&ArchivedAttempts { attempts: 2, offset: 7 }));
     assert!(env.state.attempt(&attempt(&format!("{name}.2"))).is_none());
     assert_eq!(env.state.attempt(&attempt(&format!("{name}.4"))).expect("it lives").1.number, 4);
 
@@ -285,7 +285,7 @@ fn a_run_that_is_no_more_what_was_copied_stays() {
     assert!(refused.contains("after it was copied"), "{refused}");
     // Metrics that nobody waited for any more.
     let copied = archive(&env, &["two-1"]);
-    env.ok(Command::Seal(Seal {
+    env.ok(Command::Seal(SealSegment {
         node: super::common::node("n1"),
         worker: super::common::worker("two-1/train.1:0"),
         channel: SealChannel::Metrics,

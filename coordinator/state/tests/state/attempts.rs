@@ -1,6 +1,6 @@
 //! Attempts: only the current one counts, reports only go forward, lost nodes are fenced.
 
-use runyard_state::{Command, LoseAttempt, Refusal, StopAttempt, WorkerStep};
+use runyard_state::{Command, CommandError, LoseAttempt, StopAttempt, WorkerStep};
 use runyard_types::{Cause, Outcome};
 
 use super::common::{TestEnv, attempt, error, failure, leaving};
@@ -25,7 +25,7 @@ fn a16_an_old_attempt_can_change_nothing() {
     let old = env.finishing("two-1/train.1", Outcome::Succeeded, leaving("two-1/train"));
     let refusal = env.refusal(old);
     let expected = ("two-1/train.1".to_owned(), "two-1/train.2".to_owned());
-    let Refusal::Stale { attempt: found, current } = refusal else { panic!("{refusal}") };
+    let CommandError::Stale { attempt: found, current } = refusal else { panic!("{refusal}") };
     assert_eq!((found, current), expected);
     let stop = StopAttempt {
         attempt: attempt("two-1/train.1"),
@@ -33,9 +33,9 @@ fn a16_an_old_attempt_can_change_nothing() {
         reason: "no".into(),
         give_back: false,
     };
-    assert!(matches!(env.refusal(Command::StopAttempt(stop)), Refusal::Stale { .. }));
+    assert!(matches!(env.refusal(Command::StopAttempt(stop)), CommandError::Stale { .. }));
     let again = LoseAttempt { attempt: attempt("two-1/train.1"), reason: "again".into() };
-    assert!(matches!(env.refusal(Command::LoseAttempt(again)), Refusal::Stale { .. }));
+    assert!(matches!(env.refusal(Command::LoseAttempt(again)), CommandError::Stale { .. }));
     assert_eq!(env.state_of("two-1/train"), "running");
     assert!(env.task("two-1/train").result.outputs.is_empty());
 }
@@ -82,7 +82,7 @@ fn a15_a_node_speaks_only_for_its_own_workers() {
         [WorkerStep::Finished, WorkerStep::Released, WorkerStep::Wedged { reason: "x".into() }];
     for step in steps {
         let refusal = env.step_from("n2", "two-1/train.1:0", step).unwrap_err();
-        assert!(matches!(refusal, Refusal::Denied { .. }), "{refusal}");
+        assert!(matches!(refusal, CommandError::Denied { .. }), "{refusal}");
     }
 }
 

@@ -1,8 +1,8 @@
 //! Checkpoints: who may add one, how many are kept, and what the next attempt begins from.
 
-use runyard_state::entity::{Attempt, Progress};
+use runyard_state::entity::{Attempt, CheckpointProgress};
 use runyard_state::{
-    Command, EvictAttempt, LoseCheckpoint, Refusal, Resolution, SaveCheckpoint, WorkerStep,
+    Command, CommandError, EvictAttempt, LoseCheckpoint, Resolution, SaveCheckpoint, WorkerStep,
 };
 use runyard_types::{Digest, DurationMs, TimestampMs};
 
@@ -66,7 +66,7 @@ fn attempt_of<'a>(env: &'a TestEnv, key: &str) -> &'a Attempt {
     env.state.attempt(&attempt(key)).expect("an attempt").1
 }
 
-fn progress(env: &TestEnv, key: &str) -> Progress {
+fn progress(env: &TestEnv, key: &str) -> CheckpointProgress {
     attempt_of(env, key).progress.as_deref().cloned().unwrap_or_default()
 }
 
@@ -118,7 +118,7 @@ fn a16_only_the_current_attempt_adds_a_checkpoint_and_none_twice() {
     env.lose("long-1/train.1");
     env.pass(10_000);
     env.place("long-1/train", &["n2"]);
-    assert!(matches!(env.refusal(late), Refusal::Stale { .. }));
+    assert!(matches!(env.refusal(late), CommandError::Stale { .. }));
     assert_eq!(begins(&env, "long-1/train.2").as_deref(), Some("1.b"));
     let lost = progress(&env, "long-1/train.1").lost.expect("it did not end well");
     assert!(lost.0 < 1_000, "its node was silent since: {lost}");

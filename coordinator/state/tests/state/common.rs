@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use runyard_pipeline::Source;
 use runyard_state::entity::{
-    Binding, Deployment, Liveness, NodeDevice, OutputRoot, ResolvedInput, ResolvedSource, Run,
+    Deployment, JoinBinding, Liveness, NodeDevice, OutputRoot, ResolvedInput, ResolvedSource, Run,
     Task, TaskResult, TaskState, TokenKind, WorkerPhase,
 };
 use runyard_state::{
-    Applied, BindToken, CancelRun, Command, CreateToken, FinishAttempt, IdempotencyKey, JoinNode,
-    LoseAttempt, NodeHello, Placement, Refusal, Reply, ReportWorkers, Resolution, ResolveTasks,
-    RetryRun, STATE_VERSION, Seal, SealChannel, SetLiveness, SetVersion, Stamp, State, SubmitRun,
-    WorkerPlacement, WorkerStep,
+    ApplyResult, BindToken, CancelRun, Command, CommandError, CommandReply, CreateToken,
+    EntryTimestamp, FinishAttempt, IdempotencyKey, JoinNode, LoseAttempt, NodeHello, Placement,
+    ReportWorkers, Resolution, ResolveTasks, RetryRun, STATE_VERSION, SealChannel, SealSegment,
+    SetLiveness, SetVersion, State, SubmitRun, WorkerPlacement, WorkerStep,
 };
 use runyard_types::{
     AttemptKey, ByteSize, Cause, CpuMilli, Digest, DurationMs, NodeName, Outcome, ProjectName,
@@ -28,7 +28,7 @@ pub(crate) struct TestEnv {
     pub(crate) state: State,
     pub(crate) index: u64,
     pub(crate) wall: u64,
-    log: Vec<(u64, Stamp, Command)>,
+    log: Vec<(u64, EntryTimestamp, Command)>,
     keys: u128,
 }
 
@@ -47,14 +47,14 @@ impl TestEnv {
     }
 
     /// Applies a command ten milliseconds after the one before, and checks all that must hold.
-    pub(crate) fn apply(&mut self, command: Command) -> Applied {
+    pub(crate) fn apply(&mut self, command: Command) -> ApplyResult {
         self.apply_after(10, command)
     }
 
-    pub(crate) fn apply_after(&mut self, ms: u64, command: Command) -> Applied {
+    pub(crate) fn apply_after(&mut self, ms: u64, command: Command) -> ApplyResult {
         self.index += 1;
         self.wall += ms;
-        let at = Stamp { wall: TimestampMs(self.wall), delta: DurationMs(ms) };
+        let at = EntryTimestamp { wall: TimestampMs(self.wall), delta: DurationMs(ms) };
         let before = self.state.clone();
         let applied = self.state.apply(self.index, at, command.clone());
         invariants::check(&before, &command, &self.state, &applied, self.index);
@@ -62,7 +62,7 @@ impl TestEnv {
         applied
     }
 
-    pub(crate) fn ok(&mut self, command: Command) -> Reply {
+    pub(crate) fn ok(&mut self, command: Command) -> CommandReply {
         let shown = format!("{command:?}");
         self.apply(command).outcome.unwrap_or_else(|refusal| panic!("{shown}: {refusal}"))
     }
@@ -70,12 +70,12 @@ impl TestEnv {
     /// The refusal's text.
     pub(crate) fn refused(&mut self, command: Command) -> String {
         match self.refusal(command) {
-            Refusal::Stale { attempt, current } => format!("stale {attempt}, {current}"),
+            CommandError::Stale { attempt, current } => format!("stale {attempt}, {current}"),
             other => other.to_string(),
         }
     }
 
-    pub(crate) fn refusal(&mut self, command: Command) -> Refusal {
+    pub(crate) fn refusal(&mut self, command: Command) -> CommandError {
         let shown = format!("{command:?}");
         match self.apply(command).outcome {
             Err(refusal) => refusal,
@@ -134,11 +134,11 @@ impl TestEnv {
     }
 
     /// The same, by a token that says this of it.
-    pub(crate) fn join_bound(&mut self, name: &str, binding: Binding) {
+    pub(crate) fn join_bound(&mut self, name: &str, binding: JoinBinding) {
         self.join_with(name, 0, Some(binding));
     }
 
-    fn join_with(&mut self, name: &str, devices: u32, binding: Option<Binding>) {
+    fn join_with(&mut self, name: &str, devices: u32, binding: Option<JoinBinding>) {
         // One that joins anew has a token of its own.
         let mut token = format!("join-{name}");
         while self.state.tokens.contains_key(&token) {
@@ -208,16 +208,16 @@ impl TestEnv {
     pub(crate) fn submit(&mut self, text: &str) -> RunName {
         let submission = self.submission(text);
         match self.ok(Command::SubmitRun(Box::new(submission))) {
-            Reply::Run { name, existed: false, .. } => name,
+            CommandReply::Run { name, existed: false, .. } => name,
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn cancel(&mut self, run: &str) -> Reply {
+    pub(crate) fn cancel(&mut self, run: &str) -> CommandReply {
         self.ok(Command::CancelRun(cancel(run)))
     }
 
-    pub(crate) fn retry(&mut self, run: &str, stage: Option<&str>) -> Reply {
+    pub(crate) fn retry(&mut self, run: &str, stage: Option<&str>) -> CommandReply {
         self.ok(Command::RetryRun(retry(run, stage)))
     }
 
@@ -284,10 +284,10 @@ impl TestEnv {
         &mut self,
         key: &TaskKey,
         resolution: Resolution,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let items = vec![(key.clone(), resolution)];
         match self.ok(Command::ResolveTasks(ResolveTasks { items })) {
-            Reply::Items(mut items) => items.remove(0),
+            CommandReply::Items(mut items) => items.remove(0),
             other => panic!("{other:?}"),
         }
     }
@@ -299,7 +299,11 @@ impl TestEnv {
         self.try_place(key, nodes).unwrap_or_else(|refusal| panic!("{key}: {refusal}"))
     }
 
-    pub(crate) fn try_place(&mut self, key: &str, nodes: &[&str]) -> Result<AttemptKey, Refusal> {
+    pub(crate) fn try_place(
+        &mut self,
+        key: &str,
+        nodes: &[&str],
+    ) -> Result<AttemptKey, CommandError> {
         let count = self.task(key).resources.gpu.count as usize;
         let free = |name: &&str| {
             let entity = &self.state.nodes[&node(name)];
@@ -322,7 +326,7 @@ impl TestEnv {
         &mut self,
         key: &str,
         before: &str,
-    ) -> Result<AttemptKey, Refusal> {
+    ) -> Result<AttemptKey, CommandError> {
         let before = attempt(before);
         let (_, ahead) = self.state.attempt(&before).expect("an attempt");
         let node = ahead.workers[0].node.clone();
@@ -330,15 +334,18 @@ impl TestEnv {
         self.try_placement(Placement { task: task(key), workers, after: Some(before) })
     }
 
-    pub(crate) fn try_placement(&mut self, placement: Placement) -> Result<AttemptKey, Refusal> {
+    pub(crate) fn try_placement(
+        &mut self,
+        placement: Placement,
+    ) -> Result<AttemptKey, CommandError> {
         match self.ok(Command::Place(vec![placement])) {
-            Reply::Placed(mut items) => items.remove(0),
+            CommandReply::Placed(mut items) => items.remove(0),
             other => panic!("{other:?}"),
         }
     }
 
     /// A step of the worker, as its own node reports it.
-    pub(crate) fn step(&mut self, worker_key: &str, step: WorkerStep) -> Result<(), Refusal> {
+    pub(crate) fn step(&mut self, worker_key: &str, step: WorkerStep) -> Result<(), CommandError> {
         let (_, known) = self.state.worker(&worker(worker_key)).expect("a worker");
         let node = known.node.clone();
         self.step_from(node.as_str(), worker_key, step)
@@ -349,10 +356,10 @@ impl TestEnv {
         from: &str,
         worker_key: &str,
         step: WorkerStep,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let items = vec![(worker(worker_key), step)];
         match self.ok(Command::ReportWorkers(ReportWorkers { node: node(from), items })) {
-            Reply::Items(mut items) => items.remove(0),
+            CommandReply::Items(mut items) => items.remove(0),
             other => panic!("{other:?}"),
         }
     }
@@ -410,7 +417,7 @@ impl TestEnv {
         let ends: Vec<_> = known.workers.iter().map(|w| (w.node.clone(), w.log.to)).collect();
         for (rank, (node, to)) in ends.into_iter().enumerate() {
             let worker = WorkerKey { attempt: attempt(key), rank: rank as u32 };
-            self.ok(Command::Seal(Seal {
+            self.ok(Command::Seal(SealSegment {
                 node,
                 worker,
                 channel: SealChannel::Log,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use runyard_state::entity::{GateVerdict, Model, RevisionSpec, RevisionState, VersionStatus};
 use runyard_state::{
-    AdvanceRevision, Command, Deploy, RemoveDeployment, Reply, ReportRevision, RevisionFate,
-    RevisionStep, Rollback,
+    AdvanceRevision, Command, CommandReply, Deploy, RemoveDeployment, ReportRevision,
+    RevisionOutcome, RevisionStep, Rollback,
 };
 use runyard_types::{DurationMs, ImageRef, Outcome, Resources};
 
@@ -66,7 +66,7 @@ pub(crate) fn advance(revision: u32, to: RevisionStep) -> Command {
     })
 }
 
-pub(crate) fn report(revision: u32, what: RevisionFate) -> Command {
+pub(crate) fn report(revision: u32, what: RevisionOutcome) -> Command {
     Command::ReportRevision(ReportRevision {
         project: project(),
         deployment: "digits".parse().expect("a name"),
@@ -77,8 +77,8 @@ pub(crate) fn report(revision: u32, what: RevisionFate) -> Command {
     })
 }
 
-pub(crate) fn bad() -> RevisionFate {
-    RevisionFate::RolledBack { reason: "errors".into(), affected: 7 }
+pub(crate) fn bad() -> RevisionOutcome {
+    RevisionOutcome::RolledBack { reason: "errors".into(), affected: 7 }
 }
 
 pub(crate) fn back(to: Option<u32>) -> Command {
@@ -105,7 +105,7 @@ pub(crate) fn rollout(env: &mut TestEnv) -> u32 {
     let run = promoted(env);
     let version = env.champion().expect("promoted");
     let reply = env.ok(deploy(version, Some(&format!("{run}/serve"))));
-    let Reply::Revision(number) = reply else { panic!("{reply:?}") };
+    let CommandReply::Revision(number) = reply else { panic!("{reply:?}") };
     for index in 0..2 {
         let attempt = env.place(&format!("digits@{number}/replica[{index}]"), &["n1"]);
         env.run_worker(&format!("{attempt}:0"));
@@ -193,7 +193,7 @@ fn steps_out_of_order_are_refused() {
         assert_eq!(env.refused(advance(1, step)), "digits revision 1 is serving");
     }
     assert_eq!(env.refused(advance(2, RevisionStep::Canary)), "there is no revision `2 of digits`");
-    let refused = env.refused(report(1, RevisionFate::Failed { reason: "late".into() }));
+    let refused = env.refused(report(1, RevisionOutcome::Failed { reason: "late".into() }));
     assert_eq!(refused, "digits revision 1 is serving");
     rollout(&mut env);
     assert_eq!(env.refused(report(2, bad())), "digits revision 2 is starting");
@@ -218,7 +218,7 @@ fn a_revision_that_never_became_ready_leaves_the_old_one_serving() {
     let mut env = cluster();
     serve(&mut env);
     rollout(&mut env);
-    env.ok(report(2, RevisionFate::Failed { reason: "not ready in 120 s".into() }));
+    env.ok(report(2, RevisionOutcome::Failed { reason: "not ready in 120 s".into() }));
     assert_eq!((states(&env), env.deployment().serving), (vec!["serving", "failed"], Some(1)));
     assert_eq!((env.state_of("digits-2/serve"), env.run_state("digits-2")), ("failed", "failed"));
     assert_eq!(env.deployment().latch, 0);
@@ -255,7 +255,7 @@ fn a_stage_that_failed_to_deploy_says_what_serves() {
     env.finalize();
     serve(&mut env);
     rollout(&mut env);
-    env.ok(report(2, RevisionFate::Failed { reason: "not ready in 120 s".into() }));
+    env.ok(report(2, RevisionOutcome::Failed { reason: "not ready in 120 s".into() }));
     let told = "revision 2 did not come to serve, revision 1 goes on: not ready in 120 s";
     assert_eq!(env.task("digits-2/serve").reason, told);
     rollout(&mut env);
@@ -375,7 +375,7 @@ fn a_person_takes_back_a_canary() {
     let mut env = cluster();
     serve(&mut env);
     rollout(&mut env);
-    assert_eq!(env.ok(back(None)), Reply::Revision(2));
+    assert_eq!(env.ok(back(None)), CommandReply::Revision(2));
     assert_eq!((states(&env), env.deployment().serving), (vec!["serving", "rolled_back"], Some(1)));
 }
 
@@ -450,10 +450,10 @@ fn a_retry_after_a_failed_start_takes_the_gate_in_again() {
     let mut env = cluster();
     serve(&mut env);
     rollout(&mut env);
-    env.ok(report(2, RevisionFate::Failed { reason: "not ready".into() }));
+    env.ok(report(2, RevisionOutcome::Failed { reason: "not ready".into() }));
     assert_eq!(env.champion(), Some(1));
     let tasks = env.retry("digits-2", None);
-    assert_eq!(tasks, Reply::Tasks(vec![task("digits-2/gate"), task("digits-2/serve")]));
+    assert_eq!(tasks, CommandReply::Tasks(vec![task("digits-2/gate"), task("digits-2/serve")]));
     env.resolve();
     assert_eq!(env.state_of("digits-2/gate"), "running");
     assert_eq!(env.state_of("digits-2/serve"), "waiting", "the gate comes first");
@@ -477,9 +477,9 @@ fn a_retry_after_a_failed_start_takes_the_gate_in_again() {
 fn a_retry_leaves_a_gate_alone_whose_model_the_alias_still_names() {
     let mut env = cluster();
     rollout(&mut env);
-    env.ok(report(1, RevisionFate::Failed { reason: "not ready".into() }));
+    env.ok(report(1, RevisionOutcome::Failed { reason: "not ready".into() }));
     assert_eq!(env.champion(), Some(1), "nothing has served that it could go back to");
-    assert_eq!(env.retry("digits-1", None), Reply::Tasks(vec![task("digits-1/serve")]));
+    assert_eq!(env.retry("digits-1", None), CommandReply::Tasks(vec![task("digits-1/serve")]));
 }
 
 #[test]
@@ -500,7 +500,7 @@ fn the_alias_of_a_failed_start_goes_back_to_what_serves() {
     assert_eq!(env.champion(), Some(1));
     rollout(&mut env);
     assert_eq!(env.champion(), Some(2));
-    env.ok(report(2, RevisionFate::Failed { reason: "not ready in 120 s".into() }));
+    env.ok(report(2, RevisionOutcome::Failed { reason: "not ready in 120 s".into() }));
     assert_eq!((env.deployment().serving, env.champion()), (Some(1), Some(1)));
 }
 
@@ -514,7 +514,7 @@ fn where_there_is_room_for_one_the_old_one_is_stopped_and_comes_back_if_the_new_
     assert_eq!((states(&env), env.deployment().serving), (vec!["retired", "starting"], None));
     stop_replicas(&mut env);
     assert_eq!(env.state_of("digits@1/replica[0]"), "cancelled");
-    env.ok(report(2, RevisionFate::Failed { reason: "not ready".into() }));
+    env.ok(report(2, RevisionOutcome::Failed { reason: "not ready".into() }));
     assert_eq!(states(&env), ["retired", "failed", "serving"]);
     assert_eq!((env.champion(), env.run_state("digits-2")), (Some(1), "failed"));
     let third = &env.deployment().revisions[2].spec;
@@ -561,7 +561,7 @@ fn a_way_back_that_cannot_start_leaves_what_serves() {
     serve(&mut env);
     env.ok(advance(1, RevisionStep::Retire));
     env.ok(back(Some(1)));
-    env.ok(report(3, RevisionFate::Failed { reason: "not ready".into() }));
+    env.ok(report(3, RevisionOutcome::Failed { reason: "not ready".into() }));
     assert_eq!(states(&env), ["retired", "serving", "failed"]);
     // The verdict stands: the next candidate is judged against the first, and takes the second's place for good.
     assert_eq!((env.deployment().serving, env.champion()), (Some(2), Some(1)));

@@ -1,7 +1,7 @@
 //! Events: numbered without gaps, in order, above a floor.
 
 use runyard_state::entity::TokenKind;
-use runyard_state::{Command, CreateToken, Stamp, State};
+use runyard_state::{Command, CreateToken, EntryTimestamp, State};
 use runyard_types::{Digest, DurationMs, Outcome, TimestampMs, decode, encode};
 
 use super::common::TestEnv;
@@ -18,8 +18,8 @@ fn token(id: usize) -> Command {
     })
 }
 
-fn at(ms: u64) -> Stamp {
-    Stamp { wall: TimestampMs(ms), delta: DurationMs(1) }
+fn at(ms: u64) -> EntryTimestamp {
+    EntryTimestamp { wall: TimestampMs(ms), delta: DurationMs(1) }
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn f22_a_node_on_which_an_exclusive_stage_may_live_is_not_removed_by_force() {
 #[test]
 fn f22_a_group_that_begins_anew_waits_for_the_leases_of_what_it_has_forgotten() {
     let mut env = running();
-    env.state.begin_anew(None);
+    env.state.rebootstrap(None);
     env.hello("n1", 2, 1);
     env.hello("n2", 2, 1);
     // Another attempt may have been placed after the backup, and run on.

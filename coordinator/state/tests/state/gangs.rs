@@ -1,7 +1,7 @@
 //! Gangs run whole or not at all (RELIABILITY F43).
 
 use runyard_state::entity::Liveness;
-use runyard_state::{Command, Seal, SealChannel, WorkerStep};
+use runyard_state::{Command, SealChannel, SealSegment, WorkerStep};
 use runyard_types::{Cause, Outcome};
 
 use super::common::{TestEnv, error, leaving, node, worker};
@@ -48,7 +48,7 @@ fn the_log_of_one_that_is_gone_stays_closed_while_others_of_its_gang_live() {
             .for_each(|worker| env.step(worker, step.clone()).expect("a step"));
     }
     let seal = |from, to, complete| {
-        Command::Seal(Seal {
+        Command::Seal(SealSegment {
             node: node("n2"),
             worker: worker("gang-1/train.1:1"),
             channel: SealChannel::Log,

@@ -1,7 +1,9 @@
 //! Idempotency keys: a submission that was acknowledged never runs twice, and no other change is made twice.
 
 use runyard_state::entity::TokenKind;
-use runyard_state::{Command, IdempotencyKey, NoteBackup, Once, Reply, SubmitRun};
+use runyard_state::{
+    Command, CommandReply, IdempotencyKey, IdempotentCommand, RecordBackup, SubmitRun,
+};
 use runyard_types::{Digest, Uid};
 
 use super::common::{START_MS, TestEnv, retry, ulid};
@@ -10,7 +12,7 @@ use super::pipelines::TWO;
 
 const DAY_MS: u64 = 86_400_000;
 
-fn submit(env: &mut TestEnv, submission: &SubmitRun) -> Reply {
+fn submit(env: &mut TestEnv, submission: &SubmitRun) -> CommandReply {
     env.ok(Command::SubmitRun(Box::new(submission.clone())))
 }
 
@@ -18,14 +20,16 @@ fn submit(env: &mut TestEnv, submission: &SubmitRun) -> Reply {
 fn the_same_key_gives_the_same_run() {
     let mut env = TestEnv::new();
     let submission = env.submission(TWO);
-    let Reply::Run { name, uid, existed: false } = submit(&mut env, &submission) else { panic!() };
+    let CommandReply::Run { name, uid, existed: false } = submit(&mut env, &submission) else {
+        panic!()
+    };
     env.restart();
-    assert_eq!(submit(&mut env, &submission), Reply::Run { name, uid, existed: true });
+    assert_eq!(submit(&mut env, &submission), CommandReply::Run { name, uid, existed: true });
     assert_eq!(env.state.runs.size(), 1);
     // Another principal's key is another key.
     let mut other = submission;
     other.idempotency.principal = "bob".into();
-    let Reply::Run { existed: false, .. } = submit(&mut env, &other) else { panic!() };
+    let CommandReply::Run { existed: false, .. } = submit(&mut env, &other) else { panic!() };
 }
 
 #[test]
@@ -44,7 +48,7 @@ fn a_key_is_remembered_for_longer_than_it_is_accepted() {
     let submission = env.submission(TWO);
     submit(&mut env, &submission);
     env.pass(DAY_MS + 1);
-    let Reply::Run { existed: true, .. } = submit(&mut env, &submission) else { panic!() };
+    let CommandReply::Run { existed: true, .. } = submit(&mut env, &submission) else { panic!() };
     env.pass(7 * DAY_MS);
     // A new submission sweeps out the old keys; then the old one is too old to be taken for new.
     env.submit(TWO);
@@ -87,7 +91,7 @@ fn all_old_keys_are_forgotten_whoever_they_belong_to() {
     }
     let size = |env: &TestEnv| {
         let text = format!("{:?}", env.state);
-        text.matches("Remembered").count()
+        text.matches("SubmissionRecord").count()
     };
     // Seven days of keys, ten a day.
     assert_eq!(size(&env), 70);
@@ -104,21 +108,21 @@ fn f21_a_clock_that_jumped_ahead_and_was_put_right_shuts_nobody_out() {
     let late = SubmitRun { idempotency: at(&env, START_MS + 20, 1), ..before.clone() };
     let refused = env.refused(Command::SubmitRun(Box::new(late)));
     assert!(refused.contains("compare this machine's clock with the coordinator's"), "{refused}");
-    let Reply::Run { existed: true, .. } = submit(&mut env, &before) else { panic!() };
+    let CommandReply::Run { existed: true, .. } = submit(&mut env, &before) else { panic!() };
     // One whose own clock is as wrong is let in.
     let dated_ahead = env.submission(TWO);
-    let Reply::Run { existed: false, .. } = submit(&mut env, &dated_ahead) else { panic!() };
+    let CommandReply::Run { existed: false, .. } = submit(&mut env, &dated_ahead) else { panic!() };
 
     env.wall -= 400 * DAY_MS;
     let after = env.submission(TWO);
-    let Reply::Run { existed: false, .. } = submit(&mut env, &after) else { panic!() };
+    let CommandReply::Run { existed: false, .. } = submit(&mut env, &after) else { panic!() };
     assert!(env.state.clock.wall.0 > START_MS + 400 * DAY_MS, "stored time never goes back");
     // What would be taken for new is not forgotten, however long ago it came.
     env.pass(8 * DAY_MS);
     env.submit(TWO);
     env.wall += 400 * DAY_MS - 8 * DAY_MS;
     env.pass(10);
-    let Reply::Run { existed: true, .. } = submit(&mut env, &dated_ahead) else { panic!() };
+    let CommandReply::Run { existed: true, .. } = submit(&mut env, &dated_ahead) else { panic!() };
     env.check_replay();
 }
 
@@ -136,7 +140,7 @@ fn f21_a_clock_that_goes_back_makes_no_forgotten_key_new() {
 }
 
 fn once(key: &str, command: Command) -> Command {
-    Command::Once(Box::new(Once { key: Digest::of(key.as_bytes()), command }))
+    Command::Once(Box::new(IdempotentCommand { key: Digest::of(key.as_bytes()), command }))
 }
 
 #[test]
@@ -166,7 +170,7 @@ fn f17_a_change_that_is_asked_for_again_is_made_once_and_answered_as_before() {
 fn ask(env: &mut TestEnv, name: &str, changes: usize) -> Vec<Digest> {
     let keys: Vec<String> = (0..changes).map(|number| format!("{name} {number}")).collect();
     for key in &keys {
-        let failed = NoteBackup::Failed { reason: key.clone() };
+        let failed = RecordBackup::Failed { reason: key.clone() };
         env.ok(once(key, Command::NoteBackup(failed)));
     }
     keys.into_iter().map(|key| Digest::of(key.as_bytes())).collect()

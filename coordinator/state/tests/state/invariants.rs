@@ -3,7 +3,7 @@
 use runyard_state::entity::{
     AliasMove, RevisionState, Task, TaskState, VersionStatus, WorkerPhase,
 };
-use runyard_state::{Applied, ArchiveRuns, Command, Reply, State, check_invariants};
+use runyard_state::{ApplyResult, ArchiveRuns, Command, CommandReply, State, check_invariants};
 use runyard_types::{ModelName, ProjectName};
 
 /// Compares the states before and after a command.
@@ -11,7 +11,7 @@ pub(crate) fn check(
     before: &State,
     command: &Command,
     after: &State,
-    applied: &Applied,
+    applied: &ApplyResult,
     index: u64,
 ) {
     let violations = check_invariants(after);
@@ -33,11 +33,11 @@ pub(crate) fn check(
     check_deployments(before, command, after);
 }
 
-fn changes_nothing(applied: &Applied) -> bool {
+fn changes_nothing(applied: &ApplyResult) -> bool {
     match &applied.outcome {
         Err(_) => true,
-        Ok(Reply::Placed(items)) => items.iter().all(Result::is_err),
-        Ok(Reply::Items(items)) => items.iter().all(Result::is_err),
+        Ok(CommandReply::Placed(items)) => items.iter().all(Result::is_err),
+        Ok(CommandReply::Items(items)) => items.iter().all(Result::is_err),
         Ok(_) => false,
     }
 }

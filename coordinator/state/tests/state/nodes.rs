@@ -1,9 +1,10 @@
 //! Nodes and tokens.
 
-use runyard_state::entity::{Eligibility, Liveness, Reach, TokenKind};
+use runyard_state::entity::{Eligibility, Liveness, NodeReachability, TokenKind};
 use runyard_state::{
-    Command, CreateToken, JoinNode, NodeHello, RaiseTokenAlarm, Refusal, RemoveNode, RevokeToken,
-    SetApart, SetDevices, SetEligibility, SetHealth, SetLiveness, SetOrphans, StopOrphan,
+    Command, CommandError, CreateToken, JoinNode, NodeHello, RaiseTokenAlarm, RemoveNode,
+    RevokeToken, SetDevices, SetEligibility, SetHealth, SetLiveness, SetOrphans,
+    SetUnreachableNodes, StopOrphan,
 };
 use runyard_types::{ByteSize, CpuMilli, Digest, DurationMs, Outcome};
 
@@ -37,10 +38,10 @@ fn a_join_token_lets_one_agent_in_once() {
     env.ok(token("user", TokenKind::User));
     for (id, secret) in [("t1", "wrong"), ("t9", "t9"), ("user", "user")] {
         let refusal = env.refusal(join("n1", id, secret));
-        assert!(matches!(refusal, Refusal::Denied { .. }), "{refusal}");
+        assert!(matches!(refusal, CommandError::Denied { .. }), "{refusal}");
     }
     env.ok(join("n1", "t1", "t1"));
-    assert!(matches!(env.refusal(join("n2", "t1", "t1")), Refusal::Denied { .. }));
+    assert!(matches!(env.refusal(join("n2", "t1", "t1")), CommandError::Denied { .. }));
     env.ok(token("t2", TokenKind::AgentJoin));
     let taken = env.refused(join("n1", "t2", "t2"));
     assert!(taken.contains("there is a node `n1` already"), "{taken}");
@@ -53,13 +54,13 @@ fn expired_and_revoked_tokens_let_nobody_in() {
     let mut env = TestEnv::new();
     env.ok(token("old", TokenKind::AgentJoin));
     env.pass(60_000);
-    assert!(matches!(env.refusal(join("n1", "old", "old")), Refusal::Denied { .. }));
+    assert!(matches!(env.refusal(join("n1", "old", "old")), CommandError::Denied { .. }));
     env.ok(token("gone", TokenKind::AgentJoin));
     let revoke =
         |id: &str| Command::RevokeToken(RevokeToken { id: id.into(), principal: "ops".into() });
     env.ok(revoke("gone"));
     env.ok(revoke("gone"));
-    assert!(matches!(env.refusal(join("n1", "gone", "gone")), Refusal::Denied { .. }));
+    assert!(matches!(env.refusal(join("n1", "gone", "gone")), CommandError::Denied { .. }));
     assert_eq!(env.refused(revoke("none")), "there is no token `none`");
 }
 
@@ -193,7 +194,7 @@ fn a_node_that_others_do_not_reach_says_so_once_and_for_the_network_that_it_is_a
     let mut env = TestEnv::with_nodes(1, 1);
     let say = |apart: &[(&str, &str)]| {
         let apart = apart.iter().map(|(network, why)| ((*network).into(), (*why).into())).collect();
-        Command::SetApart(SetApart { node: node("n1"), apart })
+        Command::SetApart(SetUnreachableNodes { node: node("n1"), apart })
     };
     let old = env.refused(say(&[("", "n2 can't reach it")]));
     assert!(old.contains("cluster finalize"), "an older coordinator could not follow: {old}");
@@ -206,7 +207,7 @@ fn a_node_that_others_do_not_reach_says_so_once_and_for_the_network_that_it_is_a
     assert_eq!(message(&env), "is in no gang: n2 can't reach it");
 
     let networks = [("ib0".to_owned(), "10.0.0.1".to_owned())].into();
-    let reach = Reach { networks, behind: None };
+    let reach = NodeReachability { networks, behind: None };
     env.ok(Command::NodeHello(Box::new(NodeHello { reach, ..hello("n1", 2, 1) })));
     let of = |env: &TestEnv, network| env.state.nodes[&node("n1")].apart_in(network).cloned();
     assert_eq!(of(&env, Some("lab")), of(&env, None), "it is used by the node's address");

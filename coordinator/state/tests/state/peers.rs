@@ -2,7 +2,7 @@
 
 use runyard_state::entity::TokenKind;
 use runyard_state::{
-    Command, CreateToken, EnterPeer, EventKind, HaltPeer, RemovePeer, ReplacePeer, SetPeer,
+    Command, CreateToken, EventKind, HaltPeer, JoinPeer, RemovePeer, ReplacePeer, SetPeer,
     SetVersion,
 };
 use runyard_types::{Digest, DurationMs};
@@ -22,7 +22,7 @@ pub(super) fn token(id: &str, kind: TokenKind) -> Command {
 
 pub(super) fn enter(peer: u64, id: &str) -> Command {
     let (token, secret_hash) = (id.to_owned(), Digest::of(id.as_bytes()));
-    Command::EnterPeer(EnterPeer { peer, token, secret_hash })
+    Command::EnterPeer(JoinPeer { peer, token, secret_hash })
 }
 
 fn set(peer: u64) -> Command {

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_state::entity::{Binding, Eligibility, Node, Whom};
+use runyard_state::entity::{Eligibility, JoinBinding, Node, NodeSelector};
 use runyard_state::{
-    CancelMaintenance, Command, LabelNode, NodeHello, PlanMaintenance, Preempt, RemoveNode, Reply,
-    SetEligibility, TaintNode, WorkerStep,
+    CancelMaintenance, Command, CommandReply, LabelNode, NodeHello, PlanMaintenance, Preempt,
+    RemoveNode, SetEligibility, TaintNode, WorkerStep,
 };
 use runyard_types::{DurationMs, Outcome, TimestampMs};
 
@@ -51,8 +51,10 @@ fn operators_take_off_what_operators_have_put_on() {
 fn a17_what_a_join_token_puts_on_a_node_nobody_takes_off() {
     let mut env = TestEnv::new();
     env.finalize();
-    let binding =
-        Binding { taints: ["team=vision".parse().expect("a taint")].into(), ..Binding::default() };
+    let binding = JoinBinding {
+        taints: ["team=vision".parse().expect("a taint")].into(),
+        ..JoinBinding::default()
+    };
     env.join_bound("n1", binding);
     assert_eq!(taints(&env), ["team=vision"]);
     assert!(env.refused(taint(&[], &["team"])).contains("the token that it joined with"));
@@ -86,7 +88,7 @@ fn what_operators_say_of_a_node_goes_before_its_agent_and_stays_when_that_begins
     assert_eq!(labels(&env), ["disk=ssd", "rack=a", "site=lab"]);
     env.ok(told(3));
     assert_eq!(labels(&env), ["disk=ssd", "rack=a", "site=lab"]);
-    let whom = Whom::Label("disk".into(), "ssd".into());
+    let whom = NodeSelector::Label("disk".into(), "ssd".into());
     assert!(whom.is(of(&env, "n1")), "all who mean nodes by their labels mean these");
     env.ok(label(&[], &["disk", "site"]));
     assert_eq!(labels(&env), ["disk=hdd", "rack=a"], "the agent's own is back");
@@ -98,7 +100,8 @@ fn what_operators_say_of_a_node_goes_before_its_agent_and_stays_when_that_begins
 fn a17_nobody_gives_a_node_another_label_than_its_join_token() {
     let mut env = TestEnv::new();
     env.finalize();
-    let bound = Binding { labels: [("site".into(), "lab".into())].into(), ..Binding::default() };
+    let bound =
+        JoinBinding { labels: [("site".into(), "lab".into())].into(), ..JoinBinding::default() };
     env.join_bound("n1", bound);
     env.hello("n1", 1, 0);
     for command in [label(&[("site", "hq")], &[]), label(&[], &["site"])] {
@@ -141,7 +144,7 @@ fn what_devices_cost_is_kept_as_it_was_when_they_were_given() {
     env.check_replay();
 }
 
-fn plan(whom: Whom, ahead: u64, lasts: u64, lead: u64, env: &TestEnv) -> Command {
+fn plan(whom: NodeSelector, ahead: u64, lasts: u64, lead: u64, env: &TestEnv) -> Command {
     Command::PlanMaintenance(PlanMaintenance {
         whom,
         from: TimestampMs(env.wall + ahead),
@@ -166,8 +169,8 @@ fn open(name: &str) -> Command {
 fn nodes_are_drained_before_their_maintenance_and_opened_after_it() {
     let mut env = TestEnv::with_nodes(2, 0);
     env.finalize();
-    let planned = plan(Whom::Node(node("n1")), 60_000, 30_000, 20_000, &env);
-    assert_eq!(env.ok(planned), Reply::Maintenance(1));
+    let planned = plan(NodeSelector::Node(node("n1")), 60_000, 30_000, 20_000, &env);
+    assert_eq!(env.ok(planned), CommandReply::Maintenance(1));
     let at = env.state.closes_at(of(&env, "n1"));
     assert_eq!(at, Some(TimestampMs(env.wall - 10 + 60_000)));
     assert_eq!(env.state.closes_at(of(&env, "n2")), None);
@@ -189,8 +192,8 @@ fn nodes_are_drained_before_their_maintenance_and_opened_after_it() {
     env.ok(Command::EndMaintenance(1));
     assert_eq!(of(&env, "n1").eligibility, Eligibility::Open);
     assert!(env.state.maintenance.is_empty());
-    let next = plan(Whom::Node(node("n1")), 1, 1_000, 0, &env);
-    assert_eq!(env.ok(next), Reply::Maintenance(2), "no number comes twice");
+    let next = plan(NodeSelector::Node(node("n1")), 1, 1_000, 0, &env);
+    assert_eq!(env.ok(next), CommandReply::Maintenance(2), "no number comes twice");
 }
 
 #[test]
@@ -198,7 +201,7 @@ fn whoever_opens_or_closes_a_node_by_hand_has_the_last_word() {
     let mut env = TestEnv::with_nodes(2, 0);
     env.finalize();
     for name in ["n1", "n2"] {
-        let command = plan(Whom::Node(node(name)), 0, 60_000, 0, &env);
+        let command = plan(NodeSelector::Node(node(name)), 0, 60_000, 0, &env);
         env.ok(command);
     }
     env.ok(Command::BeginMaintenance(1));
@@ -224,7 +227,7 @@ fn whoever_opens_or_closes_a_node_by_hand_has_the_last_word() {
 
 /// Plans maintenance of n1 under these words.
 fn plan_n1(env: &mut TestEnv, ahead: u64, lasts: u64, lead: u64, words: &str) {
-    let mut planned = plan(Whom::Node(node("n1")), ahead, lasts, lead, env);
+    let mut planned = plan(NodeSelector::Node(node("n1")), ahead, lasts, lead, env);
     if let Command::PlanMaintenance(plan) = &mut planned {
         plan.reason = words.into();
     }
@@ -321,7 +324,7 @@ fn maintenance_that_comes_again_is_planned_anew_when_it_is_over() {
     let mut env = TestEnv::with_nodes(1, 0);
     env.finalize();
     let weekly = |env: &TestEnv, from: u64, every: u64| {
-        let mut planned = plan(Whom::Node(node("n1")), 0, 7_200_000, 60_000, env);
+        let mut planned = plan(NodeSelector::Node(node("n1")), 0, 7_200_000, 60_000, env);
         if let Command::PlanMaintenance(plan) = &mut planned {
             (plan.from, plan.every) = (TimestampMs(from), Some(DurationMs(every)));
         }
@@ -353,10 +356,10 @@ fn maintenance_that_comes_again_is_planned_anew_when_it_is_over() {
 fn maintenance_of_nobody_or_of_the_past_is_refused() {
     let mut env = TestEnv::with_nodes(1, 0);
     env.finalize();
-    let label = Whom::Label("rack".into(), "7".into());
+    let label = NodeSelector::Label("rack".into(), "7".into());
     let command = plan(label, 1_000, 1_000, 0, &env);
     assert!(env.refused(command).contains("no node with the label `rack=7`"));
-    let n1 = || Whom::Node(node("n1"));
+    let n1 = || NodeSelector::Node(node("n1"));
     for (lasts, part) in [(0, "lasts up to"), (u64::MAX, "lasts up to")] {
         let command = plan(n1(), 1_000, lasts, 0, &env);
         assert!(env.refused(command).contains(part));

@@ -2,12 +2,14 @@
 
 use proptest::prelude::*;
 use runyard_pipeline::{Inconclusive, StageKind};
-use runyard_state::entity::{Eligibility, GateVerdict, Liveness, TaskState, VersionStatus, Whom};
+use runyard_state::entity::{
+    Eligibility, GateVerdict, Liveness, NodeSelector, TaskState, VersionStatus,
+};
 use runyard_state::{
     ApproveGate, CancelRun, Command, DecideGate, EvictAttempt, FinishAttempt, LoseAttempt,
     LoseCheckpoint, Placement, PlanMaintenance, Preempt, RemoveNode, ReportWorkers, Resolution,
-    ResolveTasks, RetryRun, RevisionFate, RevisionStep, Rollback, SaveCheckpoint, Seal,
-    SealChannel, SetDevices, SetEligibility, SetHealth, SetLiveness, StopAttempt, WorkerPlacement,
+    ResolveTasks, RetryRun, RevisionOutcome, RevisionStep, Rollback, SaveCheckpoint, SealChannel,
+    SealSegment, SetDevices, SetEligibility, SetHealth, SetLiveness, StopAttempt, WorkerPlacement,
     WorkerStep,
 };
 use runyard_types::{
@@ -150,7 +152,7 @@ fn maintenance(env: &TestEnv, a: u16, b: u16) -> Command {
         (Some(number), 1 | 2) => Command::BeginMaintenance(number),
         (Some(number), _) => Command::EndMaintenance(number),
         (None, _) => Command::PlanMaintenance(PlanMaintenance {
-            whom: Whom::Node(node(&format!("n{}", a % 5 + 1))),
+            whom: NodeSelector::Node(node(&format!("n{}", a % 5 + 1))),
             from: TimestampMs(env.wall + u64::from(b % 3) * 1_000),
             lasts: DurationMs(2_000),
             lead: DurationMs(u64::from(b % 2) * 1_000),
@@ -170,7 +172,7 @@ fn archive(env: &TestEnv, run: &runyard_types::RunName, b: u16) -> Option<Comman
             let open = attempt.workers.iter().position(|worker| !worker.metrics.complete);
             let Some(rank) = open.filter(|_| !b.is_multiple_of(5)) else { continue };
             let node = attempt.workers[rank].node.clone();
-            return Some(Command::Seal(Seal {
+            return Some(Command::Seal(SealSegment {
                 node,
                 worker: WorkerKey { attempt: key, rank: rank as u32 },
                 channel: SealChannel::Metrics,
@@ -323,7 +325,7 @@ fn seal(env: &TestEnv, key: &AttemptKey, b: u16) -> Option<Command> {
     let worker = WorkerKey { attempt: key.clone(), rank: u32::from(b % 2) };
     let (_, known) = env.state.worker(&worker)?;
     let from = known.log.to;
-    Some(Command::Seal(Seal {
+    Some(Command::Seal(SealSegment {
         node: known.node.clone(),
         worker,
         channel: SealChannel::Log,
@@ -397,8 +399,8 @@ pub(crate) fn deployment(env: &TestEnv, kind: u8, a: u16, b: u16) -> Option<Comm
         3 => advance(known.rolling().map_or(number, |r| r.number), RevisionStep::Canary),
         4 => advance(number, RevisionStep::Retire),
         8 => advance(known.rolling().map_or(number, |r| r.number), RevisionStep::MakeRoom),
-        5 => report(number, RevisionFate::Failed { reason: "not ready".into() }),
-        6 => report(number, RevisionFate::RolledBack { reason: "errors".into(), affected: 1 }),
+        5 => report(number, RevisionOutcome::Failed { reason: "not ready".into() }),
+        6 => report(number, RevisionOutcome::RolledBack { reason: "errors".into(), affected: 1 }),
         7 => Command::Rollback(Rollback {
             project: project(),
             deployment: known.name.clone(),
@@ -411,7 +413,7 @@ pub(crate) fn deployment(env: &TestEnv, kind: u8, a: u16, b: u16) -> Option<Comm
             deployment: known.name.clone(),
             principal: "ann".into(),
         }),
-        _ => report(number, RevisionFate::Counted),
+        _ => report(number, RevisionOutcome::Counted),
     })
 }
 

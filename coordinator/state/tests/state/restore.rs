@@ -2,8 +2,8 @@
 
 use runyard_state::entity::TokenKind;
 use runyard_state::{
-    Command, CreateToken, NodeHello, RemovePeer, RevisionStep, Seal, SealChannel, SetOrphans,
-    SetPeer, Shape, check_invariants,
+    BlobKind, Command, CreateToken, NodeHello, RemovePeer, RevisionStep, SealChannel, SealSegment,
+    SetOrphans, SetPeer, check_invariants,
 };
 use runyard_types::{Digest, DurationMs, Outcome};
 
@@ -46,7 +46,7 @@ fn a44_no_coordinator_token_or_run_from_before_can_be_taken_for_one_of_now() {
 
     // The last thing that it knows is its own removal, and yet it is the one that is left.
     env.ok(Command::RemovePeer(RemovePeer { peer: 2, principal: "ada".into() }));
-    env.state.begin_anew(Some(2));
+    env.state.rebootstrap(Some(2));
     assert_eq!(check_invariants(&env.state), []);
     let removed = |peer| env.state.peers.get(&peer).expect("it is remembered").removed;
     assert!(removed(1) && !removed(2));
@@ -69,7 +69,7 @@ fn a44_an_attempt_that_the_group_has_forgotten_keeps_its_name_for_itself() {
     env.finalize();
     env.submit(TWO);
     env.resolve();
-    env.state.begin_anew(None);
+    env.state.rebootstrap(None);
     let early = env.try_place("two-1/train", &["n1"]).expect_err("who knows what is there");
     assert!(early.to_string().contains("n1 is unreachable"), "{early}");
 
@@ -79,7 +79,7 @@ fn a44_an_attempt_that_the_group_has_forgotten_keeps_its_name_for_itself() {
     let next = env.place("two-1/train", &["n1"]);
     assert_eq!(next, attempt("two-1/train.2"));
     // What comes of the old one's log fits nothing.
-    let end = Seal {
+    let end = SealSegment {
         node: node("n1"),
         worker: old.clone(),
         channel: SealChannel::Log,
@@ -108,7 +108,7 @@ fn a44_a_revision_of_now_has_no_number_that_a_gateway_knows_from_before() {
     let mut env = cluster();
     env.finalize();
     serve(&mut env);
-    env.state.begin_anew(None);
+    env.state.rebootstrap(None);
     env.ok(deploy(1, None));
     let numbers = |env: &TestEnv| -> Vec<u32> {
         env.deployment().current().iter().map(|revision| revision.number).collect()
@@ -118,7 +118,7 @@ fn a44_a_revision_of_now_has_no_number_that_a_gateway_knows_from_before() {
     assert_eq!(env.deployment().serving, Some(10_002));
 
     env.ok(remove());
-    env.state.begin_anew(None);
+    env.state.rebootstrap(None);
     env.ok(deploy(1, None));
     assert_eq!(numbers(&env), [20_003]);
     // One of another name may have been there as well.
@@ -141,7 +141,7 @@ fn a_state_names_all_that_it_stands_on_in_the_blob_store() {
     env.place("two-1/train", &["n1"]);
     env.run_worker("two-1/train.1:0");
     let log = Digest::of(b"log");
-    env.ok(Command::Seal(Seal {
+    env.ok(Command::Seal(SealSegment {
         node: node("n1"),
         worker: worker("two-1/train.1:0"),
         channel: SealChannel::Log,
@@ -152,12 +152,12 @@ fn a_state_names_all_that_it_stands_on_in_the_blob_store() {
     }));
     env.finish_with("two-1/train.1", Outcome::Succeeded, leaving("two-1/train"));
     let mut held = Vec::new();
-    env.state.each_held(|one| {
+    env.state.for_each_blob_ref(|one| {
         assert_eq!(*one.project, project());
         held.push((one.digest, one.shape, one.owner.to_string()));
     });
     let has = |digest, shape, owner: &str| held.contains(&(digest, shape, owner.to_owned()));
-    assert!(has(code, Shape::Tree, "run two-1"), "{held:?}");
-    assert!(has(log, Shape::Manifest, "task two-1/train"), "{held:?}");
-    assert!(has(model_root("two-1/train"), Shape::Tree, "task two-1/train"), "{held:?}");
+    assert!(has(code, BlobKind::Tree, "run two-1"), "{held:?}");
+    assert!(has(log, BlobKind::Manifest, "task two-1/train"), "{held:?}");
+    assert!(has(model_root("two-1/train"), BlobKind::Tree, "task two-1/train"), "{held:?}");
 }

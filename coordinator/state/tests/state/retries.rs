@@ -1,7 +1,7 @@
 //! Running again what did not succeed.
 
 use runyard_state::entity::GateVerdict;
-use runyard_state::{AddReferenceTask, Command, Reply, Resolution};
+use runyard_state::{AddReferenceTask, Command, CommandReply, Resolution};
 use runyard_types::Outcome;
 
 use super::common::{TestEnv, error, failure, model_root, project, retry, stage, task};
@@ -20,7 +20,7 @@ fn failed_run() -> TestEnv {
 #[test]
 fn what_failed_and_what_was_skipped_runs_again() {
     let mut env = failed_run();
-    let Reply::Tasks(tasks) = env.retry("two-1", None) else { panic!() };
+    let CommandReply::Tasks(tasks) = env.retry("two-1", None) else { panic!() };
     assert_eq!(tasks.len(), 2);
     assert_eq!(env.run_state("two-1"), "queued");
     env.resolve();
@@ -36,11 +36,11 @@ fn what_failed_and_what_was_skipped_runs_again() {
 #[test]
 fn one_stage_runs_again_with_what_needs_it() {
     let mut env = failed_run();
-    let Reply::Tasks(tasks) = env.retry("two-1", Some("report")) else { panic!() };
+    let CommandReply::Tasks(tasks) = env.retry("two-1", Some("report")) else { panic!() };
     assert_eq!(tasks, [task("two-1/report")]);
     assert_eq!(env.state_of("two-1/train"), "failed");
     env.cancel("two-1");
-    let Reply::Tasks(tasks) = env.retry("two-1", Some("train")) else { panic!() };
+    let CommandReply::Tasks(tasks) = env.retry("two-1", Some("train")) else { panic!() };
     assert_eq!(tasks.len(), 2, "report needs train");
 }
 

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use runyard_state::entity::VersionStatus::{RolledBack, Served};
-use runyard_state::{Command, Reply, RevisionFate, RevisionStep};
+use runyard_state::{Command, CommandReply, RevisionOutcome, RevisionStep};
 
 use super::alias_tracking::set_alias;
 use super::common::{TestEnv, cancel, failure};
@@ -13,7 +13,7 @@ use super::deployments::{
 use super::properties::{Draw, deployment};
 
 fn failed(revision: u32) -> Command {
-    report(revision, RevisionFate::Failed { reason: "not ready".into() })
+    report(revision, RevisionOutcome::Failed { reason: "not ready".into() })
 }
 
 /// The second revision serves, and the first is warm no more.
@@ -53,7 +53,7 @@ fn what_comes_back_serves_however_often_its_replicas_end() {
         (vec!["retired", "failed", "serving"], Some(3))
     );
     // Whoever has something better need not wait for it.
-    assert_eq!(env.ok(deploy(1, None)), Reply::Revision(4));
+    assert_eq!(env.ok(deploy(1, None)), CommandReply::Revision(4));
 }
 
 /// It is called serving before anything of it runs, and may never run.
@@ -67,11 +67,11 @@ fn what_comes_back_is_there_already_only_once_it_runs() {
         command.spec = env.deployment().revisions[2].spec.clone();
         (env.ok(Command::Deploy(command)), env.state_of(&stage))
     };
-    assert_eq!(again(&mut brought_back()), (Reply::Revision(4), "running"));
+    assert_eq!(again(&mut brought_back()), (CommandReply::Revision(4), "running"));
     let mut env = brought_back();
     env.place("digits@3/replica[0]", &["n1"]);
     env.run_worker("digits@3/replica[0].1:0");
-    assert_eq!(again(&mut env), (Reply::Revision(3), "succeeded"));
+    assert_eq!(again(&mut env), (CommandReply::Revision(3), "succeeded"));
 }
 
 #[test]

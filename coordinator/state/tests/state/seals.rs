@@ -1,13 +1,15 @@
 //! Logs and metrics: their bytes follow each other, and belong to their attempt.
 
-use runyard_state::{Command, Refusal, Reply, STATE_VERSION, Seal, SealChannel, SetVersion};
+use runyard_state::{
+    Command, CommandError, CommandReply, STATE_VERSION, SealChannel, SealSegment, SetVersion,
+};
 use runyard_types::{Digest, Outcome};
 
 use super::common::{TestEnv, error, node, worker};
 use super::pipelines::TWO;
 
-fn seal(from: u64, to: u64, complete: bool) -> Seal {
-    Seal {
+fn seal(from: u64, to: u64, complete: bool) -> SealSegment {
+    SealSegment {
         node: node("n1"),
         worker: worker("two-1/train.1:0"),
         channel: SealChannel::Log,
@@ -30,15 +32,15 @@ fn running() -> TestEnv {
 #[test]
 fn seals_follow_each_other_without_gap_or_overlap() {
     let mut env = running();
-    assert_eq!(env.ok(Command::Seal(seal(0, 10, false))), Reply::Sealed(10));
+    assert_eq!(env.ok(Command::Seal(seal(0, 10, false))), CommandReply::Sealed(10));
     for (from, to) in [(0, 10), (9, 20), (11, 20), (10, 9), (u64::MAX, 0)] {
         let refused = env.refused(Command::Seal(seal(from, to, false)));
         assert!(refused.contains("is sealed to 10"), "{refused}");
     }
-    let metrics = Seal { channel: SealChannel::Metrics, ..seal(0, 5, false) };
-    assert_eq!(env.ok(Command::Seal(metrics)), Reply::Sealed(5), "each channel by itself");
-    assert_eq!(env.ok(Command::Seal(seal(10, 20, true))), Reply::Sealed(20));
-    assert_eq!(env.ok(Command::Seal(seal(20, 20, true))), Reply::Sealed(20), "told twice");
+    let metrics = SealSegment { channel: SealChannel::Metrics, ..seal(0, 5, false) };
+    assert_eq!(env.ok(Command::Seal(metrics)), CommandReply::Sealed(5), "each channel by itself");
+    assert_eq!(env.ok(Command::Seal(seal(10, 20, true))), CommandReply::Sealed(20));
+    assert_eq!(env.ok(Command::Seal(seal(20, 20, true))), CommandReply::Sealed(20), "told twice");
     let mut finish = env.finishing("two-1/train.1", Outcome::Succeeded, Default::default());
     if let Command::FinishAttempt(finish) = &mut finish {
         finish.log_ends = vec![20];
@@ -53,8 +55,8 @@ fn seals_follow_each_other_without_gap_or_overlap() {
 #[test]
 fn a15_a_log_is_sealed_by_its_own_node_however_old_it_is() {
     let mut env = running();
-    let stranger = Seal { node: node("n2"), ..seal(0, 10, false) };
-    assert!(matches!(env.refusal(Command::Seal(stranger)), Refusal::Denied { .. }));
+    let stranger = SealSegment { node: node("n2"), ..seal(0, 10, false) };
+    assert!(matches!(env.refusal(Command::Seal(stranger)), CommandError::Denied { .. }));
     env.lose_node("n1");
     env.lose("two-1/train.1");
     env.pass(10_000);

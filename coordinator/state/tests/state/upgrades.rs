@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use runyard_state::entity::{NodeUpgrade, Program, Upgrade, UpgradeState};
+use runyard_state::entity::{AgentBinary, NodeUpgrade, Upgrade, UpgradeState};
 use runyard_state::{
-    BeginUpgrade, Command, State, SteerUpgrade, StepUpgrade, UpgradeStep, UpgradeWish,
+    BeginUpgrade, Command, ControlUpgrade, State, StepUpgrade, UpgradeAction, UpgradeStep,
 };
 use runyard_types::{Digest, DurationMs};
 
 use super::common::{TestEnv, hello, node};
 
 fn begin(nodes: &[&str], batch: u32, program: &str) -> Command {
-    let program = Program { root: Digest::of(program.as_bytes()), bytes: 7 };
+    let program = AgentBinary { root: Digest::of(program.as_bytes()), bytes: 7 };
     Command::BeginUpgrade(BeginUpgrade {
         version: "2.0.0".into(),
         programs: BTreeMap::from([("linux".to_owned(), program)]),
@@ -27,9 +27,9 @@ fn step(name: &str, step: UpgradeStep) -> Command {
     Command::StepUpgrade(StepUpgrade { node: node(name), step })
 }
 
-fn steer(to: UpgradeWish) -> Command {
+fn steer(to: UpgradeAction) -> Command {
     let (reason, principal) = (String::new(), "ops".into());
-    Command::SteerUpgrade(SteerUpgrade { to, reason, principal })
+    Command::SteerUpgrade(ControlUpgrade { to, reason, principal })
 }
 
 fn upgrade(env: &TestEnv) -> &Upgrade {
@@ -82,7 +82,7 @@ fn nodes_go_in_batches_and_each_order_is_told_from_any_other() {
     env.ok(step("n2", UpgradeStep::Settle { order: two }));
     env.ok(step("n2", UpgradeStep::Finish { order: two }));
     assert_eq!(upgrade(&env).state, UpgradeState::Done);
-    env.refused(steer(UpgradeWish::Resume));
+    env.refused(steer(UpgradeAction::Resume));
     env.check_replay();
 }
 
@@ -96,12 +96,12 @@ fn one_that_fails_halts_it_and_going_on_asks_that_one_again() {
     assert_eq!(upgrade(&env).state, UpgradeState::Halted);
     assert_eq!(upgrade(&env).reason, "node n1: it does not start");
     env.refused(step("n2", UpgradeStep::Ask));
-    env.ok(steer(UpgradeWish::Resume));
+    env.ok(steer(UpgradeAction::Resume));
     env.ok(step("n1", UpgradeStep::Ask));
     assert_ne!(order(&env, "n1"), first, "its agent has answered the first one");
-    env.ok(steer(UpgradeWish::Pause));
+    env.ok(steer(UpgradeAction::Pause));
     env.refused(step("n2", UpgradeStep::Ask));
-    env.ok(steer(UpgradeWish::Cancel));
+    env.ok(steer(UpgradeAction::Cancel));
     assert!(matches!(upgrade(&env).nodes[&node("n2")], NodeUpgrade::Left { .. }));
     let moving = env.refused(begin(&["n1"], 1, "newer"));
     assert!(moving.contains("n1 is on its way"), "{moving}");
@@ -122,7 +122,7 @@ fn who_has_the_program_or_can_run_none_of_them_is_not_asked() {
         env.ok(begin(&["n1", "n2"], 1, program));
         let steps = upgrade(env).nodes.values().map(NodeUpgrade::as_str).collect::<Vec<_>>();
         let steps = steps.join(" ");
-        env.ok(steer(UpgradeWish::Cancel));
+        env.ok(steer(UpgradeAction::Cancel));
         steps
     };
     let mut said = hello("n1", 2, 1);

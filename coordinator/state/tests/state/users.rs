@@ -2,7 +2,7 @@
 
 use runyard_state::entity::{Grants, Role, TokenKind};
 use runyard_state::{
-    Command, CreateToken, Grant, IssueToken, Refusal, RemoveUser, RevokeToken, SetUser, State,
+    Command, CommandError, CreateToken, Grant, IssueToken, RemoveUser, RevokeToken, SetUser, State,
 };
 use runyard_types::{Digest, DurationMs, ProjectName, decode, encode};
 
@@ -113,10 +113,10 @@ fn a24_nobody_gives_or_takes_what_he_does_not_hold() {
         set("nobody", "eve", "", Some(Role::Admin)),
     ] {
         let refusal = env.refusal(command);
-        assert!(matches!(refusal, Refusal::Denied { .. }), "{refusal:?}");
+        assert!(matches!(refusal, CommandError::Denied { .. }), "{refusal:?}");
     }
     env.ok(disable("ada", "bob", true));
-    assert!(matches!(env.refusal(set("bob", "cy", "vision", None)), Refusal::Denied { .. }));
+    assert!(matches!(env.refusal(set("bob", "cy", "vision", None)), CommandError::Denied { .. }));
 }
 
 #[test]

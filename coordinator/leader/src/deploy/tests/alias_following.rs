@@ -72,7 +72,11 @@ impl Play {
     fn apply(&mut self, command: Command) {
         self.index += 1;
         let wall = TimestampMs(1_767_225_600_000 + self.index * STEP_MS);
-        drop(self.state.apply(self.index, Stamp { wall, delta: DurationMs(STEP_MS) }, command));
+        drop(self.state.apply(
+            self.index,
+            EntryTimestamp { wall, delta: DurationMs(STEP_MS) },
+            command,
+        ));
         let violations = check_invariants(&self.state);
         assert!(violations.is_empty(), "{violations:#?}");
     }
@@ -255,7 +259,7 @@ fn a44_what_was_said_of_a_forgotten_revision_is_not_taken_for_word_of_a_new_one(
     assert_eq!(play.serving(), Some(1), "the second was rolled back");
 
     play.state = backup;
-    play.state.begin_anew(None);
+    play.state.rebootstrap(None);
     play.promote(3);
     let deployment = play.now();
     let new = deployment.rolling().expect("it starts");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use runyard_proto::agent::WayReport;
 use runyard_scheduler::DEFAULT_NETWORK;
 use runyard_state::entity::{Liveness, Node};
-use runyard_state::{SetApart, State};
+use runyard_state::{SetUnreachableNodes, State};
 use runyard_support::shortened;
 use runyard_types::{NodeName, WorkerKey};
 
@@ -191,7 +191,7 @@ pub(super) fn news(
     ways: &BTreeSet<Way>,
     known: &BTreeMap<Way, Found>,
     can: impl Fn(&NodeName) -> Option<bool>,
-) -> Vec<SetApart> {
+) -> Vec<SetUnreachableNodes> {
     let mut apart = apart(state, known);
     // What another leader has found stands until this one has looked, but where an agent is too old to.
     let is_awaited = |way: &Way| {
@@ -212,7 +212,7 @@ pub(super) fn news(
         if now == node.apart || now.is_empty() && may_stand(node) {
             return None;
         }
-        Some(SetApart { node: node.name.clone(), apart: now })
+        Some(SetUnreachableNodes { node: node.name.clone(), apart: now })
     });
     news.collect()
 }
@@ -350,7 +350,7 @@ mod tests {
         let told = news(&env.state, &all, &known, can);
         let why = "n1 can't reach it at 127.0.0.1: no answer within 3 s".to_owned();
         let apart = BTreeMap::from([(String::new(), why)]);
-        assert_eq!(told, [SetApart { node: "n2".parse().expect("a name"), apart }]);
+        assert_eq!(told, [SetUnreachableNodes { node: "n2".parse().expect("a name"), apart }]);
         told.into_iter().for_each(|set| drop(env.ok(Command::SetApart(set))));
         assert!(news(&env.state, &all, &known, can).is_empty(), "said once");
 
@@ -363,7 +363,7 @@ mod tests {
         assert!(news(&env.state, &all, &BTreeMap::new(), can).is_empty());
         assert!(news(&env.state, &all, &BTreeMap::new(), |_| None).is_empty());
         let open = tried(&all, |_, _| false);
-        let over = |told: Vec<SetApart>| told.len() == 1 && told[0].apart.is_empty();
+        let over = |told: Vec<SetUnreachableNodes>| told.len() == 1 && told[0].apart.is_empty();
         assert!(over(news(&env.state, &all, &open, can)));
         let too_old = news(&env.state, &all, &BTreeMap::new(), |_| Some(false));
         assert!(over(too_old), "nobody would ever look again");

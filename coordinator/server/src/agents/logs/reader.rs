@@ -6,7 +6,7 @@ use runyard_blobs::segment::{Segment, SegmentRecord, segments_from};
 use runyard_leader::soft_state::ToSession;
 use runyard_proto::agent::{TailRequest, ToAgent, to_agent};
 use runyard_proto::v1::LogRecord;
-use runyard_state::entity::{Liveness, Sealed};
+use runyard_state::entity::{Liveness, SealProgress};
 use runyard_types::WorkerKey;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -120,7 +120,7 @@ fn sealed_to(ctx: &LogReaderContext, plan: &LogPlan) -> u64 {
 async fn read_sealed(
     ctx: &LogReaderContext,
     plan: &LogPlan,
-    sealed: &Sealed,
+    sealed: &SealProgress,
     reading: &mut Reading<'_>,
 ) -> Result<bool, Status> {
     if reading.at >= sealed.to {

@@ -12,8 +12,8 @@ use runyard_encryption::{SealingKey, open_secret};
 use runyard_proto::v1::fleet_server::Fleet as _;
 use runyard_proto::v1::{BackupRequest, SetSecretRequest};
 use runyard_replication::{Machine, Published};
-use runyard_state::entity::{Authorities, Sealing};
-use runyard_state::{Command, STATE_VERSION, SetAuthorities, SetSealingKey, SetVersion, State};
+use runyard_state::entity::{CaBundle, Ciphertext};
+use runyard_state::{Command, STATE_VERSION, SetCaBundle, SetEncryptionKey, SetVersion, State};
 use runyard_types::ProjectName;
 
 use crate::api::fleet::FleetService;
@@ -142,16 +142,15 @@ async fn what_comes_back_opens_with_the_newest_key_alone() {
     service.set_secret(stage.request(request)).await.expect("set");
     let state = Arc::clone(&stage.ctx.replicated.local_view().state);
     let shown = group.seal(&state, &group.authorities().shown).expect("sealed");
-    let authorities = Authorities { revision: 1, shown, next: None, last: None };
-    let command =
-        SetAuthorities { authorities: authorities.clone(), key: 0, principal: principal() };
+    let authorities = CaBundle { revision: 1, shown, next: None, last: None };
+    let command = SetCaBundle { authorities: authorities.clone(), key: 0, principal: principal() };
     stage.propose(Command::SetAuthorities(Box::new(command))).await;
     save_to(&stage, &at("before")).await;
     // There is another key, and nothing is sealed with it yet.
     let old = group.sealing_key_of(&state).expect("it has it");
     let (new, handed_on) = old.replaced(&group.id).expect("made");
-    let (handed_on, authorities) = (Sealing(handed_on), Some(authorities));
-    let command = SetSealingKey { number: 1, handed_on, authorities, principal: principal() };
+    let (handed_on, authorities) = (Ciphertext(handed_on), Some(authorities));
+    let command = SetEncryptionKey { number: 1, handed_on, authorities, principal: principal() };
     stage.propose(Command::SetSealingKey(Box::new(command))).await;
     save_to(&stage, &at("between")).await;
 

@@ -22,7 +22,7 @@ use crate::proposals::propose_idempotent;
 /// The schedule, and what came of it last.
 pub(super) fn schedule(state: &State) -> BackupSchedule {
     let entity::BackupSchedule { every, keep } = state.settings.backups;
-    let entity::Backups { made, trouble } = &state.backups;
+    let entity::BackupStatus { made, trouble } = &state.backups;
     let too_old = "it begins when `runyard cluster finalize` has ended the upgrade";
     BackupSchedule {
         every_ms: every.map(DurationMs::get),

@@ -9,7 +9,7 @@ use runyard_proto::v1::{
     Certificate, ListCertificatesResponse, RotateAuthorityRequest, RotateAuthorityResponse,
     RotateCertificateRequest, RotateCertificateResponse,
 };
-use runyard_state::{Command, SetAuthorities, State, entity};
+use runyard_state::{Command, SetCaBundle, State, entity};
 use runyard_support::{error_chain, instant, wall_ms};
 use runyard_transport::CertValidity;
 use runyard_transport::ca::Ca;
@@ -134,7 +134,7 @@ impl Rotation<'_> {
         let (state, revision) = (&view.state, revision(&view.state));
         if new.pin() != now.shown.pin() {
             let (shown, next) = (self.seal(state, &now.shown)?, Some(self.seal(state, &new)?));
-            let both = entity::Authorities { revision, shown, next, last: None };
+            let both = entity::CaBundle { revision, shown, next, last: None };
             return self.set(state, both).await;
         }
         // Its certificate was renewed: whoever trusted it does so still.
@@ -146,7 +146,7 @@ impl Rotation<'_> {
             )));
         }
         let shown = self.seal(state, &new)?;
-        self.set(state, entity::Authorities { revision, shown, next: None, last: None }).await
+        self.set(state, entity::CaBundle { revision, shown, next: None, last: None }).await
     }
 
     /// Coordinators show certificates of the new one, and then nobody trusts the one before.
@@ -158,7 +158,7 @@ impl Rotation<'_> {
             self.check_known(state, &next.pin().to_string(), force).await?;
             let (shown, last) = (self.seal(state, next)?, Some(self.seal(state, &now.shown)?));
             let revision = revision(state);
-            self.set(state, entity::Authorities { revision, shown, next: None, last }).await?;
+            self.set(state, entity::CaBundle { revision, shown, next: None, last }).await?;
         } else if now.last.is_none() {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl Rotation<'_> {
         let new = authorities(self.ctx, &state)?;
         self.wait_shown(&new.shown.pin().to_string()).await?;
         let (revision, shown) = (revision(&state), self.seal(&state, &new.shown)?);
-        self.set(&state, entity::Authorities { revision, shown, next: None, last: None }).await
+        self.set(&state, entity::CaBundle { revision, shown, next: None, last: None }).await
     }
 
     fn create(&self) -> Result<Ca, Status> {
@@ -176,14 +176,14 @@ impl Rotation<'_> {
         made.map_err(|error| Status::internal(error_chain(&error)))
     }
 
-    fn seal(&self, state: &State, ca: &Ca) -> Result<entity::Authority, Status> {
+    fn seal(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, Status> {
         self.ctx.group.seal(state, ca)
     }
 
     /// Sets what was sealed for `state`.
-    async fn set(&self, state: &State, authorities: entity::Authorities) -> Result<(), Status> {
+    async fn set(&self, state: &State, authorities: entity::CaBundle) -> Result<(), Status> {
         let (key, principal) = (state.sealing_key(), self.principal.clone());
-        let command = SetAuthorities { authorities, key, principal };
+        let command = SetCaBundle { authorities, key, principal };
         propose_idempotent(&self.ctx.replicated, None, Command::SetAuthorities(Box::new(command)))
             .await
             .map(drop)

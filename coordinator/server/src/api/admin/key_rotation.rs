@@ -5,8 +5,8 @@
 
 use runyard_encryption::reencrypt;
 use runyard_proto::v1::RotateSealingKeyResponse;
-use runyard_state::entity::Sealing;
-use runyard_state::{Command, SetSealingKey};
+use runyard_state::entity::Ciphertext;
+use runyard_state::{Command, SetEncryptionKey};
 use tonic::Status;
 
 use crate::auth::authentication::Principal;
@@ -25,9 +25,9 @@ pub(crate) async fn rotate(
     let (next, handed_on) = now.replaced(&group.id).map_err(|error| internal(&error))?;
     let known = view.state.authorities.as_deref();
     let authorities = known.map(|known| reencrypt(known, &group.id, &now, &next)).transpose()?;
-    let command = SetSealingKey {
+    let command = SetEncryptionKey {
         number: view.state.sealing_key() + 1,
-        handed_on: Sealing(handed_on),
+        handed_on: Ciphertext(handed_on),
         authorities,
         principal: principal.name,
     };
@@ -49,8 +49,8 @@ mod tests {
     use runyard_leader::requeue::Pass;
     use runyard_proto::v1::fleet_server::Fleet as _;
     use runyard_proto::v1::{BackupRequest, RotateSealingKeyRequest, SetSecretRequest};
-    use runyard_state::entity::Authorities;
-    use runyard_state::{STATE_VERSION, SetAuthorities, SetVersion};
+    use runyard_state::entity::CaBundle;
+    use runyard_state::{STATE_VERSION, SetCaBundle, SetVersion};
 
     use super::*;
     use crate::api::fleet::FleetService;
@@ -95,8 +95,8 @@ mod tests {
         let shown =
             group.seal(&stage.ctx.replicated.local_view().state, &group.authorities().shown);
         let shown = shown.expect("sealed");
-        let authorities = Authorities { revision: 1, shown, next: None, last: None };
-        let command = SetAuthorities { authorities, key: 0, principal: "ada".into() };
+        let authorities = CaBundle { revision: 1, shown, next: None, last: None };
+        let command = SetCaBundle { authorities, key: 0, principal: "ada".into() };
         stage.propose(Command::SetAuthorities(Box::new(command))).await;
         let old = key();
         let values = opened(&stage, &old);
@@ -139,8 +139,8 @@ mod tests {
             let old =
                 group.sealing_key_of(&stage.ctx.replicated.local_view().state).expect("it has it");
             let (_, handed_on) = old.replaced(&group.id).expect("made");
-            let (handed_on, principal) = (Sealing(handed_on), "ada".to_owned());
-            let command = SetSealingKey { number, handed_on, authorities: None, principal };
+            let (handed_on, principal) = (Ciphertext(handed_on), "ada".to_owned());
+            let command = SetEncryptionKey { number, handed_on, authorities: None, principal };
             // It is on its way when the secret is sealed.
             let replaced = stage.propose(Command::SetSealingKey(Box::new(command)));
             tokio::join!(replaced, set(&stage, &service, "KEY", "hunter22"));
@@ -159,8 +159,8 @@ mod tests {
             .sealing_key_of(&stage.ctx.replicated.local_view().state)
             .expect("it has it");
         let (new, handed_on) = old.replaced(&stage.ctx.group.id).expect("made");
-        let (handed_on, principal) = (Sealing(handed_on), "ada".to_owned());
-        let command = SetSealingKey { number: 1, handed_on, authorities: None, principal };
+        let (handed_on, principal) = (Ciphertext(handed_on), "ada".to_owned());
+        let command = SetEncryptionKey { number: 1, handed_on, authorities: None, principal };
         stage.propose(Command::SetSealingKey(Box::new(command))).await;
         assert_eq!(opened(&stage, &old), [Some("hunter22".to_owned())]);
         assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Pass::OnChange);

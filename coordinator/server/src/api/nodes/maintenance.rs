@@ -1,8 +1,8 @@
 //! When nodes will be away.
 
 use runyard_proto::v1::{self, ListMaintenanceResponse, PlanMaintenanceRequest};
-use runyard_state::entity::{Maintenance, Whom};
-use runyard_state::{CancelMaintenance, Command, PlanMaintenance, Reply, State};
+use runyard_state::entity::{Maintenance, NodeSelector};
+use runyard_state::{CancelMaintenance, Command, CommandReply, PlanMaintenance, State};
 use runyard_types::{DurationMs, NodeName, TimestampMs};
 use tonic::Status;
 
@@ -26,8 +26,8 @@ pub(crate) async fn plan(
     let PlanMaintenanceRequest { node, label, from_ms, lasts_ms, lead_ms, reason, every_ms } =
         request;
     let whom = match (node.as_str(), label.split_once('=')) {
-        ("", Some((key, value))) => Whom::Label(key.to_owned(), value.to_owned()),
-        (name, None) if label.is_empty() => Whom::Node(
+        ("", Some((key, value))) => NodeSelector::Label(key.to_owned(), value.to_owned()),
+        (name, None) if label.is_empty() => NodeSelector::Node(
             NodeName::new(name).map_err(|error| Status::invalid_argument(error.to_string()))?,
         ),
         _ => {
@@ -45,7 +45,7 @@ pub(crate) async fn plan(
         principal: principal.name,
         every: (every_ms > 0).then_some(DurationMs(every_ms)),
     });
-    let Reply::Maintenance(number) =
+    let CommandReply::Maintenance(number) =
         propose_idempotent(&ctx.replicated, principal.key, command).await?
     else {
         return Err(Status::internal("the plan was answered oddly"));
@@ -65,8 +65,8 @@ pub(crate) async fn cancel(ctx: &Core, principal: Principal, number: u64) -> Res
 
 fn shown(state: &State, number: u64, planned: &Maintenance) -> v1::Maintenance {
     let (node, label) = match &planned.whom {
-        Whom::Node(name) => (name.to_string(), String::new()),
-        label @ Whom::Label(..) => (String::new(), label.to_string()),
+        NodeSelector::Node(name) => (name.to_string(), String::new()),
+        label @ NodeSelector::Label(..) => (String::new(), label.to_string()),
     };
     let word = match planned.closed {
         None => "planned",

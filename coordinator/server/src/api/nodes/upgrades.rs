@@ -6,8 +6,8 @@ use runyard_proto::PROGRAMS_PROJECT;
 use runyard_proto::v1::{
     AgentProgram, NodeUpgrade, NodesUpgrade, SteerUpgradeRequest, UpgradeNodesRequest,
 };
-use runyard_state::entity::{Node, Program};
-use runyard_state::{BeginUpgrade, Command, State, SteerUpgrade, UpgradeWish};
+use runyard_state::entity::{AgentBinary, Node};
+use runyard_state::{BeginUpgrade, Command, ControlUpgrade, State, UpgradeAction};
 use runyard_types::{Digest, DurationMs, NodeName, ProjectName};
 use tonic::Status;
 
@@ -68,7 +68,7 @@ fn part(nodes: usize, percent: u32) -> u32 {
 async fn programs(
     ctx: &Core,
     given: Vec<AgentProgram>,
-) -> Result<BTreeMap<String, Program>, Status> {
+) -> Result<BTreeMap<String, AgentBinary>, Status> {
     let store = ctx.store.clone();
     let project = ProjectName::new(PROGRAMS_PROJECT).expect("the name is one");
     let look = move || {
@@ -92,7 +92,7 @@ async fn programs(
                     "the program for {platform} is not whole in the store, or not one file; send it again"
                 )));
             }
-            programs.insert(platform, Program { root, bytes });
+            programs.insert(platform, AgentBinary { root, bytes });
         }
         Ok(programs)
     };
@@ -129,16 +129,16 @@ pub(crate) async fn steer(
     request: SteerUpgradeRequest,
 ) -> Result<NodesUpgrade, Status> {
     let to = match request.to.as_str() {
-        "pause" => UpgradeWish::Pause,
-        "resume" => UpgradeWish::Resume,
-        "cancel" => UpgradeWish::Cancel,
+        "pause" => UpgradeAction::Pause,
+        "resume" => UpgradeAction::Resume,
+        "cancel" => UpgradeAction::Cancel,
         other => {
             return Err(Status::invalid_argument(format!(
                 "`{other}` can't be done with an upgrade; say pause, resume or cancel"
             )));
         }
     };
-    let command = SteerUpgrade { to, reason: request.reason, principal: principal.name };
+    let command = ControlUpgrade { to, reason: request.reason, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.key, Command::SteerUpgrade(command)).await?;
     ctx.live.notify();
     get(ctx).await

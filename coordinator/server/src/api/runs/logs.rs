@@ -285,7 +285,7 @@ mod tests {
             project: ProjectName::default_project(),
             deployment: "digits".parse().expect("a name"),
             revision: 1,
-            what: runyard_state::RevisionFate::Failed { reason: "it ended".into() },
+            what: runyard_state::RevisionOutcome::Failed { reason: "it ended".into() },
             requests: 0,
             errors: 0,
         }));

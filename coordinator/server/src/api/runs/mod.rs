@@ -24,7 +24,7 @@ use runyard_proto::v1::{
     SubmitRequest, SubmitResponse, WhyRequest, WhyResponse,
 };
 use runyard_replication::View;
-use runyard_state::{CancelRun, Command, DeleteRun, Reply, RetryRun};
+use runyard_state::{CancelRun, Command, CommandReply, DeleteRun, RetryRun};
 use runyard_transport::{FairPermit, task};
 use runyard_types::{ProjectName, StageName};
 use tokio::sync::mpsc;
@@ -131,7 +131,7 @@ impl Runs for RunsService {
         )
         .await?
         {
-            Reply::Tasks(tasks) => tasks.len() as u32,
+            CommandReply::Tasks(tasks) => tasks.len() as u32,
             _ => 0,
         };
         Ok(Response::new(CancelResponse { stopped }))
@@ -169,7 +169,7 @@ impl Runs for RunsService {
         )
         .await?
         {
-            Reply::Tasks(tasks) => tasks.iter().map(ToString::to_string).collect(),
+            CommandReply::Tasks(tasks) => tasks.iter().map(ToString::to_string).collect(),
             _ => Vec::new(),
         };
         Ok(Response::new(RetryResponse { tasks, run: name }))

@@ -6,7 +6,7 @@ use runyard_leader::content_key;
 use runyard_pipeline::Selection;
 use runyard_proto::v1::SubmitRequest;
 use runyard_state::entity::{Run, RunState};
-use runyard_state::{Command, IdempotencyKey, Reply, SubmitRun};
+use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_types::{Digest, RunName, StageName, Uid};
 use tonic::Status;
 
@@ -48,7 +48,7 @@ pub(super) async fn resubmit(
     let command = SubmitRun { git: run.git.clone(), again, ..command };
     let command = Command::SubmitRun(Box::new(command));
     match propose_idempotent(&ctx.replicated, principal.key, command).await? {
-        Reply::Run { name, .. } => Ok(name),
+        CommandReply::Run { name, .. } => Ok(name),
         _ => Err(Status::internal("the submission was answered oddly")),
     }
 }

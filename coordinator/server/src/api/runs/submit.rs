@@ -9,7 +9,7 @@ use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, S
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_scheduler::{Cluster, ever_fits};
 use runyard_state::entity::GitInfo;
-use runyard_state::{Command, IdempotencyKey, Reply, SubmitRun};
+use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_types::{Digest, Name, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
@@ -83,7 +83,7 @@ pub(super) async fn submit(
     let command = Command::SubmitRun(Box::new(command));
     ctx.replicated.local_view().state.admits(&command).map_err(|refusal| refused(&refusal))?;
     match ctx.replicated.propose(command).await.map_err(status)? {
-        Reply::Run { name, uid, existed } => {
+        CommandReply::Run { name, uid, existed } => {
             principal.told.about(name.to_string());
             Ok(SubmitResponse {
                 run: name.to_string(),

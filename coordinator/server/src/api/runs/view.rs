@@ -6,7 +6,9 @@ use runyard_leader::soft_state::Live;
 use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{Attempt, Liveness, Point, Run, Task, TaskState, Worker, WorkerPhase};
+use runyard_state::entity::{
+    Attempt, CheckpointRef, Liveness, Run, Task, TaskState, Worker, WorkerPhase,
+};
 use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 
 use super::exclusive;
@@ -199,7 +201,7 @@ fn is_replaced(task: &Task, attempt: &Attempt) -> bool {
     later.any(|other| Some(other.fencing_token) == asked)
 }
 
-fn point(task: &Task, point: &Point) -> Option<v1::Checkpoint> {
+fn point(task: &Task, point: &CheckpointRef) -> Option<v1::Checkpoint> {
     let attempt = AttemptKey { task: task.key.clone(), number: point.attempt };
     let (step, saved_ms) = (point.step.clone(), point.saved_at.0);
     Some(v1::Checkpoint { attempt: attempt.to_string(), step, saved_ms })

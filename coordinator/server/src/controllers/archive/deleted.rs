@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use runyard_history::archive::rewrite::rewrite;
 use runyard_replication::Denied;
-use runyard_state::entity::{Archive, Deleted};
+use runyard_state::entity::{Archive, DeletedRuns};
 use runyard_state::{Command, RewriteArchive, State};
 use runyard_support::wall_ms;
 use runyard_types::{Digest, ProjectName};
@@ -42,7 +42,7 @@ async fn drop_from(
     state: &Arc<State>,
     project: &ProjectName,
     archive: &Arc<Archive>,
-    (deleted, from): (Deleted, Digest),
+    (deleted, from): (DeletedRuns, Digest),
 ) -> Result<Option<Duration>, Status> {
     let (store, archive) = (Arc::clone(&ctx.store), Arc::clone(archive));
     let (known, own) = (Arc::clone(state), project.clone());

@@ -68,7 +68,7 @@ mod tests {
 
     use runyard_history::read_model_updater;
     use runyard_replication::Part;
-    use runyard_state::entity::{Archive, Past, Run};
+    use runyard_state::entity::{Archive, PipelineArchive, Run};
     use runyard_state::{CancelRun, Command};
     use runyard_support::wall_ms;
     use runyard_test_state::{Env, submission, task};
@@ -108,7 +108,7 @@ mod tests {
             let project = ProjectName::default_project();
             let run = env.state.runs.first().expect("a run").1.clone();
             assert_eq!(archived_judge(&env.state, &project, gate(&run)), None, "it is here");
-            let past = Past { runs: vec![(7, 7)], judged: BTreeMap::new() };
+            let past = PipelineArchive { runs: vec![(7, 7)], judged: BTreeMap::new() };
             let pipelines = BTreeMap::from([("digits".parse().expect("a name"), past)]);
             let archive = Archive { pipelines, ..Archive::default() };
             env.state.archives.insert_mut(project.clone(), Arc::new(archive));

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use runyard_proto::v1::SubmitRequest;
 use runyard_state::entity::Run;
-use runyard_state::{Command, IdempotencyKey, Reply, Resolution, ResolveTasks, Stamp, State};
+use runyard_state::{
+    Command, CommandReply, EntryTimestamp, IdempotencyKey, Resolution, ResolveTasks, State,
+};
 use runyard_support::wall_ms;
 use runyard_types::{Digest, DurationMs, StageName, TaskKey, Uid};
 use tonic::Status;
@@ -58,7 +60,7 @@ pub(crate) fn predict(
     let command =
         checked.clone().into_command(idempotency, git, request.no_cache, request.priority);
     let name = match dry.apply(&mut state, Command::SubmitRun(Box::new(command))) {
-        Ok(Reply::Run { name, .. }) => name,
+        Ok(CommandReply::Run { name, .. }) => name,
         Ok(_) => return Err(Status::internal("the plan was answered oddly")),
         Err(refusal) => {
             // It is no error of the file: said, and the rest of the plan goes on without it.
@@ -135,10 +137,10 @@ impl Dry {
         &mut self,
         state: &mut State,
         command: Command,
-    ) -> Result<Reply, runyard_state::Refusal> {
+    ) -> Result<CommandReply, runyard_state::CommandError> {
         self.index += 1;
         let wall = runyard_types::TimestampMs(wall_ms()).max(state.clock.wall);
-        let at = Stamp { wall, delta: DurationMs::ZERO };
+        let at = EntryTimestamp { wall, delta: DurationMs::ZERO };
         state.apply(self.index, at, command).outcome
     }
 }

@@ -211,7 +211,7 @@ fn attempt_nodes(attempt: &Attempt) -> Vec<String> {
 mod tests {
     use runyard_proto::v1::WhyRequest;
     use runyard_state::entity::Role;
-    use runyard_state::{Command, STATE_VERSION, SetApart};
+    use runyard_state::{Command, STATE_VERSION, SetUnreachableNodes};
     use runyard_test_state::Env;
 
     use super::*;
@@ -225,7 +225,10 @@ mod tests {
         env.queue("t-1/a", Vec::new());
         env.place("t-1/a", &["n1", "n2"]);
         let apart = [(String::new(), "n1 can't reach it".to_owned())].into();
-        env.ok(Command::SetApart(SetApart { node: "n2".parse().expect("a name"), apart }));
+        env.ok(Command::SetApart(SetUnreachableNodes {
+            node: "n2".parse().expect("a name"),
+            apart,
+        }));
         let request = WhyRequest { project: String::new(), target: "t-1".into() };
         let answer = crate::api::runs::why::why(
             &env.state,

@@ -1,18 +1,18 @@
 //! How far a worker's bytes are in the blob store.
 
-use crate::command::{Seal, SealChannel};
+use crate::command::{SealChannel, SealSegment};
 use crate::entity::WorkerPhase;
-use crate::refusal::Refusal;
-use crate::state::{Reply, State};
+use crate::error::CommandError;
+use crate::state::{CommandReply, State};
 
 impl State {
     /// Logs belong to their attempt: its node may seal them however old the attempt is.
-    pub(crate) fn seal(&mut self, command: &Seal) -> Result<Reply, Refusal> {
+    pub(crate) fn seal(&mut self, command: &SealSegment) -> Result<CommandReply, CommandError> {
         let (attempt, worker) = self
             .worker(&command.worker)
-            .ok_or_else(|| Refusal::not_found("worker", &command.worker))?;
+            .ok_or_else(|| CommandError::not_found("worker", &command.worker))?;
         if worker.node != command.node {
-            return Err(Refusal::Denied {
+            return Err(CommandError::Denied {
                 what: format!("worker {} is not on node {}", command.worker, command.node),
             });
         }
@@ -21,7 +21,7 @@ impl State {
             SealChannel::Metrics => &worker.metrics,
         };
         if command.to < command.from || command.from != sealed.to {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "worker {} is sealed to {}, a seal from {} to {} does not follow",
                 command.worker, sealed.to, command.from, command.to
             )));
@@ -29,7 +29,7 @@ impl State {
         // While the attempt lives, a worker that was given up unstarted may yet be started by another life
         // of its agent, and then it has a log after all.
         if sealed.complete && command.to > sealed.to && attempt.outcome.is_some() {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "worker {} ended its bytes at {}, nothing can follow",
                 command.worker, sealed.to
             )));
@@ -55,6 +55,6 @@ impl State {
             }
         })?;
         self.settle(&command.worker.attempt);
-        Ok(Reply::Sealed(command.to))
+        Ok(CommandReply::Sealed(command.to))
     }
 }

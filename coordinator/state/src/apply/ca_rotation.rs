@@ -1,21 +1,21 @@
 //! Another certificate authority in place of the group's, step by step.
 
-use crate::command::SetAuthorities;
+use crate::command::SetCaBundle;
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     pub(crate) fn set_authorities(
         &mut self,
-        ctx: &mut Ctx,
-        command: SetAuthorities,
-    ) -> Result<Reply, Refusal> {
-        let SetAuthorities { authorities, key, principal } = command;
+        ctx: &mut ApplyContext,
+        command: SetCaBundle,
+    ) -> Result<CommandReply, CommandError> {
+        let SetCaBundle { authorities, key, principal } = command;
         self.check_sealing_key(key)?;
         let known = self.authorities.as_ref().map_or(0, |known| known.revision);
         if authorities.revision != known + 1 {
-            return Err(Refusal::conflict(
+            return Err(CommandError::conflict(
                 "somebody else changed the group's authorities meanwhile; look at them (`runyard cert ls`), and try again",
             ));
         }
@@ -26,7 +26,7 @@ impl State {
         };
         self.emit(ctx, None, EventKind::AuthorityChanged { change: change.to_owned(), principal });
         self.authorities = Some(authorities.into());
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }
 
@@ -35,9 +35,9 @@ mod tests {
     use runyard_types::{decode, encode};
 
     use super::*;
+    use crate::clock::EntryTimestamp;
     use crate::command::Command;
-    use crate::entity::{Authorities, Authority, Sealing};
-    use crate::stamp::Stamp;
+    use crate::entity::{CaBundle, Ciphertext, StoredCa};
     use crate::version::STATE_VERSION;
 
     #[test]
@@ -46,15 +46,15 @@ mod tests {
         let mut index = 0;
         let mut set = |state: &mut State, revision, next: Option<&str>| {
             index += 1;
-            let authority = |name: &str| Authority {
+            let authority = |name: &str| StoredCa {
                 certificates: name.to_owned(),
-                key: Sealing(name.as_bytes().to_vec()),
+                key: Ciphertext(name.as_bytes().to_vec()),
             };
             let (shown, next) = (authority("old"), next.map(authority));
-            let authorities = Authorities { revision, shown, next, last: None };
-            let command = SetAuthorities { authorities, key: 0, principal: "ada".into() };
+            let authorities = CaBundle { revision, shown, next, last: None };
+            let command = SetCaBundle { authorities, key: 0, principal: "ada".into() };
             let command = Command::SetAuthorities(Box::new(command));
-            let applied = state.apply(index, Stamp::default(), command);
+            let applied = state.apply(index, EntryTimestamp::default(), command);
             let said = applied.events.first().map(|event| event.kind.message());
             applied.outcome.map(|_| said).map_err(|refusal| refusal.to_string())
         };

@@ -9,31 +9,42 @@ use runyard_types::{AttemptKey, WorkerKey};
 use super::checkpoint::newest_checkpoint;
 use crate::command::{Placement, WorkerPlacement};
 use crate::entity::{
-    Attempt, Eligibility, Liveness, Progress, Sealed, TaskState, Worker, WorkerPhase,
+    Attempt, CheckpointProgress, Eligibility, Liveness, SealProgress, TaskState, Worker,
+    WorkerPhase,
 };
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    pub(crate) fn place(&mut self, ctx: &mut Ctx, placements: Vec<Placement>) -> Reply {
-        Reply::Placed(
+    pub(crate) fn place(
+        &mut self,
+        ctx: &mut ApplyContext,
+        placements: Vec<Placement>,
+    ) -> CommandReply {
+        CommandReply::Placed(
             placements.into_iter().map(|placement| self.place_one(ctx, placement)).collect(),
         )
     }
 
-    fn place_one(&mut self, ctx: &mut Ctx, placement: Placement) -> Result<AttemptKey, Refusal> {
+    fn place_one(
+        &mut self,
+        ctx: &mut ApplyContext,
+        placement: Placement,
+    ) -> Result<AttemptKey, CommandError> {
         self.check_placement(&placement)?;
         self.supersede(ctx, &placement.task)?;
         let (wall, steady) = (self.clock.wall, self.steady());
         let index = ctx.index;
         let known = self.tasks.get(&placement.task);
-        let known = known.ok_or_else(|| Refusal::not_found("task", &placement.task))?;
+        let known = known.ok_or_else(|| CommandError::not_found("task", &placement.task))?;
         let key = self.next_attempt(known);
         let point = newest_checkpoint(known);
         let from = point.as_ref().map(|point| point.step.clone()).unwrap_or_default();
         let hour_costs = self.hour_costs(&placement.workers);
-        let begins = |point| Box::new(Progress { from: Some(point), ..Progress::default() });
+        let begins = |point| {
+            Box::new(CheckpointProgress { from: Some(point), ..CheckpointProgress::default() })
+        };
         let task = self.task_mut(&placement.task)?;
         let resources = task.resources.clone();
         task.attempts.push(Attempt {
@@ -48,8 +59,8 @@ impl State {
                     port: 0,
                     wedged: None,
                     idle: None,
-                    log: Sealed::default(),
-                    metrics: Sealed::default(),
+                    log: SealProgress::default(),
+                    metrics: SealProgress::default(),
                 })
                 .collect(),
             placed_at: wall,
@@ -120,26 +131,29 @@ impl State {
         costs
     }
 
-    fn check_placement(&self, placement: &Placement) -> Result<(), Refusal> {
+    fn check_placement(&self, placement: &Placement) -> Result<(), CommandError> {
         let key = &placement.task;
-        let task = self.tasks.get(key).ok_or_else(|| Refusal::not_found("task", key))?;
+        let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
         if task.state != TaskState::Queued && !self.replaceable.contains_key(key) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "task {key} is {}, not queued",
                 task.state.as_str()
             )));
         }
         if task.not_before > self.clock.elapsed {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "task {key} waits before it is tried again"
             )));
         }
         if placement.workers.len() != task.nodes as usize {
-            return Err(Refusal::precondition(format!("task {key} needs {} workers", task.nodes)));
+            return Err(CommandError::precondition(format!(
+                "task {key} needs {} workers",
+                task.nodes
+            )));
         }
         // Not only the last one: a node that was lost may be back with an older one.
         if let Some(before) = self.holding(task) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "attempt {key}.{} is not released",
                 before.number
             )));
@@ -149,10 +163,10 @@ impl State {
             let node = self
                 .nodes
                 .get(&worker.node)
-                .ok_or_else(|| Refusal::not_found("node", &worker.node))?;
+                .ok_or_else(|| CommandError::not_found("node", &worker.node))?;
             self.check_worker(task, node, worker, placement.after.is_some())?;
             if !nodes.insert(&worker.node) {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "two workers of {key} on node {}",
                     worker.node
                 )));
@@ -167,35 +181,39 @@ impl State {
         node: &Arc<crate::entity::Node>,
         worker: &WorkerPlacement,
         behind: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandError> {
         let name = &node.name;
         if node.liveness != Liveness::Ready {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "node {name} is {}",
                 node.liveness.as_str()
             )));
         }
         if node.eligibility != Eligibility::Open {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "node {name} is {}",
                 node.eligibility.as_str()
             )));
         }
         if let Some(trouble) = node.unwell() {
-            return Err(Refusal::precondition(format!("node {name} takes no new work: {trouble}")));
+            return Err(CommandError::precondition(format!(
+                "node {name} takes no new work: {trouble}"
+            )));
         }
         let fits = |used: u64, wanted: u64, all: u64| {
             used.checked_add(wanted).is_some_and(|sum| sum <= all)
         };
         // What waits for another's room gets that.
         if !behind && !fits(node.used.cpu.0, task.resources.cpu.0, node.cpu.0) {
-            return Err(Refusal::precondition(format!("node {name} has too little CPU left")));
+            return Err(CommandError::precondition(format!("node {name} has too little CPU left")));
         }
         if !behind && !fits(node.used.memory.0, task.resources.memory.0, node.memory.0) {
-            return Err(Refusal::precondition(format!("node {name} has too little memory left")));
+            return Err(CommandError::precondition(format!(
+                "node {name} has too little memory left"
+            )));
         }
         if worker.devices.len() != task.resources.gpu.count as usize {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "{} needs {} devices",
                 task.key, task.resources.gpu.count
             )));
@@ -206,26 +224,28 @@ impl State {
                 .devices
                 .iter()
                 .find(|device| device.uuid == *uuid)
-                .ok_or_else(|| Refusal::not_found("device", format!("{name}/{uuid}")))?;
+                .ok_or_else(|| CommandError::not_found("device", format!("{name}/{uuid}")))?;
             if let Some(reason) = &device.unhealthy {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "device {name}/{uuid} is unhealthy: {reason}"
                 )));
             }
             if let Some(user) = &device.busy {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "device {name}/{uuid} is busy ({user})"
                 )));
             }
             if let Some(holder) = node.used.devices.get(uuid)
                 && !planted(Bug::DoublePlacement)
             {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "device {name}/{uuid} is held by {holder}"
                 )));
             }
             if !seen.insert(uuid) {
-                return Err(Refusal::precondition(format!("device {name}/{uuid} is named twice")));
+                return Err(CommandError::precondition(format!(
+                    "device {name}/{uuid} is named twice"
+                )));
             }
         }
         Ok(())

@@ -4,36 +4,36 @@ use runyard_types::{Cause, Outcome, WorkerKey};
 
 use crate::command::RemoveNode;
 use crate::entity::Liveness;
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     /// Nothing of a removed node may come back: what it held is free, and what it ran is given up. The rest of its
     /// logs is lost: the leader closes them, with the cut in them.
     pub(crate) fn remove_node(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: &RemoveNode,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let RemoveNode { node: name, force, principal } = command;
-        let node = self.nodes.get(name).ok_or_else(|| Refusal::not_found("node", name))?;
+        let node = self.nodes.get(name).ok_or_else(|| CommandError::not_found("node", name))?;
         let heard = matches!(node.liveness, Liveness::Ready | Liveness::Unreachable);
         if heard && !force {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "node {name} is {}: stop its agent and wait until it is lost, or use --force, which gives up what runs there",
                 node.liveness.as_str()
             )));
         }
         if !node.workers.is_empty() && !force {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "node {name} has {} workers that may still run there, such as {}: wait until it is back, or use --force, which gives them up",
                 node.workers.len(),
                 node.workers.first().map(ToString::to_string).unwrap_or_default()
             )));
         }
         if let Some((attempt, lease)) = self.exclusive_on(node) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "attempt {attempt} of an exclusive stage may live on node {name}, and another must not begin beside it: cancel its run, or stop the node's agent and wait until the node is lost and its lease of {lease} is over"
             )));
         }
@@ -61,6 +61,6 @@ impl State {
             gave_up: workers.len() as u32,
         };
         self.emit(ctx, None, kind);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }

@@ -3,12 +3,12 @@
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::compact::is_default;
-use crate::entity::{Authorities, BackupSchedule, MadeBackup, ProgramVersion};
+use crate::compact_serde::is_default;
+use crate::entity::{BackupSchedule, CaBundle, CompletedBackup, ReleaseVersion};
 
 /// Lets a new coordinator into the group: its join token is used up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EnterPeer {
+pub struct JoinPeer {
     pub peer: u64,
     pub token: String,
     pub secret_hash: Digest,
@@ -62,7 +62,7 @@ pub struct SetVersion {
 pub struct SetSettings {
     pub backups: BackupSchedule,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub oldest_agent: Option<ProgramVersion>,
+    pub oldest_agent: Option<ReleaseVersion>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_two: bool,
     /// Refused where the settings are at another one.
@@ -72,8 +72,8 @@ pub struct SetSettings {
 
 /// Changes whose certificates are good. Refused where they were changed since, by their revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetAuthorities {
-    pub authorities: Authorities,
+pub struct SetCaBundle {
+    pub authorities: CaBundle,
     /// The number of the sealing key that sealed them. Refused where the group has another one by now.
     #[serde(default, skip_serializing_if = "is_default")]
     pub key: u64,
@@ -82,8 +82,8 @@ pub struct SetAuthorities {
 
 /// What became of a backup by schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NoteBackup {
-    Made(MadeBackup),
+pub enum RecordBackup {
+    Made(CompletedBackup),
     /// It is tried again.
     Failed {
         reason: String,

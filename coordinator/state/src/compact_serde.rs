@@ -20,12 +20,12 @@ pub(crate) mod tasks {
     use runyard_types::Digest;
 
     use super::*;
-    use crate::seldom::Values;
+    use crate::compact_types::CompactMap;
 
     pub(crate) type Tasks = RedBlackTreeMapSync<TaskKey, Arc<Task>>;
 
     #[derive(Serialize, Deserialize)]
-    enum Row<T, L, V> {
+    enum TaskRow<T, L, V> {
         #[serde(rename = "t")]
         Whole(T),
         /// As the one before, but for these: index, label, values and content key.
@@ -38,7 +38,7 @@ pub(crate) mod tasks {
         before: &Task,
         index: Option<u32>,
         label: String,
-        values_in: Values,
+        values_in: CompactMap,
         content_key: Option<Digest>,
     ) -> Task {
         let key = TaskKey { index, ..before.key.clone() };
@@ -56,19 +56,19 @@ pub(crate) mod tasks {
                 like(before, key.index, label.clone(), values_in.clone(), *content_key) == **task
             });
             match is_like {
-                true => Row::Like(key.index, label, values_in, *content_key),
-                false => Row::Whole(task),
+                true => TaskRow::Like(key.index, label, values_in, *content_key),
+                false => TaskRow::Whole(task),
             }
         }))
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Tasks, D::Error> {
-        from.deserialize_seq(Reader)
+        from.deserialize_seq(TasksVisitor)
     }
 
-    struct Reader;
+    struct TasksVisitor;
 
-    impl<'de> Visitor<'de> for Reader {
+    impl<'de> Visitor<'de> for TasksVisitor {
         type Value = Tasks;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -77,9 +77,9 @@ pub(crate) mod tasks {
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Tasks, A::Error> {
             let (mut tasks, mut before) = (Tasks::new_sync(), None::<Arc<Task>>);
-            while let Some(row) = from.next_element::<Row<Task, String, Values>>()? {
+            while let Some(row) = from.next_element::<TaskRow<Task, String, CompactMap>>()? {
                 let task = match (row, &before) {
-                    (Row::Whole(mut task), Some(before)) => {
+                    (TaskRow::Whole(mut task), Some(before)) => {
                         // What most tasks have in common is in memory once, as it was when they were made.
                         if before.key.project == task.key.project {
                             task.key.project = before.key.project.clone();
@@ -89,11 +89,11 @@ pub(crate) mod tasks {
                         }
                         task
                     }
-                    (Row::Whole(task), None) => task,
-                    (Row::Like(index, label, values, content_key), Some(before)) => {
+                    (TaskRow::Whole(task), None) => task,
+                    (TaskRow::Like(index, label, values, content_key), Some(before)) => {
                         like(before, index, label, values, content_key)
                     }
-                    (Row::Like(..), None) => {
+                    (TaskRow::Like(..), None) => {
                         return Err(A::Error::custom("the first task is like none before it"));
                     }
                 };

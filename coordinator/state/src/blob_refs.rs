@@ -9,16 +9,16 @@ use crate::state::State;
 
 /// Something in the blob store that the state names.
 #[derive(Debug, Clone, Copy)]
-pub struct Held<'a> {
+pub struct BlobRef<'a> {
     pub project: &'a ProjectName,
     pub digest: Digest,
-    pub shape: Shape,
-    pub owner: Owner<'a>,
+    pub shape: BlobKind,
+    pub owner: BlobOwner<'a>,
 }
 
 /// How it lies there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum BlobKind {
     /// The root of a tree.
     Tree,
     /// One blob.
@@ -29,7 +29,7 @@ pub enum Shape {
 
 /// Whose it is.
 #[derive(Debug, Clone, Copy)]
-pub enum Owner<'a> {
+pub enum BlobOwner<'a> {
     Run(&'a RunName),
     Task(&'a TaskKey),
     Model(&'a ModelName),
@@ -37,7 +37,7 @@ pub enum Owner<'a> {
     Archive,
 }
 
-impl fmt::Display for Owner<'_> {
+impl fmt::Display for BlobOwner<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Run(run) => write!(f, "run {run}"),
@@ -52,55 +52,55 @@ impl fmt::Display for Owner<'_> {
 impl State {
     /// Visits all that the store must hold for this state; what several things name comes as often. What archived runs
     /// name is told by the archive, of which this tells the newest part only.
-    pub fn each_held(&self, mut visit: impl FnMut(Held<'_>)) {
+    pub fn for_each_blob_ref(&self, mut visit: impl FnMut(BlobRef<'_>)) {
         for ((project, name), run) in self.runs.iter() {
-            let owner = Owner::Run(name);
+            let owner = BlobOwner::Run(name);
             for digest in run.code_root.iter().chain(run.files.values()) {
-                visit(Held { project, digest: *digest, shape: Shape::Tree, owner });
+                visit(BlobRef { project, digest: *digest, shape: BlobKind::Tree, owner });
             }
         }
         for (key, task) in self.tasks.iter() {
             let mut visit = |digest: &Digest, shape| {
-                let (project, owner) = (&key.project, Owner::Task(key));
-                visit(Held { project, digest: *digest, shape, owner });
+                let (project, owner) = (&key.project, BlobOwner::Task(key));
+                visit(BlobRef { project, digest: *digest, shape, owner });
             };
             for input in &task.inputs {
                 if let ResolvedSource::Tree(root) = &input.source {
-                    visit(root, Shape::Tree);
+                    visit(root, BlobKind::Tree);
                 }
             }
-            task.result.outputs.values().for_each(|output| visit(&output.root, Shape::Tree));
-            task.gate.iter().for_each(|gate| visit(&gate.record, Shape::Blob));
+            task.result.outputs.values().for_each(|output| visit(&output.root, BlobKind::Tree));
+            task.gate.iter().for_each(|gate| visit(&gate.record, BlobKind::Blob));
             let saved = task.attempts.iter().filter_map(|attempt| attempt.progress.as_ref());
             let parts =
                 saved.flat_map(|progress| &progress.saved).flat_map(|one| one.parts.values());
-            parts.for_each(|part| visit(&part.root, Shape::Tree));
+            parts.for_each(|part| visit(&part.root, BlobKind::Tree));
             let workers = task.attempts.iter().flat_map(|attempt| &attempt.workers);
             for sealed in workers.flat_map(|worker| [&worker.log, &worker.metrics]) {
-                sealed.manifest.iter().for_each(|manifest| visit(manifest, Shape::Manifest));
+                sealed.manifest.iter().for_each(|manifest| visit(manifest, BlobKind::Manifest));
             }
         }
         for ((project, name), model) in self.models.iter() {
-            let owner = Owner::Model(name);
+            let owner = BlobOwner::Model(name);
             for version in &model.versions {
-                visit(Held { project, digest: version.root, shape: Shape::Tree, owner });
+                visit(BlobRef { project, digest: version.root, shape: BlobKind::Tree, owner });
                 if let Some(digest) = version.gate_record {
-                    visit(Held { project, digest, shape: Shape::Blob, owner });
+                    visit(BlobRef { project, digest, shape: BlobKind::Blob, owner });
                 }
             }
         }
         for (project, archive) in self.archives.iter() {
-            let (shape, owner) = (Shape::Manifest, Owner::Archive);
+            let (shape, owner) = (BlobKind::Manifest, BlobOwner::Archive);
             archive
                 .manifest
                 .iter()
-                .for_each(|&digest| visit(Held { project, digest, shape, owner }));
+                .for_each(|&digest| visit(BlobRef { project, digest, shape, owner }));
         }
         for ((project, name), deployment) in self.deployments.iter() {
-            let owner = Owner::Deployment(name);
+            let owner = BlobOwner::Deployment(name);
             for spec in deployment.revisions.iter().map(|revision| &revision.spec) {
                 for digest in [Some(spec.model_root), spec.code_root].into_iter().flatten() {
-                    visit(Held { project, digest, shape: Shape::Tree, owner });
+                    visit(BlobRef { project, digest, shape: BlobKind::Tree, owner });
                 }
             }
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// Who leaves for a task, and where it is to go.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Room {
+pub struct PreemptionReservation {
     pub nodes: BTreeSet<NodeName>,
     pub victims: BTreeSet<AttemptKey>,
 }

@@ -7,28 +7,28 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// What has one plain value, to be shown wherever nothing else was said.
-pub trait Plain: Default + PartialEq + 'static {
+pub trait DefaultRef: Default + PartialEq + 'static {
     /// The same as the default.
     fn plain() -> &'static Self;
 }
 
 /// A value that mostly is the default one, and takes no room then. It reads and writes as the value itself.
 #[derive(Debug, Clone)]
-pub struct Seldom<T>(Option<Box<T>>);
+pub struct BoxedDefault<T>(Option<Box<T>>);
 
-impl<T> Default for Seldom<T> {
+impl<T> Default for BoxedDefault<T> {
     fn default() -> Self {
         Self(None)
     }
 }
 
-impl<T: Plain> From<T> for Seldom<T> {
+impl<T: DefaultRef> From<T> for BoxedDefault<T> {
     fn from(value: T) -> Self {
         Self((value != *T::plain()).then(|| Box::new(value)))
     }
 }
 
-impl<T: Plain> Deref for Seldom<T> {
+impl<T: DefaultRef> Deref for BoxedDefault<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -39,13 +39,13 @@ impl<T: Plain> Deref for Seldom<T> {
     }
 }
 
-impl<T: Plain> DerefMut for Seldom<T> {
+impl<T: DefaultRef> DerefMut for BoxedDefault<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.0.get_or_insert_default()
     }
 }
 
-impl<T: Plain> PartialEq for Seldom<T> {
+impl<T: DefaultRef> PartialEq for BoxedDefault<T> {
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (None, None) => true,
@@ -54,13 +54,13 @@ impl<T: Plain> PartialEq for Seldom<T> {
     }
 }
 
-impl<T: Plain + Serialize> Serialize for Seldom<T> {
+impl<T: DefaultRef + Serialize> Serialize for BoxedDefault<T> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         (**self).serialize(to)
     }
 }
 
-impl<'de, T: Plain + Deserialize<'de>> Deserialize<'de> for Seldom<T> {
+impl<'de, T: DefaultRef + Deserialize<'de>> Deserialize<'de> for BoxedDefault<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         T::deserialize(from).map(Self::from)
     }
@@ -68,9 +68,9 @@ impl<'de, T: Plain + Deserialize<'de>> Deserialize<'de> for Seldom<T> {
 
 /// A few texts by their names, in the order of these; written as a map.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Values(Box<[(Box<str>, Box<str>)]>);
+pub struct CompactMap(Box<[(Box<str>, Box<str>)]>);
 
-impl Values {
+impl CompactMap {
     /// The value of that name.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
@@ -82,7 +82,7 @@ impl Values {
     }
 }
 
-impl<N: Into<Box<str>>, V: Into<Box<str>>> FromIterator<(N, V)> for Values {
+impl<N: Into<Box<str>>, V: Into<Box<str>>> FromIterator<(N, V)> for CompactMap {
     /// Of a name that comes twice the last value counts.
     fn from_iter<I: IntoIterator<Item = (N, V)>>(all: I) -> Self {
         let mut all: Vec<(Box<str>, Box<str>)> =
@@ -94,34 +94,34 @@ impl<N: Into<Box<str>>, V: Into<Box<str>>> FromIterator<(N, V)> for Values {
     }
 }
 
-impl fmt::Debug for Values {
+impl fmt::Debug for CompactMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
     }
 }
 
-impl Serialize for Values {
+impl Serialize for CompactMap {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.collect_map(self.iter())
     }
 }
 
-impl<'de> Deserialize<'de> for Values {
+impl<'de> Deserialize<'de> for CompactMap {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_map(Reader)
+        from.deserialize_map(CompactMapVisitor)
     }
 }
 
-struct Reader;
+struct CompactMapVisitor;
 
-impl<'de> Visitor<'de> for Reader {
-    type Value = Values;
+impl<'de> Visitor<'de> for CompactMapVisitor {
+    type Value = CompactMap;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("texts by name")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Values, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<CompactMap, A::Error> {
         let mut all: Vec<(Box<str>, Box<str>)> = Vec::new();
         while let Some(next) = from.next_entry()? {
             all.push(next);
@@ -141,29 +141,30 @@ mod tests {
 
     #[test]
     fn what_is_as_by_default_takes_no_room_and_is_written_as_itself() {
-        let mut result = Seldom::<TaskResult>::default();
+        let mut result = BoxedDefault::<TaskResult>::default();
         assert_eq!(result, TaskResult::default().into());
         assert!(result.summary.is_empty() && result.0.is_none(), "reading changes nothing");
         assert_eq!(encode(&result), encode(&TaskResult::default()));
 
         result.summary.push_str("fine");
-        assert_ne!(result, Seldom::default());
-        let read: Seldom<TaskResult> = decode("a result", &encode(&*result)).expect("it is one");
+        assert_ne!(result, BoxedDefault::default());
+        let read: BoxedDefault<TaskResult> =
+            decode("a result", &encode(&*result)).expect("it is one");
         assert_eq!(read, result);
 
         result.summary.clear();
-        assert_eq!(result, Seldom::default(), "it is the value that counts");
+        assert_eq!(result, BoxedDefault::default(), "it is the value that counts");
     }
 
     #[test]
     fn values_are_a_map() {
         let pairs = [("seed", "1"), ("fold", "2"), ("seed", "3")];
-        let (values, map): (Values, BTreeMap<&str, &str>) =
+        let (values, map): (CompactMap, BTreeMap<&str, &str>) =
             (pairs.into_iter().collect(), pairs.into_iter().collect());
         assert_eq!(values.iter().collect::<Vec<_>>(), map.clone().into_iter().collect::<Vec<_>>());
         assert_eq!((values.get("seed"), values.get("lr")), (Some("3"), None));
         assert_eq!(encode(&values), encode(&map));
-        let read: Values = decode("values", &encode(&map)).expect("they are");
+        let read: CompactMap = decode("values", &encode(&map)).expect("they are");
         assert_eq!(read, values);
     }
 }

@@ -5,27 +5,27 @@ use runyard_types::{AttemptKey, Cause, NodeName, Outcome, TaskKey};
 
 use crate::command::LoseAttempt;
 use crate::entity::Liveness;
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     /// The time for which an attempt on a lost node is waited is over: another may take its place.
     pub(crate) fn lose_attempt(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: LoseAttempt,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let LoseAttempt { attempt: key, reason } = command;
         if self.end_lease(&key)? {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         self.check_current(&key)?;
         if !self.is_on_lost_node(&key) {
-            return Err(Refusal::precondition(format!("no node of attempt {key} is lost")));
+            return Err(CommandError::precondition(format!("no node of attempt {key} is lost")));
         }
         if self.replaceable.contains_key(&key.task) {
-            return Ok(Reply::Done);
+            return Ok(CommandReply::Done);
         }
         // What was asked to end, and what no other may follow, has nothing to wait for.
         if self.may_be_followed(&key, &reason) {
@@ -38,11 +38,15 @@ impl State {
             let outcome = Outcome::Ended { cause: Cause::Error, reason };
             self.end_attempt(ctx, &key, outcome, None)?;
         }
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Ends the attempt in whose place another is put now.
-    pub(super) fn supersede(&mut self, ctx: &mut Ctx, task: &TaskKey) -> Result<(), Refusal> {
+    pub(super) fn supersede(
+        &mut self,
+        ctx: &mut ApplyContext,
+        task: &TaskKey,
+    ) -> Result<(), CommandError> {
         let Some(reason) = self.replaceable.get(task).cloned() else { return Ok(()) };
         let number = self.tasks.get(task).map_or(0, |task| task.newest());
         let key = AttemptKey { task: task.clone(), number };
@@ -55,7 +59,7 @@ impl State {
 
     /// Notes for its agent, should that come back, that nobody waits for the attempt any more. Its end is the
     /// caller's to note.
-    pub(super) fn write_off(&mut self, ctx: &mut Ctx, key: &AttemptKey, reason: &str) {
+    pub(super) fn write_off(&mut self, ctx: &mut ApplyContext, key: &AttemptKey, reason: &str) {
         self.replaceable.remove_mut(&key.task);
         // One that waits for another's room has not begun, as far as is known: that was no try.
         if self.attempt(key).is_some_and(|(_, attempt)| attempt.is_behind()) {
@@ -66,7 +70,7 @@ impl State {
     }
 
     /// A node is heard again: what nobody has replaced there goes on, unless others of its gang are still lost.
-    pub(super) fn keep_attempts(&mut self, ctx: &mut Ctx, node: &NodeName) {
+    pub(super) fn keep_attempts(&mut self, ctx: &mut ApplyContext, node: &NodeName) {
         let Some(entity) = self.nodes.get(node).filter(|_| !self.replaceable.is_empty()) else {
             return;
         };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use runyard_types::{AttemptKey, NodeName, WorkerKey};
 
-use crate::entity::{Backups, Deployment, Liveness, Peer, Task, TokenKind};
+use crate::entity::{BackupStatus, Deployment, Liveness, Peer, Task, TokenKind};
 use crate::state::State;
 
 /// Runs of a pipeline that may have been submitted since the state was saved, and may still work on some node. Their
@@ -19,7 +19,7 @@ impl State {
     ///
     /// Other coordinators are removed for ever: they may have gone on without it, and enter again as new ones. It stays,
     /// though the others had agreed to remove it. Join tokens are revoked: who used them since is not known here.
-    pub fn begin_anew(&mut self, own: Option<u64>) {
+    pub fn rebootstrap(&mut self, own: Option<u64>) {
         let is_other = |peer: &u64| Some(*peer) != own;
         let others: Vec<u64> = self.peers.keys().copied().filter(is_other).collect();
         for peer in others {
@@ -52,7 +52,7 @@ impl State {
         self.wait_for_leases();
         self.wait_for_hellos();
         // Those of its former life are no copies of this one.
-        self.backups = Backups::default();
+        self.backups = BackupStatus::default();
         // Nobody knows how far it came since, nor whether its program is still in the store.
         self.upgrade = None;
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The answer to a command that the state does not allow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum CommandError {
     #[error("there is no {what} `{name}`")]
     NotFound { what: String, name: String },
     #[error("{what}")]
@@ -22,7 +22,7 @@ pub enum Refusal {
     Denied { what: String },
 }
 
-impl Refusal {
+impl CommandError {
     pub(crate) fn not_found(what: &str, name: impl std::fmt::Display) -> Self {
         Self::NotFound { what: what.into(), name: name.to_string() }
     }

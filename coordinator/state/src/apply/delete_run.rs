@@ -5,30 +5,30 @@ use std::sync::Arc;
 use runyard_types::{ProjectName, RunName};
 
 use crate::command::{DeleteRun, RewriteArchive};
-use crate::entity::{Archive, Deleted};
+use crate::entity::{Archive, DeletedRuns};
+use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
     /// What the archive's log has of it stays there until that is written anew, and is not found meanwhile.
     pub(crate) fn delete_run(
         &mut self,
-        ctx: &mut Ctx,
+        ctx: &mut ApplyContext,
         command: DeleteRun,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<CommandReply, CommandError> {
         let DeleteRun { project, run: name, created_at, principal } = command;
         let known = self.archives.get(&project);
         let mut archive = known.map_or_else(Archive::default, |known| Archive::clone(known));
         match self.run(&project, &name) {
             Some(run) if !run.state.is_final() => {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "run {name} is {}; cancel it first, or wait for its end",
                     run.state.as_str()
                 )));
             }
             Some(run) if !self.may_leave(run) => {
-                return Err(Refusal::precondition(format!(
+                return Err(CommandError::precondition(format!(
                     "run {name} is over, and the last of its logs and metrics are still on their way; delete it in a moment"
                 )));
             }
@@ -36,7 +36,7 @@ impl State {
             Some(_) | None => {}
         }
         if let Some(what) = self.stands_on(&project, &name) {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "run {name} made {what}, which would be without its origin; move that first"
             )));
         }
@@ -46,7 +46,7 @@ impl State {
         }
         // Also where there is no archive yet: the first part may be on its way, with events of this run.
         let known = archive.deleted;
-        archive.deleted = Some(Deleted {
+        archive.deleted = Some(DeletedRuns {
             since: known.map_or(created_at, |known| known.since.min(created_at)),
             at: self.clock.wall,
             runs: known.map_or(0, |known| known.runs).saturating_add(1),
@@ -55,7 +55,7 @@ impl State {
         self.forget_events_of(&project, &name);
         // Numbers go on behind this one, so none is given again.
         self.emit(ctx, Some(&project), EventKind::RunDeleted { run: name, principal });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     fn forget_events_of(&mut self, project: &ProjectName, run: &RunName) {
@@ -69,18 +69,21 @@ impl State {
         }
     }
 
-    pub(crate) fn rewrite_archive(&mut self, command: RewriteArchive) -> Result<Reply, Refusal> {
+    pub(crate) fn rewrite_archive(
+        &mut self,
+        command: RewriteArchive,
+    ) -> Result<CommandReply, CommandError> {
         let RewriteArchive { project, from, to, deleted } = command;
         let archive = self.archives.get_mut(&project).map(Arc::make_mut);
         let Some(archive) = archive.filter(|archive| archive.manifest == Some(from)) else {
-            return Err(Refusal::precondition(format!(
+            return Err(CommandError::precondition(format!(
                 "the archive of {project} has grown since it was written anew"
             )));
         };
         archive.manifest = Some(to);
         // What was deleted meanwhile is still in it.
         archive.deleted = archive.deleted.filter(|newer| *newer != deleted);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// Whether there was such a run, and it was deleted. Of one that never was nothing is known either.

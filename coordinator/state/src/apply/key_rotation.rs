@@ -5,14 +5,14 @@ use std::sync::Arc;
 use runyard_pipeline::SecretName;
 use runyard_types::ProjectName;
 
-use crate::command::{SealAnew, SetSealingKey};
-use crate::entity::{Authorities, Secret};
+use crate::command::{ReencryptSecret, SetEncryptionKey};
+use crate::entity::{CaBundle, Secret};
+use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::refusal::Refusal;
-use crate::state::{Ctx, Reply, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
 /// A coordinator that was away while more keys than these came can't come to the one of now; another takes its place.
-const HANDED_ON_MAX: usize = 32;
+const WRAPPED_KEYS_MAX: usize = 32;
 
 impl State {
     /// The number of the group's sealing key; 0: the one that it began with.
@@ -40,48 +40,52 @@ impl State {
     }
 
     /// Refuses what was sealed with another key than that of now: it was on its way when that came.
-    pub(super) fn check_sealing_key(&self, number: u64) -> Result<(), Refusal> {
+    pub(super) fn check_sealing_key(&self, number: u64) -> Result<(), CommandError> {
         if number == self.sealing_key() {
             return Ok(());
         }
-        Err(Refusal::conflict("the group has had another sealing key since; try again"))
+        Err(CommandError::conflict("the group has had another sealing key since; try again"))
     }
 
     pub(crate) fn set_sealing_key(
         &mut self,
-        ctx: &mut Ctx,
-        command: SetSealingKey,
-    ) -> Result<Reply, Refusal> {
-        let SetSealingKey { number, handed_on, authorities, principal } = command;
-        let revision = |known: Option<&Authorities>| known.map(|known| known.revision);
+        ctx: &mut ApplyContext,
+        command: SetEncryptionKey,
+    ) -> Result<CommandReply, CommandError> {
+        let SetEncryptionKey { number, handed_on, authorities, principal } = command;
+        let revision = |known: Option<&CaBundle>| known.map(|known| known.revision);
         let is_next = number == self.sealing_key() + 1;
         if !is_next || revision(authorities.as_ref()) != revision(self.authorities.as_deref()) {
-            return Err(Refusal::conflict(
+            return Err(CommandError::conflict(
                 "somebody else changed the group's sealing key or its authorities meanwhile; try again",
             ));
         }
         let mut keys = self.sealing.as_deref().cloned().unwrap_or_default();
         keys.number = number;
         keys.handed_on.push(handed_on);
-        let surplus = keys.handed_on.len().saturating_sub(HANDED_ON_MAX);
+        let surplus = keys.handed_on.len().saturating_sub(WRAPPED_KEYS_MAX);
         keys.handed_on.drain(..surplus);
         self.sealing = Some(keys.into());
         self.authorities = authorities.map(Arc::new);
         self.emit(ctx, None, EventKind::SealingKeyReplaced { principal });
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 
     /// The secret is what it was, so nobody is told.
-    pub(crate) fn seal_anew(&mut self, command: SealAnew) -> Result<Reply, Refusal> {
-        let SealAnew { project, name, sealed, key } = command;
+    pub(crate) fn reencrypt_secret(
+        &mut self,
+        command: ReencryptSecret,
+    ) -> Result<CommandReply, CommandError> {
+        let ReencryptSecret { project, name, sealed, key } = command;
         self.check_sealing_key(key)?;
         let known = self.secrets.get_mut(&(project, name.clone()));
         // One that was set since has the key of now, and another value.
         let secret = known.filter(|secret| secret.key < key);
-        let secret = secret.ok_or_else(|| Refusal::not_found("secret of an older key", &name))?;
+        let secret =
+            secret.ok_or_else(|| CommandError::not_found("secret of an older key", &name))?;
         let secret = Arc::make_mut(secret);
         (secret.sealed, secret.key) = (sealed, key);
-        Ok(Reply::Done)
+        Ok(CommandReply::Done)
     }
 }
 
@@ -90,41 +94,41 @@ mod tests {
     use runyard_types::{decode, encode};
 
     use super::*;
-    use crate::command::{Command, RemoveSecret, SetAuthorities, SetSecret};
-    use crate::entity::{Authority, Sealing};
-    use crate::stamp::Stamp;
+    use crate::clock::EntryTimestamp;
+    use crate::command::{Command, RemoveSecret, SetCaBundle, SetSecret};
+    use crate::entity::{Ciphertext, StoredCa};
     use crate::version::STATE_VERSION;
 
     #[derive(Default)]
-    struct World {
+    struct KeyRotationFixture {
         state: State,
         index: u64,
     }
 
-    impl World {
-        fn apply(&mut self, command: Command) -> Result<Reply, String> {
+    impl KeyRotationFixture {
+        fn apply(&mut self, command: Command) -> Result<CommandReply, String> {
             self.index += 1;
-            let applied = self.state.apply(self.index, Stamp::default(), command);
+            let applied = self.state.apply(self.index, EntryTimestamp::default(), command);
             applied.outcome.map_err(|refusal| refusal.to_string())
         }
 
         /// Sets the one secret that there is.
-        fn set(&mut self, value: &str, key: u64) -> Result<Reply, String> {
+        fn set(&mut self, value: &str, key: u64) -> Result<CommandReply, String> {
             let (project, name) = place();
-            let (sealed, principal) = (Sealing(value.into()), "ada".to_owned());
+            let (sealed, principal) = (Ciphertext(value.into()), "ada".to_owned());
             self.apply(Command::SetSecret(SetSecret { project, name, sealed, key, principal }))
         }
 
-        fn anew(&mut self, value: &str, key: u64) -> Result<Reply, String> {
+        fn anew(&mut self, value: &str, key: u64) -> Result<CommandReply, String> {
             let (project, name) = place();
-            let sealed = Sealing(value.into());
-            self.apply(Command::SealAnew(SealAnew { project, name, sealed, key }))
+            let sealed = Ciphertext(value.into());
+            self.apply(Command::SealAnew(ReencryptSecret { project, name, sealed, key }))
         }
 
-        fn replace(&mut self, number: u64, revision: Option<u64>) -> Result<Reply, String> {
-            let handed_on = Sealing(number.to_be_bytes().to_vec());
+        fn replace(&mut self, number: u64, revision: Option<u64>) -> Result<CommandReply, String> {
+            let handed_on = Ciphertext(number.to_be_bytes().to_vec());
             let (authorities, principal) = (revision.map(authorities), "ada".to_owned());
-            let command = SetSealingKey { number, handed_on, authorities, principal };
+            let command = SetEncryptionKey { number, handed_on, authorities, principal };
             self.apply(Command::SetSealingKey(Box::new(command)))
         }
 
@@ -138,15 +142,15 @@ mod tests {
         ("vision".parse().expect("a name"), SecretName::new("KEY").expect("a name"))
     }
 
-    fn authorities(revision: u64) -> Authorities {
-        let key = Sealing(vec![7]);
-        let shown = Authority { certificates: "pem".into(), key };
-        Authorities { revision, shown, next: None, last: None }
+    fn authorities(revision: u64) -> CaBundle {
+        let key = Ciphertext(vec![7]);
+        let shown = StoredCa { certificates: "pem".into(), key };
+        CaBundle { revision, shown, next: None, last: None }
     }
 
     #[test]
     fn what_a_key_before_has_sealed_is_sealed_anew_and_no_old_value_comes_back() {
-        let mut world = World::default();
+        let mut world = KeyRotationFixture::default();
         let early = world.replace(1, None).expect_err("too early");
         assert!(early.contains("cluster finalize"), "{early}");
         world.state.version = STATE_VERSION;
@@ -178,11 +182,11 @@ mod tests {
 
     #[test]
     fn authorities_are_sealed_with_the_key_of_now() {
-        let mut world = World::default();
+        let mut world = KeyRotationFixture::default();
         world.state.version = STATE_VERSION;
         let set = |revision, key| {
             let (authorities, principal) = (authorities(revision), "ada".to_owned());
-            Command::SetAuthorities(Box::new(SetAuthorities { authorities, key, principal }))
+            Command::SetAuthorities(Box::new(SetCaBundle { authorities, key, principal }))
         };
         world.apply(set(1, 0)).expect("set");
         world.replace(1, None).expect_err("they would stay as they are");
@@ -195,13 +199,13 @@ mod tests {
 
     #[test]
     fn a_backup_does_not_lead_to_the_next_key_and_few_are_handed_on() {
-        let mut world = World::default();
+        let mut world = KeyRotationFixture::default();
         world.state.version = STATE_VERSION;
-        let many = HANDED_ON_MAX as u64 + 3;
+        let many = WRAPPED_KEYS_MAX as u64 + 3;
         (1..=many).for_each(|number| drop(world.replace(number, None).expect("the next")));
         let keys = world.state.sealing.clone().expect("it has one");
-        assert_eq!((keys.number, keys.handed_on.len()), (many, HANDED_ON_MAX));
-        assert_eq!(keys.handed_on.last(), Some(&Sealing(many.to_be_bytes().to_vec())));
+        assert_eq!((keys.number, keys.handed_on.len()), (many, WRAPPED_KEYS_MAX));
+        assert_eq!(keys.handed_on.last(), Some(&Ciphertext(many.to_be_bytes().to_vec())));
         let kept = world.state.without_keys();
         assert_eq!(kept.sealing_key(), many);
         assert!(kept.sealing.expect("its number").handed_on.is_empty());

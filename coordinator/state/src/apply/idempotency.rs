@@ -4,23 +4,27 @@ use std::ops::Bound;
 
 use runyard_types::{Digest, DurationMs};
 
-use crate::command::{Command, Once};
-use crate::refusal::Refusal;
-use crate::state::{Answered, Ctx, Reply, State};
+use crate::command::{Command, IdempotentCommand};
+use crate::error::CommandError;
+use crate::state::{ApplyContext, CachedReply, CommandReply, State};
 
 /// For so long an answer is remembered. Whoever tries again gives up within a minute; but his machine may sleep meanwhile.
-const REMEMBERED: DurationMs = DurationMs(86_400_000);
+const REPLY_TTL: DurationMs = DurationMs(86_400_000);
 /// Beyond so many answers, a megabyte or two, memory goes before sleepers.
-const MANY: usize = 10_000;
+const REPLIES_SOFT_MAX: usize = 10_000;
 /// For so long one is remembered among many: no flood of changes takes the answer from somebody who is still trying.
-const REMEMBERED_AMONG_MANY: DurationMs = DurationMs(300_000);
+const REPLY_TTL_UNDER_LOAD: DurationMs = DurationMs(300_000);
 /// Of the tasks that a change was about, so many are remembered: a sweep may have ten thousand.
 const TASKS_MAX: usize = 1_000;
 /// Answers that are looked at with each new one.
-const LOOKED_AT: usize = 16;
+const EXPIRY_SCAN_BATCH: usize = 16;
 
 impl State {
-    pub(crate) fn once(&mut self, ctx: &mut Ctx, once: Once) -> Result<Reply, Refusal> {
+    pub(crate) fn once(
+        &mut self,
+        ctx: &mut ApplyContext,
+        once: IdempotentCommand,
+    ) -> Result<CommandReply, CommandError> {
         if let Some(answered) = self.answers.get(&once.key) {
             return Ok(answered.reply.clone());
         }
@@ -28,8 +32,8 @@ impl State {
         // What is refused has changed nothing: it may be asked for again.
         let reply = self.dispatch(ctx, once.command)?;
         self.forget_answers(&once.key);
-        let mut answered = Answered { reply: reply.clone(), at: self.clock.elapsed, is_join };
-        if let Reply::Tasks(tasks) = &mut answered.reply {
+        let mut answered = CachedReply { reply: reply.clone(), at: self.clock.elapsed, is_join };
+        if let CommandReply::Tasks(tasks) = &mut answered.reply {
             tasks.truncate(TASKS_MAX);
             tasks.shrink_to_fit();
         }
@@ -46,14 +50,13 @@ impl State {
     /// old, more go than come.
     fn forget_answers(&mut self, new: &Digest) {
         let now = self.clock.elapsed;
-        let are_many = self.answers.size() >= MANY;
-        let is_old = |answered: &Answered| {
-            let kept =
-                if are_many && !answered.is_join { REMEMBERED_AMONG_MANY } else { REMEMBERED };
+        let are_many = self.answers.size() >= REPLIES_SOFT_MAX;
+        let is_old = |answered: &CachedReply| {
+            let kept = if are_many && !answered.is_join { REPLY_TTL_UNDER_LOAD } else { REPLY_TTL };
             now.0.saturating_sub(answered.at.0) >= kept.0
         };
         let behind = self.answers.range::<Digest, _>((Bound::Excluded(new), Bound::Unbounded));
-        let sample = behind.chain(self.answers.iter()).take(LOOKED_AT);
+        let sample = behind.chain(self.answers.iter()).take(EXPIRY_SCAN_BATCH);
         let old: Vec<Digest> =
             sample.filter(|(_, answered)| is_old(answered)).map(|(key, _)| *key).collect();
         for key in old {
