@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use divan::Bencher;
-use runyard_scheduler::{Cluster, Demand, Device, Limits, Node, schedule};
+use runyard_scheduler::{ClusterSnapshot, Demand, Device, Node, PassOptions, schedule};
 use runyard_types::{ByteSize, CpuMilli, GpuRequest, NodeName, ProjectName, Resources, TaskKey};
 
 const NODES: usize = 1_000;
@@ -13,7 +13,7 @@ const STEADY_MAX: Duration = Duration::from_millis(10);
 const COLD_MAX: Duration = Duration::from_millis(200);
 const RUNS: usize = 7;
 /// As the leader asks for it; of one task, `why` tells the reasons.
-const LIMITS: Limits = Limits { now_ms: 0, reserve_after_ms: 600_000, reasons: false };
+const LIMITS: PassOptions = PassOptions { now_ms: 0, reserve_after_ms: 600_000, reasons: false };
 
 fn main() {
     beside_limit("steady, one shape", &cluster(true), &queue(1), STEADY_MAX);
@@ -39,7 +39,7 @@ fn cold(bencher: Bencher<'_, '_>, shapes: usize) {
     bencher.bench(|| schedule(&cluster, &queue, &LIMITS));
 }
 
-fn beside_limit(what: &str, cluster: &Cluster, queue: &[Demand], limit: Duration) {
+fn beside_limit(what: &str, cluster: &ClusterSnapshot, queue: &[Demand], limit: Duration) {
     let mut times: Vec<Duration> = (0..RUNS)
         .map(|_| {
             let start = Instant::now();
@@ -54,7 +54,7 @@ fn beside_limit(what: &str, cluster: &Cluster, queue: &[Demand], limit: Duration
 }
 
 /// Half the nodes have 8 devices, a quarter 4 of another model, a quarter none.
-fn cluster(full: bool) -> Cluster {
+fn cluster(full: bool) -> ClusterSnapshot {
     let nodes = (0..NODES).map(|n| {
         let (count, model, memory) = match n % 4 {
             0 | 1 => (8, "NVIDIA H100 80GB HBM3", 80),
@@ -78,7 +78,7 @@ fn cluster(full: bool) -> Cluster {
         };
         (NodeName::new(&format!("node-{n:04}")).expect("a valid name"), node)
     });
-    Cluster { nodes: nodes.collect(), ..Cluster::default() }
+    ClusterSnapshot { nodes: nodes.collect(), ..ClusterSnapshot::default() }
 }
 
 fn queue(shapes: usize) -> Vec<Demand> {

@@ -2,35 +2,35 @@
 
 use std::collections::BTreeSet;
 
-use crate::class::Class;
+use crate::class::DemandClass;
 use crate::predicate::fits;
-use crate::score::{Typical, cost};
-use crate::view::View;
+use crate::score::{TypicalWorkload, cost};
+use crate::view::ClusterView;
 
 /// Built at the first use by one scan; later uses look only at nodes touched since.
 #[derive(Default)]
-pub(crate) struct Candidates {
+pub(crate) struct CandidateNodes {
     /// (price, node).
     ranked: BTreeSet<(i64, usize)>,
     /// By node, its price while it is in `ranked`.
     prices: Vec<Option<i64>>,
-    /// How far `View::touched` was read.
+    /// How far `ClusterView::touched` was read.
     read_to: usize,
 }
 
-impl Candidates {
+impl CandidateNodes {
     /// Nodes for a gang of `class`: the cheapest that share one network; `None` if there are too few.
     pub(crate) fn pick(
         &mut self,
-        view: &View<'_>,
-        class: &Class,
-        typical: &Typical,
+        view: &ClusterView<'_>,
+        class: &DemandClass,
+        typical: &TypicalWorkload,
     ) -> Option<Vec<usize>> {
         self.refresh(view, class, typical);
         first_gang(view, class, self.ranked.iter().map(|&(_, number)| number))
     }
 
-    fn refresh(&mut self, view: &View<'_>, class: &Class, typical: &Typical) {
+    fn refresh(&mut self, view: &ClusterView<'_>, class: &DemandClass, typical: &TypicalWorkload) {
         if self.prices.is_empty() {
             self.prices = vec![None; view.nodes.len()];
             for number in 0..view.nodes.len() {
@@ -46,7 +46,13 @@ impl Candidates {
         self.read_to = view.touched.len();
     }
 
-    fn price(&mut self, view: &View<'_>, number: usize, class: &Class, typical: &Typical) {
+    fn price(
+        &mut self,
+        view: &ClusterView<'_>,
+        number: usize,
+        class: &DemandClass,
+        typical: &TypicalWorkload,
+    ) {
         if let Some(old) = self.prices[number].take() {
             self.ranked.remove(&(old, number));
         }
@@ -59,7 +65,11 @@ impl Candidates {
 }
 
 /// The cheapest place of a single worker that has a class to itself: a scan without an index.
-pub(crate) fn pick_once(view: &View<'_>, class: &Class, typical: &Typical) -> Option<Vec<usize>> {
+pub(crate) fn pick_once(
+    view: &ClusterView<'_>,
+    class: &DemandClass,
+    typical: &TypicalWorkload,
+) -> Option<Vec<usize>> {
     let fitting = (0..view.nodes.len()).filter(|&number| fits(view, number, class));
     let mut ranked: Vec<(i64, usize)> =
         fitting.map(|number| (cost(view, number, class, typical), number)).collect();
@@ -72,8 +82,8 @@ pub(crate) fn pick_once(view: &View<'_>, class: &Class, typical: &Typical) -> Op
 
 /// Of nodes in order of preference, the gang that one network completes first.
 pub(crate) fn first_gang(
-    view: &View<'_>,
-    class: &Class,
+    view: &ClusterView<'_>,
+    class: &DemandClass,
     ranked: impl Iterator<Item = usize>,
 ) -> Option<Vec<usize>> {
     let mut by_network: Vec<Vec<usize>> = vec![Vec::new(); view.networks.len()];

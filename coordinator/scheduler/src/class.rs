@@ -5,13 +5,13 @@ use std::path::Path;
 
 use runyard_types::{ByteSize, Constraints, NodeName};
 
-use crate::view::{DeviceState, NodeState, View};
-use crate::wanted::{Bar, Wanted};
+use crate::constraints::{DeviceFilter, HostMismatch};
+use crate::view::{ClusterView, DeviceState, NodeState};
 use crate::{Demand, reserve};
 
 /// All by which a demand's place is judged. Demands with equal shapes are of one class.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Shape<'a> {
+pub(crate) struct DemandShape<'a> {
     devices: u32,
     cpu: u64,
     memory: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Shape<'a> {
     constraints: Option<&'a Constraints>,
 }
 
-impl<'a> Shape<'a> {
+impl<'a> DemandShape<'a> {
     pub(crate) fn of(demand: &'a Demand) -> Self {
         let gpu = &demand.resources.gpu;
         Self {
@@ -54,7 +54,7 @@ impl<'a> Shape<'a> {
 
 /// A class with its names resolved against a view.
 #[derive(Clone)]
-pub(crate) struct Class {
+pub(crate) struct DemandClass {
     pub(crate) devices: usize,
     pub(crate) cpu: u64,
     pub(crate) memory: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Class {
     /// The same of its driver's version and what it can do.
     pub(crate) versions: Vec<bool>,
     /// What keeps it from nodes on these terms.
-    pub(crate) bars: Vec<Option<Bar>>,
+    pub(crate) bars: Vec<Option<HostMismatch>>,
     /// `Some(None)`: a network that no node is on.
     pub(crate) network: Option<Option<usize>>,
     /// Nodes that its other workers would not reach.
@@ -85,10 +85,10 @@ pub(crate) struct Class {
     pub(crate) bytes: BTreeMap<usize, u64>,
 }
 
-impl Class {
-    pub(crate) fn new(demand: &Demand, view: &View<'_>) -> Self {
+impl DemandClass {
+    pub(crate) fn new(demand: &Demand, view: &ClusterView<'_>) -> Self {
         let gpu = &demand.resources.gpu;
-        let wanted = Wanted::new(&demand.resources);
+        let wanted = DeviceFilter::new(&demand.resources);
         let mut avoid_nodes = BTreeSet::new();
         let mut avoid_devices = BTreeSet::new();
         for (name, uuid) in &demand.avoid {
@@ -165,7 +165,7 @@ impl Class {
     }
 
     /// Avoids nothing for which there is no other place: one that waits for ever is worse than one that fails again.
-    fn where_it_could_start(mut self, view: &View<'_>) -> Self {
+    fn where_it_could_start(mut self, view: &ClusterView<'_>) -> Self {
         let avoids =
             |class: &Self| !class.avoid_nodes.is_empty() || !class.avoid_devices.is_empty();
         if avoids(&self) && reserve::nodes_for(view, &self, |_| true).is_none() {

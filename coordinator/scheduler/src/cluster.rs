@@ -9,7 +9,7 @@ pub const DEFAULT_NETWORK: &str = "default";
 
 /// All nodes that the state knows, whatever their condition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Cluster {
+pub struct ClusterSnapshot {
     pub nodes: BTreeMap<NodeName, Node>,
     /// Of projects that may not have any number of GPUs.
     pub gpu_quotas: BTreeMap<ProjectName, GpuQuota>,
@@ -75,12 +75,12 @@ pub struct Node {
     /// How long until it is closed for a while, and has to be empty; `None`: nobody means to.
     pub closes_ms: Option<u64>,
     /// Who has `cpu_used` and `memory_used`: only for the reasons, and left empty where nobody asks for them.
-    pub tenants: Vec<Tenant>,
+    pub tenants: Vec<WorkerAllocation>,
 }
 
 /// A worker and what it holds of a node beside devices.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tenant {
+pub struct WorkerAllocation {
     /// The worker or attempt.
     pub name: String,
     pub cpu: CpuMilli,

@@ -66,7 +66,7 @@ impl Demand {
 
 /// What bounds a pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct PassOptions {
     /// The instant of the pass, on the clock of [`Demand::since_ms`].
     pub now_ms: u64,
     /// A demand that has waited this long, and that its nodes' hardware suits, has nodes kept free
@@ -76,7 +76,7 @@ pub struct Limits {
     pub reasons: bool,
 }
 
-impl Default for Limits {
+impl Default for PassOptions {
     /// Reservations after ten minutes; reasons are told.
     fn default() -> Self {
         Self { now_ms: 0, reserve_after_ms: 600_000, reasons: true }

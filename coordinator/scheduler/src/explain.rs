@@ -5,12 +5,12 @@ use std::fmt;
 
 use runyard_types::{ByteSize, CpuMilli, NodeName, Resources, TaskKey};
 
-use crate::change::{Change, cheapest};
-use crate::pass::Pass;
+use crate::constraints::DeviceFilter;
+use crate::format::{cpus, list};
+use crate::pass::SchedulingPass;
 use crate::reason::count_reasons;
-use crate::wanted::Wanted;
-use crate::words::{cpus, list};
-use crate::{Cluster, Demand, Limits, Node, Placement, ReasonCount};
+use crate::suggestion::{SuggestedChange, cheapest};
+use crate::{ClusterSnapshot, Demand, Node, PassOptions, Placement, ReasonCount};
 
 /// What a pass over this queue does with one demand, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Explanation {
     /// Each node once, under the first thing in the way; they add up to `nodes_total`.
     pub reasons: Vec<ReasonCount>,
     /// `None` also where no single change would do, or its project's quota of GPUs is in the way.
-    pub change: Option<Change>,
+    pub change: Option<SuggestedChange>,
     /// The node that comes nearest to what is asked for.
     pub largest: Option<NodeSummary>,
 }
@@ -41,13 +41,13 @@ pub struct NodeSummary {
 
 /// Runs the pass and says what becomes of `task` in it; `None` if it is not in the queue.
 pub fn explain(
-    cluster: &Cluster,
+    cluster: &ClusterSnapshot,
     queue: &[Demand],
-    limits: &Limits,
+    limits: &PassOptions,
     task: &TaskKey,
 ) -> Option<Explanation> {
     let demand = queue.iter().find(|demand| demand.key == *task)?;
-    let pass = Pass::run(cluster, queue, limits);
+    let pass = SchedulingPass::run(cluster, queue, limits);
     let mut explanation = Explanation {
         task: task.clone(),
         placement: pass.placement(task).cloned(),
@@ -67,7 +67,7 @@ pub fn explain(
 }
 
 /// The node with the most devices that will do, then devices, CPUs and memory.
-pub(crate) fn largest(cluster: &Cluster, wanted: &Resources) -> Option<NodeSummary> {
+pub(crate) fn largest(cluster: &ClusterSnapshot, wanted: &Resources) -> Option<NodeSummary> {
     let size = |node: &Node| {
         let devices = if wanted.gpu.count > 0 { node.devices.len() } else { 0 };
         (suitable(node, wanted), devices, node.cpu, node.memory)
@@ -87,7 +87,7 @@ fn summary(name: &NodeName, node: &Node) -> NodeSummary {
 
 /// Devices of the node that will do, whoever has them.
 pub(crate) fn suitable(node: &Node, wanted: &Resources) -> usize {
-    let wanted = Wanted::new(wanted);
+    let wanted = DeviceFilter::new(wanted);
     node.devices.iter().filter(|device| wanted.suits(device)).count()
 }
 

@@ -1,20 +1,21 @@
 //! Placement: snapshot in, placements and reasons out. Pure.
 //!
 //! A pass is a line of named values: the [`Demand`]s in order of priority and age, the candidate
-//! nodes of each class of equal demands, the [`Placement`]s, and for what waits the [`Reason`]s,
+//! nodes of each class of equal demands, the [`Placement`]s, and for what waits the [`WaitReason`]s,
 //! which come from the same predicate.
 //!
 //! Invariant: no clock, I/O, randomness or hash order; the same inputs give the same plan.
 
 mod candidates;
-mod change;
+mod capacity_gain;
 mod class;
 mod cluster;
+mod constraints;
 mod demand;
 mod explain;
-mod fits;
-mod gain;
-mod groups;
+mod feasibility;
+mod format;
+mod node_groups;
 mod pass;
 mod plan;
 mod predicate;
@@ -23,17 +24,18 @@ mod quota;
 mod reason;
 mod reserve;
 mod score;
+mod suggestion;
 mod view;
-mod wanted;
-mod words;
 
-pub use change::Change;
-pub use cluster::{Availability, Cluster, DEFAULT_NETWORK, Device, GpuQuota, Node, Tenant};
-pub use demand::{Demand, Limits};
+pub use capacity_gain::gain;
+pub use cluster::{
+    Availability, ClusterSnapshot, DEFAULT_NETWORK, Device, GpuQuota, Node, WorkerAllocation,
+};
+pub use demand::{Demand, PassOptions};
 pub use explain::{Explanation, NodeSummary, explain};
-pub use fits::{Kept, NeverFits, ever_fits};
-pub use gain::gain;
+pub use feasibility::{NodeExclusions, Unschedulable, ever_fits};
 pub use pass::schedule;
-pub use plan::{Placement, Plan, Reservation, Waiting, WorkerPlacement};
-pub use preempt::{Loss, Preemption, Running, preempt};
-pub use reason::{Reason, ReasonCount};
+pub use plan::{Placement, Reservation, SchedulingPlan, WaitingDemand, WorkerPlacement};
+pub use preempt::{PreemptibleAttempt, Preemption, PreemptionCost, preempt};
+pub use reason::{ReasonCount, WaitReason};
+pub use suggestion::SuggestedChange;

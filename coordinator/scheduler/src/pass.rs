@@ -3,46 +3,51 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::candidates::{Candidates, pick_once};
-use crate::class::{Class, Shape};
-use crate::groups::Groups;
+use crate::candidates::{CandidateNodes, pick_once};
+use crate::class::{DemandClass, DemandShape};
+use crate::node_groups::NodeGroups;
 use crate::predicate::choose_devices;
-use crate::quota::Quotas;
+use crate::quota::QuotaTracker;
 use crate::reason::count_reasons;
 use crate::reserve;
-use crate::score::Typical;
-use crate::view::{Holder, View};
+use crate::score::TypicalWorkload;
+use crate::view::{ClusterView, DeviceOccupant};
 use crate::{
-    Cluster, Demand, Limits, Placement, Plan, ReasonCount, Reservation, Waiting, WorkerPlacement,
+    ClusterSnapshot, Demand, PassOptions, Placement, ReasonCount, Reservation, SchedulingPlan,
+    WaitingDemand, WorkerPlacement,
 };
 
 /// Places what fits, in order of priority, age and key, and says of the rest why it waits.
 ///
-/// What does not fit is passed over; see [`Limits::reserve_after_ms`] for what keeps it from
+/// What does not fit is passed over; see [`PassOptions::reserve_after_ms`] for what keeps it from
 /// starving. Equal demands are tried once: the cost is classes × nodes, not demands × nodes.
-pub fn schedule(cluster: &Cluster, queue: &[Demand], limits: &Limits) -> Plan {
-    Pass::run(cluster, queue, limits).plan(limits.reasons)
+pub fn schedule(
+    cluster: &ClusterSnapshot,
+    queue: &[Demand],
+    limits: &PassOptions,
+) -> SchedulingPlan {
+    SchedulingPass::run(cluster, queue, limits).plan(limits.reasons)
 }
 
 /// A pass after its last placement.
-pub(crate) struct Pass<'a> {
-    pub(crate) view: View<'a>,
+pub(crate) struct SchedulingPass<'a> {
+    pub(crate) view: ClusterView<'a>,
     pub(crate) queue: &'a [Demand],
-    classes: Vec<Entry>,
+    classes: Vec<ClassEntry>,
     placements: Vec<Placement>,
     /// Places in the queue, in order.
-    pub(crate) waiting: Vec<Unplaced>,
+    pub(crate) waiting: Vec<UnplacedDemand>,
     /// Demands with the nodes that are kept for them, in the order of the queue.
     pub(crate) reserved: Vec<(usize, Vec<usize>)>,
     /// One of them has nodes because it has waited too long.
     has_waited: bool,
-    groups: Groups,
-    pub(crate) quotas: Quotas<'a>,
+    groups: NodeGroups,
+    pub(crate) quotas: QuotaTracker<'a>,
 }
 
 /// A demand that got no place.
 #[derive(Clone, Copy)]
-pub(crate) struct Unplaced {
+pub(crate) struct UnplacedDemand {
     pub(crate) demand: usize,
     pub(crate) class: usize,
     /// For how many of those ahead of it nodes are kept.
@@ -51,21 +56,26 @@ pub(crate) struct Unplaced {
     pub(crate) is_over_quota: bool,
 }
 
-struct Entry {
-    class: Class,
+struct ClassEntry {
+    class: DemandClass,
     members: usize,
-    candidates: Candidates,
+    candidates: CandidateNodes,
     /// In a pass room only shrinks: what has failed once fails to the end.
     exhausted: bool,
     unreservable: bool,
 }
 
-impl<'a> Pass<'a> {
-    pub(crate) fn run(cluster: &'a Cluster, queue: &'a [Demand], limits: &Limits) -> Self {
-        let mut view = View::new(cluster);
+impl<'a> SchedulingPass<'a> {
+    pub(crate) fn run(
+        cluster: &'a ClusterSnapshot,
+        queue: &'a [Demand],
+        limits: &PassOptions,
+    ) -> Self {
+        let mut view = ClusterView::new(cluster);
         let order = in_order(queue);
         let (mut classes, class_of) = classify(queue, &order, &view);
-        let typical = Typical::new(classes.iter().map(|entry| (&entry.class, entry.members)));
+        let typical =
+            TypicalWorkload::new(classes.iter().map(|entry| (&entry.class, entry.members)));
         for node in &mut view.nodes {
             node.fragments = typical.fragments(node, &[], 0, 0);
         }
@@ -82,22 +92,27 @@ impl<'a> Pass<'a> {
             waiting: Vec::new(),
             reserved: Vec::new(),
             has_waited: false,
-            groups: Groups::default(),
-            quotas: Quotas::new(cluster),
+            groups: NodeGroups::default(),
+            quotas: QuotaTracker::new(cluster),
         };
         for (&demand, &class) in order.iter().zip(&class_of) {
             let entry = &mut classes[class];
             let behind = pass.reserved.len();
             // No nodes are kept free for it either: it would not take them.
             if !pass.quotas.admits(&queue[demand]) {
-                pass.waiting.push(Unplaced { demand, class, behind, is_over_quota: true });
+                pass.waiting.push(UnplacedDemand { demand, class, behind, is_over_quota: true });
                 pass.keep_quota(demand, entry, limits);
                 continue;
             }
             match pass.nodes_for(entry, &typical) {
                 Some(nodes) => pass.place(demand, &entry.class, &nodes, &typical),
                 None => {
-                    pass.waiting.push(Unplaced { demand, class, behind, is_over_quota: false });
+                    pass.waiting.push(UnplacedDemand {
+                        demand,
+                        class,
+                        behind,
+                        is_over_quota: false,
+                    });
                     pass.reserve(demand, entry, limits);
                 }
             }
@@ -106,12 +121,16 @@ impl<'a> Pass<'a> {
         pass
     }
 
-    fn nodes_for(&mut self, entry: &mut Entry, typical: &Typical) -> Option<Vec<usize>> {
+    fn nodes_for(
+        &mut self,
+        entry: &mut ClassEntry,
+        typical: &TypicalWorkload,
+    ) -> Option<Vec<usize>> {
         if entry.exhausted {
             return None;
         }
         let nodes = match entry.members {
-            1 if Groups::serve(&entry.class) => {
+            1 if NodeGroups::serve(&entry.class) => {
                 let found = self.groups.pick(&self.view, &entry.class, typical);
                 debug_assert_eq!(
                     found,
@@ -127,7 +146,13 @@ impl<'a> Pass<'a> {
         nodes
     }
 
-    fn place(&mut self, demand: usize, class: &Class, nodes: &[usize], typical: &Typical) {
+    fn place(
+        &mut self,
+        demand: usize,
+        class: &DemandClass,
+        nodes: &[usize],
+        typical: &TypicalWorkload,
+    ) {
         let workers = nodes.iter().map(|&number| {
             let places = choose_devices(&self.view, number, class);
             let node = &mut self.view.nodes[number];
@@ -135,7 +160,7 @@ impl<'a> Pass<'a> {
             node.memory_free -= class.memory;
             node.given_to.push(demand);
             let take = |&place: &usize| {
-                node.devices[place].holder = Holder::Demand(demand);
+                node.devices[place].holder = DeviceOccupant::Demand(demand);
                 node.devices[place].uuid.to_owned()
             };
             let devices = places.iter().map(take).collect();
@@ -150,7 +175,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Keeps nodes for the demand if others leave them for it, or if it is the first that has waited long enough.
-    fn reserve(&mut self, demand: usize, entry: &mut Entry, limits: &Limits) {
+    fn reserve(&mut self, demand: usize, entry: &mut ClassEntry, limits: &PassOptions) {
         let wanted = &self.queue[demand];
         let waited = limits.now_ms.saturating_sub(wanted.since_ms);
         let may_wait = self.has_waited || entry.unreservable || waited < limits.reserve_after_ms;
@@ -175,7 +200,7 @@ impl<'a> Pass<'a> {
 
     /// Keeps the rest of its project's quota for the demand, if it has waited long enough and could start when others have
     /// ended. Else those behind it would wait for nothing.
-    fn keep_quota(&mut self, demand: usize, entry: &mut Entry, limits: &Limits) {
+    fn keep_quota(&mut self, demand: usize, entry: &mut ClassEntry, limits: &PassOptions) {
         let wanted = &self.queue[demand];
         let waited = limits.now_ms.saturating_sub(wanted.since_ms);
         if waited < limits.reserve_after_ms
@@ -202,12 +227,14 @@ impl<'a> Pass<'a> {
         }
     }
 
-    pub(crate) fn class_of(&self, unplaced: Unplaced) -> &Class {
+    pub(crate) fn class_of(&self, unplaced: UnplacedDemand) -> &DemandClass {
         &self.classes[unplaced.class].class
     }
 
     /// The nodes and quotas as they stand, the classes, and what got no place in the order of the queue.
-    pub(crate) fn into_parts(self) -> (View<'a>, Quotas<'a>, Vec<Class>, Vec<Unplaced>) {
+    pub(crate) fn into_parts(
+        self,
+    ) -> (ClusterView<'a>, QuotaTracker<'a>, Vec<DemandClass>, Vec<UnplacedDemand>) {
         let classes = self.classes.into_iter().map(|entry| entry.class).collect();
         (self.view, self.quotas, classes, self.waiting)
     }
@@ -222,7 +249,7 @@ impl<'a> Pass<'a> {
         self.placements.iter().find(|placement| placement.task == *task)
     }
 
-    fn plan(self, with_reasons: bool) -> Plan {
+    fn plan(self, with_reasons: bool) -> SchedulingPlan {
         // Equal demands behind the same reservations share their reasons; those over a quota, with others of their project.
         let mut known = BTreeMap::<_, Arc<[ReasonCount]>>::new();
         let queue = self.queue;
@@ -236,7 +263,11 @@ impl<'a> Pass<'a> {
                     .or_insert_with(|| count_reasons(&self, unplaced).into()),
                 false => &none,
             };
-            Waiting { task: demand.key.clone(), position: ahead + 1, reasons: Arc::clone(reasons) }
+            WaitingDemand {
+                task: demand.key.clone(),
+                position: ahead + 1,
+                reasons: Arc::clone(reasons),
+            }
         });
         let waiting = waiting.collect();
         let reservations = self.reserved.iter().map(|(demand, nodes)| Reservation {
@@ -244,7 +275,7 @@ impl<'a> Pass<'a> {
             nodes: nodes.iter().map(|&number| self.view.nodes[number].name.clone()).collect(),
         });
         let reservations = reservations.collect();
-        Plan { placements: self.placements, waiting, reservations }
+        SchedulingPlan { placements: self.placements, waiting, reservations }
     }
 }
 
@@ -262,16 +293,20 @@ fn in_order(queue: &[Demand]) -> Vec<usize> {
 }
 
 /// The classes in order of first appearance, and the class of each demand of `order`.
-fn classify(queue: &[Demand], order: &[usize], view: &View<'_>) -> (Vec<Entry>, Vec<usize>) {
-    let mut known: BTreeMap<Shape<'_>, usize> = BTreeMap::new();
-    let mut classes: Vec<Entry> = Vec::new();
+fn classify(
+    queue: &[Demand],
+    order: &[usize],
+    view: &ClusterView<'_>,
+) -> (Vec<ClassEntry>, Vec<usize>) {
+    let mut known: BTreeMap<DemandShape<'_>, usize> = BTreeMap::new();
+    let mut classes: Vec<ClassEntry> = Vec::new();
     let class_of = order.iter().map(|&demand| {
         let demand = &queue[demand];
-        let class = *known.entry(Shape::of(demand)).or_insert_with(|| {
-            classes.push(Entry {
-                class: Class::new(demand, view),
+        let class = *known.entry(DemandShape::of(demand)).or_insert_with(|| {
+            classes.push(ClassEntry {
+                class: DemandClass::new(demand, view),
                 members: 0,
-                candidates: Candidates::default(),
+                candidates: CandidateNodes::default(),
                 exhausted: false,
                 unreservable: false,
             });

@@ -8,11 +8,11 @@ use crate::ReasonCount;
 
 /// The outcome of a pass: every demand is in exactly one of the two lists.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct SchedulingPlan {
     /// In the order in which they were decided.
     pub placements: Vec<Placement>,
     /// In the order of the queue.
-    pub waiting: Vec<Waiting>,
+    pub waiting: Vec<WaitingDemand>,
     /// Nodes kept free: for the demand that has waited too long, and for those that others make room for.
     pub reservations: Vec<Reservation>,
 }
@@ -35,12 +35,12 @@ pub struct WorkerPlacement {
 
 /// A demand that got no place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
+pub struct WaitingDemand {
     pub task: TaskKey,
     /// 1 for the first of those that wait.
     pub position: usize,
     /// Why, as the nodes stand after the placements of this pass; each node counts once. Empty where
-    /// [`crate::Limits::reasons`] does not ask for them.
+    /// [`crate::PassOptions::reasons`] does not ask for them.
     pub reasons: Arc<[ReasonCount]>,
 }
 

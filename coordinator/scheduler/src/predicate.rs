@@ -2,9 +2,9 @@
 //! everything in the way.
 
 use crate::Availability;
-use crate::class::Class;
-use crate::view::{Holder, NodeState, View};
-use crate::wanted::Bar;
+use crate::class::DemandClass;
+use crate::constraints::HostMismatch;
+use crate::view::{ClusterView, DeviceOccupant, NodeState};
 
 /// One thing in the way of a worker on a node; the figure is what the node has or has free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Blocker {
 }
 
 /// Whether a worker of `class` can start on the node now.
-pub(crate) fn fits(view: &View<'_>, number: usize, class: &Class) -> bool {
+pub(crate) fn fits(view: &ClusterView<'_>, number: usize, class: &DemandClass) -> bool {
     let node = &view.nodes[number];
     // The commonest of all blockers, and the cheapest to find.
     if node.cpu_free < class.cpu || node.memory_free < class.memory {
@@ -61,9 +61,9 @@ pub(crate) fn fits(view: &View<'_>, number: usize, class: &Class) -> bool {
 ///
 /// `behind`: how many reservations were made for what is ahead of it; the others don't count.
 pub(crate) fn blockers(
-    view: &View<'_>,
+    view: &ClusterView<'_>,
     number: usize,
-    class: &Class,
+    class: &DemandClass,
     behind: usize,
 ) -> Vec<Blocker> {
     let mut all = Vec::new();
@@ -76,9 +76,9 @@ pub(crate) fn blockers(
 
 /// The first of [`blockers`]: the one by which the node is counted.
 pub(crate) fn first_blocker(
-    view: &View<'_>,
+    view: &ClusterView<'_>,
     number: usize,
-    class: &Class,
+    class: &DemandClass,
     behind: usize,
 ) -> Option<Blocker> {
     let mut first = None;
@@ -90,20 +90,20 @@ pub(crate) fn first_blocker(
 }
 
 /// Whether one of the first so many reservations keeps the node.
-fn is_kept(view: &View<'_>, number: usize, behind: usize) -> bool {
+fn is_kept(view: &ClusterView<'_>, number: usize, behind: usize) -> bool {
     (1..=behind).contains(&view.nodes[number].reserved)
 }
 
 /// Calls `found` for each blocker until it answers false.
 fn visit(
-    view: &View<'_>,
+    view: &ClusterView<'_>,
     number: usize,
-    class: &Class,
+    class: &DemandClass,
     reserved: bool,
     mut found: impl FnMut(Blocker) -> bool,
 ) {
     let node = &view.nodes[number];
-    let devices = Counts::of(node, number, class);
+    let devices = DeviceFilterCounts::of(node, number, class);
     let lasting = [
         devices.hardware(node, class),
         (node.cpu < class.cpu).then_some(Blocker::Cpu(node.cpu)),
@@ -117,9 +117,9 @@ fn visit(
         class.lack_mounts.contains(&number).then_some(Blocker::Mount),
         (class.container && !node.containers).then_some(Blocker::Container),
         class.bars[node.terms].map(|bar| match bar {
-            Bar::Arch => Blocker::Arch,
-            Bar::Label => Blocker::Unlabelled,
-            Bar::Taint => Blocker::Tainted,
+            HostMismatch::Arch => Blocker::Arch,
+            HostMismatch::Label => Blocker::Unlabelled,
+            HostMismatch::Taint => Blocker::Tainted,
         }),
         class.outlasts.contains(&number).then_some(Blocker::Leaves),
         class.overruns.contains(&number).then_some(Blocker::Closes),
@@ -145,7 +145,7 @@ fn visit(
 
 /// How many devices of a node pass each test, one after the other.
 #[derive(Default)]
-struct Counts {
+struct DeviceFilterCounts {
     model: usize,
     /// Of a wanted model, and with a driver and what else is wanted of that kind.
     versions: usize,
@@ -158,8 +158,8 @@ struct Counts {
     held: usize,
 }
 
-impl Counts {
-    fn of(node: &NodeState<'_>, number: usize, class: &Class) -> Self {
+impl DeviceFilterCounts {
+    fn of(node: &NodeState<'_>, number: usize, class: &DemandClass) -> Self {
         let mut counts = Self::default();
         if class.devices == 0 {
             return counts;
@@ -182,15 +182,15 @@ impl Counts {
                 continue;
             }
             match device.holder {
-                Holder::Nobody => counts.free += 1,
-                Holder::Worker(_) | Holder::Demand(_) => counts.held += 1,
-                Holder::Withheld(_) => {}
+                DeviceOccupant::Nobody => counts.free += 1,
+                DeviceOccupant::Worker(_) | DeviceOccupant::Demand(_) => counts.held += 1,
+                DeviceOccupant::Withheld(_) => {}
             }
         }
         counts
     }
 
-    fn hardware(&self, node: &NodeState<'_>, class: &Class) -> Option<Blocker> {
+    fn hardware(&self, node: &NodeState<'_>, class: &DemandClass) -> Option<Blocker> {
         if self.fit >= class.devices {
             None
         } else if node.devices.len() < class.devices {
@@ -204,7 +204,7 @@ impl Counts {
         }
     }
 
-    fn busy(&self, class: &Class) -> Option<Blocker> {
+    fn busy(&self, class: &DemandClass) -> Option<Blocker> {
         let usable = self.fit - self.avoided;
         if self.free >= class.devices || usable < class.devices {
             None
@@ -218,7 +218,11 @@ impl Counts {
 
 /// The free devices that a worker of `class` would get on the node: the least memory that will do,
 /// so that large devices stay for those who need them. Fewer than asked for if it does not fit.
-pub(crate) fn choose_devices(view: &View<'_>, number: usize, class: &Class) -> Vec<usize> {
+pub(crate) fn choose_devices(
+    view: &ClusterView<'_>,
+    number: usize,
+    class: &DemandClass,
+) -> Vec<usize> {
     if class.devices == 0 {
         return Vec::new();
     }
@@ -226,7 +230,7 @@ pub(crate) fn choose_devices(view: &View<'_>, number: usize, class: &Class) -> V
     let mut places: Vec<usize> = (0..node.devices.len())
         .filter(|&place| {
             let device = &node.devices[place];
-            device.holder == Holder::Nobody
+            device.holder == DeviceOccupant::Nobody
                 && class.suits(device)
                 && !class.avoid_devices.contains(&(number, place))
         })

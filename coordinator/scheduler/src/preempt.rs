@@ -7,18 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::{AttemptKey, ByteSize, CpuMilli, NodeName, TaskKey};
 
 use crate::candidates::first_gang;
-use crate::class::Class;
-use crate::pass::Pass;
+use crate::class::DemandClass;
+use crate::pass::SchedulingPass;
 use crate::predicate::{blockers, choose_devices};
-use crate::view::{Holder, View};
-use crate::{Cluster, Demand, Limits, WorkerPlacement};
+use crate::view::{ClusterView, DeviceOccupant};
+use crate::{ClusterSnapshot, Demand, PassOptions, WorkerPlacement};
 
 /// Demands for which room is made in one look: the others see first what has become of that.
-const AT_ONCE: usize = 16;
+const PREEMPTIONS_PER_PASS_MAX: usize = 16;
 
 /// The work that is lost with an attempt: since its last checkpoint, or since it began. Devices count before CPUs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Loss {
+pub struct PreemptionCost {
     /// Milliseconds of one device.
     pub device_ms: u64,
     /// Milliseconds of one CPU.
@@ -27,7 +27,7 @@ pub struct Loss {
 
 /// An attempt that can be asked to leave.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Running {
+pub struct PreemptibleAttempt {
     pub attempt: AttemptKey,
     /// Only a demand of a higher class may have its place.
     pub class: i32,
@@ -35,7 +35,7 @@ pub struct Running {
     /// Of each worker.
     pub cpu: CpuMilli,
     pub memory: ByteSize,
-    pub loss: Loss,
+    pub loss: PreemptionCost,
 }
 
 /// Room for a demand.
@@ -50,14 +50,15 @@ pub struct Preemption {
 /// For which demands others are to leave, and who. `cluster` is as it will be when those have gone that leave already:
 /// nobody leaves for what finds room then. `class` tells that of a demand.
 pub fn preempt(
-    cluster: &Cluster,
+    cluster: &ClusterSnapshot,
     queue: &[Demand],
-    running: &[Running],
+    running: &[PreemptibleAttempt],
     class: impl Fn(&Demand) -> i32,
-    limits: &Limits,
+    limits: &PassOptions,
 ) -> Vec<Preemption> {
-    let (view, mut quotas, classes, waiting) = Pass::run(cluster, queue, limits).into_parts();
-    let mut floor = Floor::new(view, running);
+    let (view, mut quotas, classes, waiting) =
+        SchedulingPass::run(cluster, queue, limits).into_parts();
+    let mut floor = PreemptionPlanner::new(view, running);
     let mut hopeless = BTreeSet::new();
     let mut found = Vec::new();
     for unplaced in waiting {
@@ -88,7 +89,7 @@ pub fn preempt(
                 None => drop(hopeless.insert((unplaced.class, rank, unplaced.behind))),
             }
         }
-        if found.len() >= AT_ONCE {
+        if found.len() >= PREEMPTIONS_PER_PASS_MAX {
             break;
         }
     }
@@ -96,17 +97,17 @@ pub fn preempt(
 }
 
 /// The nodes with those on them who can be asked to leave. Both go by their numbers.
-struct Floor<'a> {
-    view: View<'a>,
-    running: &'a [Running],
+struct PreemptionPlanner<'a> {
+    view: ClusterView<'a>,
+    running: &'a [PreemptibleAttempt],
     /// What each has: nodes, with the places of its devices there.
     rooms: Vec<BTreeMap<usize, Vec<usize>>>,
     /// Who is on a node and has not been asked yet, those first who lose least.
     on: BTreeMap<usize, Vec<usize>>,
 }
 
-impl<'a> Floor<'a> {
-    fn new(view: View<'a>, running: &'a [Running]) -> Self {
+impl<'a> PreemptionPlanner<'a> {
+    fn new(view: ClusterView<'a>, running: &'a [PreemptibleAttempt]) -> Self {
         let room = |worker: &WorkerPlacement| {
             let number = view.number(&worker.node)?;
             let devices = view.nodes[number].devices.iter().enumerate();
@@ -125,7 +126,12 @@ impl<'a> Floor<'a> {
     }
 
     /// The nodes for a demand, and who has to leave them; `None` if that would not help.
-    fn clear(&self, class: &Class, behind: usize, rank: i32) -> Option<(Vec<usize>, Vec<usize>)> {
+    fn clear(
+        &self,
+        class: &DemandClass,
+        behind: usize,
+        rank: i32,
+    ) -> Option<(Vec<usize>, Vec<usize>)> {
         let mut ranked = Vec::new();
         for number in 0..self.view.nodes.len() {
             let blockers = blockers(&self.view, number, class, behind);
@@ -145,7 +151,7 @@ impl<'a> Floor<'a> {
     }
 
     /// Who has to leave a node for a worker: none where it has room as it is.
-    fn victims_on(&self, number: usize, class: &Class, rank: i32) -> Option<Vec<usize>> {
+    fn victims_on(&self, number: usize, class: &DemandClass, rank: i32) -> Option<Vec<usize>> {
         let there = self.on.get(&number).into_iter().flatten().copied();
         let mut others = there.filter(|&one| self.running[one].class < rank);
         let mut victims = Vec::new();
@@ -156,7 +162,7 @@ impl<'a> Floor<'a> {
     }
 
     /// Those without whom there would not be room on all of the nodes; whoever loses most is spared first.
-    fn needed(&self, class: &Class, nodes: &[usize], mut victims: Vec<usize>) -> Vec<usize> {
+    fn needed(&self, class: &DemandClass, nodes: &[usize], mut victims: Vec<usize>) -> Vec<usize> {
         victims.sort_by_key(|&one| Reverse((self.running[one].loss, &self.running[one].attempt)));
         let mut at = 0;
         while at < victims.len() {
@@ -170,7 +176,7 @@ impl<'a> Floor<'a> {
     }
 
     /// Whether a worker has room on a node when these have left. All else is in its favour.
-    fn would_fit(&self, number: usize, class: &Class, gone: &[usize]) -> bool {
+    fn would_fit(&self, number: usize, class: &DemandClass, gone: &[usize]) -> bool {
         let node = &self.view.nodes[number];
         let (mut cpu, mut memory, mut freed) = (node.cpu_free, node.memory_free, Vec::new());
         for &one in gone {
@@ -181,7 +187,7 @@ impl<'a> Floor<'a> {
             }
         }
         let free = node.devices.iter().enumerate().filter(|(place, device)| {
-            (device.holder == Holder::Nobody || freed.contains(place))
+            (device.holder == DeviceOccupant::Nobody || freed.contains(place))
                 && class.suits(device)
                 && !class.avoid_devices.contains(&(number, *place))
         });
@@ -190,21 +196,26 @@ impl<'a> Floor<'a> {
             && (class.devices == 0 || free.count() >= class.devices)
     }
 
-    fn loss(&self, victims: &[usize]) -> Loss {
-        victims.iter().map(|&one| self.running[one].loss).fold(Loss::default(), |sum, one| Loss {
-            device_ms: sum.device_ms.saturating_add(one.device_ms),
-            cpu_ms: sum.cpu_ms.saturating_add(one.cpu_ms),
-        })
+    fn loss(&self, victims: &[usize]) -> PreemptionCost {
+        victims.iter().map(|&one| self.running[one].loss).fold(
+            PreemptionCost::default(),
+            |sum, one| PreemptionCost {
+                device_ms: sum.device_ms.saturating_add(one.device_ms),
+                cpu_ms: sum.cpu_ms.saturating_add(one.cpu_ms),
+            },
+        )
     }
 
     /// The victims leave, and the demand goes to the nodes.
-    fn change(&mut self, demand: usize, class: &Class, nodes: &[usize], victims: &[usize]) {
+    fn change(&mut self, demand: usize, class: &DemandClass, nodes: &[usize], victims: &[usize]) {
         for &victim in victims {
             for (&number, devices) in &self.rooms[victim] {
                 let node = &mut self.view.nodes[number];
                 node.cpu_free += self.running[victim].cpu.get();
                 node.memory_free += self.running[victim].memory.get();
-                devices.iter().for_each(|&place| node.devices[place].holder = Holder::Nobody);
+                devices
+                    .iter()
+                    .for_each(|&place| node.devices[place].holder = DeviceOccupant::Nobody);
             }
             self.on.values_mut().for_each(|there| there.retain(|one| *one != victim));
         }
@@ -215,7 +226,7 @@ impl<'a> Floor<'a> {
             node.memory_free = node.memory_free.saturating_sub(class.memory);
             places
                 .into_iter()
-                .for_each(|place| node.devices[place].holder = Holder::Demand(demand));
+                .for_each(|place| node.devices[place].holder = DeviceOccupant::Demand(demand));
         }
     }
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use runyard_types::{ProjectName, TaskKey};
 
-use crate::{Cluster, Demand, GpuQuota, Reason};
+use crate::{ClusterSnapshot, Demand, GpuQuota, WaitReason};
 
 /// The quotas as a pass goes on: what it places counts as held.
-pub(crate) struct Quotas<'a>(BTreeMap<&'a ProjectName, Share<'a>>);
+pub(crate) struct QuotaTracker<'a>(BTreeMap<&'a ProjectName, ProjectQuotaUsage<'a>>);
 
-struct Share<'a> {
+struct ProjectQuotaUsage<'a> {
     quota: GpuQuota,
     /// So many more are kept for those who have waited too long: what is smaller would starve them.
     kept: u32,
@@ -17,7 +17,7 @@ struct Share<'a> {
     kept_for: Option<&'a TaskKey>,
 }
 
-impl<'a> Share<'a> {
+impl<'a> ProjectQuotaUsage<'a> {
     fn has_room(&self, kept: u32, wanted: u32) -> bool {
         self.quota.held.saturating_add(kept).saturating_add(wanted) <= self.quota.most
     }
@@ -28,9 +28,9 @@ impl<'a> Share<'a> {
     }
 }
 
-impl<'a> Quotas<'a> {
-    pub(crate) fn new(cluster: &'a Cluster) -> Self {
-        let share = |quota: &GpuQuota| Share { quota: *quota, kept: 0, kept_for: None };
+impl<'a> QuotaTracker<'a> {
+    pub(crate) fn new(cluster: &'a ClusterSnapshot) -> Self {
+        let share = |quota: &GpuQuota| ProjectQuotaUsage { quota: *quota, kept: 0, kept_for: None };
         Self(cluster.gpu_quotas.iter().map(|(project, quota)| (project, share(quota))).collect())
     }
 
@@ -79,12 +79,12 @@ impl<'a> Quotas<'a> {
     }
 
     /// Why a demand waits that was not admitted.
-    pub(crate) fn reason(&self, demand: &Demand) -> Option<Reason> {
+    pub(crate) fn reason(&self, demand: &Demand) -> Option<WaitReason> {
         let (wanted, share) = (gpus_of(demand), self.0.get(&demand.key.project)?);
         let GpuQuota { held, most, .. } = share.quota;
         Some(match share.kept_for.filter(|_| share.has_room(0, wanted)) {
-            Some(task) => Reason::QuotaKept { task: task.to_string() },
-            None => Reason::Quota { wanted, held, most },
+            Some(task) => WaitReason::QuotaKept { task: task.to_string() },
+            None => WaitReason::Quota { wanted, held, most },
         })
     }
 }

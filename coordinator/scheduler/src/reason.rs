@@ -6,12 +6,12 @@ use std::fmt;
 use runyard_types::{Arch, ByteSize, CpuMilli, NodeName, Taint};
 
 use crate::Availability;
-use crate::class::Class;
-use crate::pass::{Pass, Unplaced};
+use crate::class::DemandClass;
+use crate::constraints::versions;
+use crate::format::{cpus, gpus, label, list};
+use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, first_blocker};
-use crate::view::Holder;
-use crate::wanted::versions;
-use crate::words::{cpus, gpus, label, list};
+use crate::view::DeviceOccupant;
 
 /// Nodes named beside a reason.
 const EXAMPLES_MAX: usize = 3;
@@ -20,7 +20,7 @@ const HOLDERS_MAX: usize = 8;
 
 /// What is in the way on some nodes. `most` is the best of those nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reason {
+pub enum WaitReason {
     /// The cluster has no node at all.
     NoNodes,
     TooFewDevices {
@@ -149,16 +149,16 @@ pub enum Reason {
 /// A reason with the nodes on which it is the first in the way.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReasonCount {
-    pub reason: Reason,
+    pub reason: WaitReason,
     pub nodes: usize,
     /// The first three, by name.
     pub examples: Vec<NodeName>,
     /// Up to eight of those who have what is missing; empty where that is not the question or,
-    /// for CPU and memory, where the snapshot has no [`crate::Tenant`]s.
+    /// for CPU and memory, where the snapshot has no [`crate::WorkerAllocation`]s.
     pub holders: Vec<String>,
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoNodes => f.write_str("there are no nodes"),
@@ -302,7 +302,7 @@ impl fmt::Display for ReasonCount {
 
 /// The nodes that one reason keeps away.
 #[derive(Default)]
-struct Group {
+struct BlockedNodes {
     most: u64,
     nodes: usize,
     examples: Vec<NodeName>,
@@ -312,11 +312,14 @@ struct Group {
 }
 
 /// Counts each node once, under the first thing in the way of it.
-pub(crate) fn count_reasons(pass: &Pass<'_>, unplaced: Unplaced) -> Vec<ReasonCount> {
+pub(crate) fn count_reasons(
+    pass: &SchedulingPass<'_>,
+    unplaced: UnplacedDemand,
+) -> Vec<ReasonCount> {
     let (view, class) = (&pass.view, pass.class_of(unplaced));
     if view.nodes.is_empty() {
         let (examples, holders) = (Vec::new(), Vec::new());
-        return vec![ReasonCount { reason: Reason::NoNodes, nodes: 0, examples, holders }];
+        return vec![ReasonCount { reason: WaitReason::NoNodes, nodes: 0, examples, holders }];
     }
     if unplaced.is_over_quota
         && let Some(reason) = pass.quotas.reason(&pass.queue[unplaced.demand])
@@ -325,7 +328,7 @@ pub(crate) fn count_reasons(pass: &Pass<'_>, unplaced: Unplaced) -> Vec<ReasonCo
         return vec![ReasonCount { reason, nodes: view.nodes.len(), examples, holders }];
     }
     // Keyed by kind, by an operator's words or the label's key where there are any, and by the reservation that is in the way.
-    let mut groups: BTreeMap<(u8, &str, usize), (Option<Blocker>, Group)> = BTreeMap::new();
+    let mut groups: BTreeMap<(u8, &str, usize), (Option<Blocker>, BlockedNodes)> = BTreeMap::new();
     let resources = &pass.queue[unplaced.demand].resources;
     for (number, node) in view.nodes.iter().enumerate() {
         let blocker = first_blocker(view, number, class, unplaced.behind);
@@ -352,7 +355,7 @@ pub(crate) fn count_reasons(pass: &Pass<'_>, unplaced: Unplaced) -> Vec<ReasonCo
             _ => "",
         };
         let reservation = if blocker == Some(Blocker::Reserved) { node.reserved } else { 0 };
-        let new = || (blocker, Group { first: number, ..Group::default() });
+        let new = || (blocker, BlockedNodes { first: number, ..BlockedNodes::default() });
         let (_, group) = groups.entry((kind, words, reservation)).or_insert_with(new);
         group.most = group.most.max(most);
         group.nodes += 1;
@@ -414,90 +417,92 @@ fn rank(blocker: Option<Blocker>, availability: &Availability) -> (u8, u64) {
 }
 
 fn reason(
-    pass: &Pass<'_>,
-    unplaced: Unplaced,
+    pass: &SchedulingPass<'_>,
+    unplaced: UnplacedDemand,
     blocker: Option<Blocker>,
     kind: u8,
     words: &str,
-    group: &Group,
+    group: &BlockedNodes,
     fit: usize,
-) -> Reason {
+) -> WaitReason {
     let demand = &pass.queue[unplaced.demand];
     let resources = &demand.resources;
     let count = resources.gpu.count as usize;
     let most = usize::try_from(group.most).unwrap_or(usize::MAX);
     let Some(blocker) = blocker else {
-        return Reason::GangIncomplete { wanted: demand.gang(), fit };
+        return WaitReason::GangIncomplete { wanted: demand.gang(), fit };
     };
     match blocker {
-        Blocker::TooFewDevices(_) => Reason::TooFewDevices { wanted: count, most },
+        Blocker::TooFewDevices(_) => WaitReason::TooFewDevices { wanted: count, most },
         Blocker::WrongModel(_) => {
-            Reason::WrongModel { wanted: resources.gpu.models.clone(), count, most }
+            WaitReason::WrongModel { wanted: resources.gpu.models.clone(), count, most }
         }
         Blocker::Versions(_) => {
             let wanted = resources.constraints.iter().flat_map(|constraints| versions(constraints));
-            Reason::Versions { wanted: wanted.collect(), count, most }
+            WaitReason::Versions { wanted: wanted.collect(), count, most }
         }
         Blocker::DeviceMemory(_) => {
             let memory = resources.gpu.memory;
-            Reason::DeviceMemory { min: memory.min, max: memory.max, count, most }
+            WaitReason::DeviceMemory { min: memory.min, max: memory.max, count, most }
         }
-        Blocker::Cpu(_) => Reason::Cpu { wanted: resources.cpu, most: CpuMilli(group.most) },
+        Blocker::Cpu(_) => WaitReason::Cpu { wanted: resources.cpu, most: CpuMilli(group.most) },
         Blocker::Memory(_) => {
-            Reason::Memory { wanted: resources.memory, most: ByteSize(group.most) }
+            WaitReason::Memory { wanted: resources.memory, most: ByteSize(group.most) }
         }
-        Blocker::Network => Reason::Network { wanted: demand.network.clone().unwrap_or_default() },
-        Blocker::BehindNat => Reason::BehindNat,
-        Blocker::Apart => Reason::Apart { why: words.to_owned() },
-        Blocker::Mount => Reason::Mount { wanted: demand.mounts.clone() },
-        Blocker::Container => Reason::Container,
-        Blocker::Arch => Reason::Arch {
+        Blocker::Network => {
+            WaitReason::Network { wanted: demand.network.clone().unwrap_or_default() }
+        }
+        Blocker::BehindNat => WaitReason::BehindNat,
+        Blocker::Apart => WaitReason::Apart { why: words.to_owned() },
+        Blocker::Mount => WaitReason::Mount { wanted: demand.mounts.clone() },
+        Blocker::Container => WaitReason::Container,
+        Blocker::Arch => WaitReason::Arch {
             wanted: resources.constraints.as_ref().and_then(|constraints| constraints.arch),
         },
         Blocker::Unlabelled => {
             let labels = resources.constraints.as_ref().map(|constraints| &constraints.labels);
             let wanted = labels.and_then(|labels| labels.get_key_value(words));
-            Reason::Unlabelled { wanted: wanted.map(label).unwrap_or_default() }
+            WaitReason::Unlabelled { wanted: wanted.map(label).unwrap_or_default() }
         }
-        Blocker::Tainted => Reason::Tainted { taint: words.to_owned() },
-        Blocker::Closes => Reason::Closes { expected_ms: demand.expected_ms },
-        Blocker::Leaves => Reason::Leaves { lasts_ms: demand.lasts_ms },
+        Blocker::Tainted => WaitReason::Tainted { taint: words.to_owned() },
+        Blocker::Closes => WaitReason::Closes { expected_ms: demand.expected_ms },
+        Blocker::Leaves => WaitReason::Leaves { lasts_ms: demand.lasts_ms },
         Blocker::NotOpen => match kind {
-            8 => Reason::Draining { reason: words.to_owned() },
-            9 => Reason::Unreachable,
-            10 => Reason::Lost,
-            11 => Reason::Reconciling,
-            19 => Reason::Unwell { reason: words.to_owned() },
-            _ => Reason::Cordoned { reason: words.to_owned() },
+            8 => WaitReason::Draining { reason: words.to_owned() },
+            9 => WaitReason::Unreachable,
+            10 => WaitReason::Lost,
+            11 => WaitReason::Reconciling,
+            19 => WaitReason::Unwell { reason: words.to_owned() },
+            _ => WaitReason::Cordoned { reason: words.to_owned() },
         },
         Blocker::Reserved => {
             let keeper = pass.keeper(group.first);
             let task = keeper.map(|demand| demand.key.to_string()).unwrap_or_default();
             match keeper.is_some_and(|demand| demand.is_made_room) {
-                true => Reason::Emptied { task },
-                false => Reason::Reserved { task },
+                true => WaitReason::Emptied { task },
+                false => WaitReason::Reserved { task },
             }
         }
-        Blocker::Avoided => Reason::Avoided,
-        Blocker::DevicesBusy(_) => Reason::DevicesBusy { wanted: count, most },
+        Blocker::Avoided => WaitReason::Avoided,
+        Blocker::DevicesBusy(_) => WaitReason::DevicesBusy { wanted: count, most },
         Blocker::DevicesWithheld(_) => {
             let why = group.holders.iter().cloned().collect();
-            Reason::DevicesWithheld { wanted: count, most, why }
+            WaitReason::DevicesWithheld { wanted: count, most, why }
         }
         Blocker::CpuBusy(_) => {
-            Reason::CpuBusy { wanted: resources.cpu, most: CpuMilli(group.most) }
+            WaitReason::CpuBusy { wanted: resources.cpu, most: CpuMilli(group.most) }
         }
         Blocker::MemoryBusy(_) => {
-            Reason::MemoryBusy { wanted: resources.memory, most: ByteSize(group.most) }
+            WaitReason::MemoryBusy { wanted: resources.memory, most: ByteSize(group.most) }
         }
     }
 }
 
 /// Adds who has what is missing on the node, or, of withheld devices, why.
 fn add_holders(
-    pass: &Pass<'_>,
+    pass: &SchedulingPass<'_>,
     number: usize,
-    class: &Class,
+    class: &DemandClass,
     blocker: Option<Blocker>,
     to: &mut BTreeSet<String>,
 ) {
@@ -512,13 +517,13 @@ fn add_holders(
             let busy = matches!(blocker, Some(Blocker::DevicesBusy(_)));
             for device in node.devices.iter().filter(|device| class.suits(device)) {
                 match device.holder {
-                    Holder::Worker(holder) if busy => add(&holder),
-                    Holder::Demand(demand) if busy => add(&pass.queue[demand].key),
-                    Holder::Withheld(why) if !busy => add(&why),
-                    Holder::Nobody
-                    | Holder::Worker(_)
-                    | Holder::Demand(_)
-                    | Holder::Withheld(_) => {}
+                    DeviceOccupant::Worker(holder) if busy => add(&holder),
+                    DeviceOccupant::Demand(demand) if busy => add(&pass.queue[demand].key),
+                    DeviceOccupant::Withheld(why) if !busy => add(&why),
+                    DeviceOccupant::Nobody
+                    | DeviceOccupant::Worker(_)
+                    | DeviceOccupant::Demand(_)
+                    | DeviceOccupant::Withheld(_) => {}
                 }
             }
         }
@@ -538,7 +543,7 @@ fn add_holders(
 }
 
 /// How many of the nodes that would do share one network.
-pub(crate) fn largest_gang(pass: &Pass<'_>, unplaced: Unplaced) -> usize {
+pub(crate) fn largest_gang(pass: &SchedulingPass<'_>, unplaced: UnplacedDemand) -> usize {
     let (view, class) = (&pass.view, pass.class_of(unplaced));
     let mut on = vec![0; view.networks.len()];
     for (number, node) in view.nodes.iter().enumerate() {

@@ -7,15 +7,15 @@
 //! emptying come out ahead, so the choice holds. Nodes that others leave for a demand are kept for it beside these.
 
 use crate::candidates::first_gang;
-use crate::class::Class;
+use crate::class::DemandClass;
 use crate::predicate::blockers;
-use crate::view::{Holder, View};
+use crate::view::{ClusterView, DeviceOccupant};
 
 /// Of the nodes that `may_be`, those on which only running work is in the way, the ones least occupied first; `None` if a
 /// gang can't be had even when all work has ended.
 pub(crate) fn nodes_for(
-    view: &View<'_>,
-    class: &Class,
+    view: &ClusterView<'_>,
+    class: &DemandClass,
     may_be: impl Fn(usize) -> bool,
 ) -> Option<Vec<usize>> {
     let mut ranked: Vec<(u64, usize)> = (0..view.nodes.len())
@@ -28,10 +28,10 @@ pub(crate) fn nodes_for(
 }
 
 /// How much must end on the node before the worker fits, in thousandths of what it asks for.
-fn missing(view: &View<'_>, number: usize, class: &Class) -> u64 {
+fn missing(view: &ClusterView<'_>, number: usize, class: &DemandClass) -> u64 {
     let node = &view.nodes[number];
     let free = node.devices.iter().enumerate().filter(|(place, device)| {
-        device.holder == Holder::Nobody
+        device.holder == DeviceOccupant::Nobody
             && class.suits(device)
             && !class.avoid_devices.contains(&(number, *place))
     });

@@ -7,9 +7,9 @@
 //! * **best fit**: what stays free on the node, as thousandths of the node;
 //! * **bytes**: what of the inputs is in the node's cache already.
 
-use crate::class::Class;
+use crate::class::DemandClass;
 use crate::predicate::choose_devices;
-use crate::view::{Holder, NodeState, View};
+use crate::view::{ClusterView, DeviceOccupant, NodeState};
 
 /// A device lost to fragmentation weighs as much as four nodes' whole leftover.
 const FRAGMENT_WEIGHT: i64 = 4;
@@ -21,18 +21,19 @@ const DEVICE_NODE_PENALTY: i64 = 2_000;
 const TYPICAL_MAX: usize = 8;
 
 /// The commonest classes that want devices, with their share of the queue in thousandths.
-pub(crate) struct Typical {
-    classes: Vec<(Class, i64)>,
+pub(crate) struct TypicalWorkload {
+    classes: Vec<(DemandClass, i64)>,
 }
 
-impl Typical {
+impl TypicalWorkload {
     /// `counted`: the classes with the number of demands in each, in order of first appearance.
-    pub(crate) fn new<'c>(counted: impl Iterator<Item = (&'c Class, usize)>) -> Self {
+    pub(crate) fn new<'c>(counted: impl Iterator<Item = (&'c DemandClass, usize)>) -> Self {
         let mut classes: Vec<_> = counted.filter(|(class, _)| class.devices > 0).collect();
         classes.sort_by_key(|&(_, count)| std::cmp::Reverse(count));
         classes.truncate(TYPICAL_MAX);
         let total = classes.iter().map(|(_, count)| count).sum::<usize>().max(1) as i64;
-        let share = |(class, count): (&Class, usize)| (class.clone(), count as i64 * 1_000 / total);
+        let share =
+            |(class, count): (&DemandClass, usize)| (class.clone(), count as i64 * 1_000 / total);
         Self { classes: classes.into_iter().map(share).collect() }
     }
 
@@ -45,15 +46,16 @@ impl Typical {
         cpu: u64,
         memory: u64,
     ) -> i64 {
-        let is_free =
-            |place: usize| node.devices[place].holder == Holder::Nobody && !taken.contains(&place);
+        let is_free = |place: usize| {
+            node.devices[place].holder == DeviceOccupant::Nobody && !taken.contains(&place)
+        };
         let free = (0..node.devices.len()).filter(|&place| is_free(place)).count();
         if free == 0 {
             return 0;
         }
         let cpu_free = node.cpu_free.saturating_sub(cpu);
         let memory_free = node.memory_free.saturating_sub(memory);
-        let hosts = |class: &Class| {
+        let hosts = |class: &DemandClass| {
             let suitable =
                 node.devices.iter().enumerate().filter(|(_, device)| class.suits(device));
             let fit = suitable.filter(|(place, _)| is_free(*place));
@@ -65,7 +67,12 @@ impl Typical {
 }
 
 /// The price of a worker of `class` on a node that it fits.
-pub(crate) fn cost(view: &View<'_>, number: usize, class: &Class, typical: &Typical) -> i64 {
+pub(crate) fn cost(
+    view: &ClusterView<'_>,
+    number: usize,
+    class: &DemandClass,
+    typical: &TypicalWorkload,
+) -> i64 {
     let node = &view.nodes[number];
     let taken = choose_devices(view, number, class);
     let fragments = typical.fragments(node, &taken, class.cpu, class.memory) - node.fragments;
@@ -73,7 +80,7 @@ pub(crate) fn cost(view: &View<'_>, number: usize, class: &Class, typical: &Typi
         (0, 0) => 0,
         (0, _) => DEVICE_NODE_PENALTY,
         (_, total) => {
-            let free = node.devices.iter().filter(|d| d.holder == Holder::Nobody).count();
+            let free = node.devices.iter().filter(|d| d.holder == DeviceOccupant::Nobody).count();
             thousandths((free - taken.len()) as u64, total as u64)
         }
     };

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use runyard_types::{DeviceVersions, NodeName};
 
-use crate::wanted::Terms;
-use crate::{Availability, Cluster, Node, Tenant};
+use crate::constraints::HostAttributes;
+use crate::{Availability, ClusterSnapshot, Node, WorkerAllocation};
 
-pub(crate) struct View<'a> {
+pub(crate) struct ClusterView<'a> {
     pub(crate) nodes: Vec<NodeState<'a>>,
     /// Those that leave, with how long each will still be there.
     pub(crate) leaving: Vec<(usize, u64)>,
@@ -16,7 +16,7 @@ pub(crate) struct View<'a> {
     /// Distinct models of devices, with what they and their drivers can do; a device's kind is its place here.
     pub(crate) kinds: Vec<(&'a str, &'a DeviceVersions)>,
     /// Distinct ones; a node's terms are a place here.
-    pub(crate) terms: Vec<Terms<'a>>,
+    pub(crate) terms: Vec<HostAttributes<'a>>,
     /// Distinct network labels; a node's networks are places here.
     pub(crate) networks: Vec<&'a str>,
     /// Numbers of the nodes that changed, in order; candidate lists read it from where they stopped.
@@ -38,7 +38,7 @@ pub(crate) struct NodeState<'a> {
     pub(crate) mounts: &'a [String],
     pub(crate) containers: bool,
     pub(crate) terms: usize,
-    pub(crate) tenants: &'a [Tenant],
+    pub(crate) tenants: &'a [WorkerAllocation],
     /// Others leave it, or have left it, for a demand that waits.
     pub(crate) promised: bool,
     /// The first reservation that it is kept by, counted from 1; 0 if none does.
@@ -53,11 +53,11 @@ pub(crate) struct DeviceState<'a> {
     pub(crate) uuid: &'a str,
     pub(crate) kind: usize,
     pub(crate) memory: u64,
-    pub(crate) holder: Holder<'a>,
+    pub(crate) holder: DeviceOccupant<'a>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Holder<'a> {
+pub(crate) enum DeviceOccupant<'a> {
     Nobody,
     /// A worker from before this pass.
     Worker(&'a str),
@@ -66,8 +66,8 @@ pub(crate) enum Holder<'a> {
     Withheld(&'a str),
 }
 
-impl<'a> View<'a> {
-    pub(crate) fn new(cluster: &'a Cluster) -> Self {
+impl<'a> ClusterView<'a> {
+    pub(crate) fn new(cluster: &'a ClusterSnapshot) -> Self {
         let mut kinds = Interner::default();
         let mut terms = Interner::default();
         let mut networks = Interner::default();
@@ -84,9 +84,9 @@ impl<'a> View<'a> {
                     kind: kinds.place((device.model.as_str(), &device.versions)),
                     memory: device.memory.get(),
                     holder: match (&device.withheld, &device.holder) {
-                        (_, Some(holder)) => Holder::Worker(holder),
-                        (Some(reason), None) => Holder::Withheld(reason),
-                        (None, None) => Holder::Nobody,
+                        (_, Some(holder)) => DeviceOccupant::Worker(holder),
+                        (Some(reason), None) => DeviceOccupant::Withheld(reason),
+                        (None, None) => DeviceOccupant::Nobody,
                     },
                 });
                 let devices = devices.collect();
@@ -108,7 +108,7 @@ impl<'a> View<'a> {
                     apart: &node.apart,
                     mounts: &node.mounts,
                     containers: node.containers,
-                    terms: terms.place(Terms::of(node)),
+                    terms: terms.place(HostAttributes::of(node)),
                     tenants: &node.tenants,
                     promised: false,
                     reserved: 0,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use runyard_pipeline::{Deploy, Stage};
-use runyard_scheduler::{Availability, Cluster, Demand, Limits, gain, schedule};
+use runyard_scheduler::{Availability, ClusterSnapshot, Demand, PassOptions, gain, schedule};
 use runyard_state::entity::{Deployment, Eligibility, Liveness, Revision, RevisionState};
 use runyard_state::{AdvanceRevision, Command, EventKind, RevisionStep, State};
 use runyard_types::{DeploymentName, DurationMs, Parent, ProjectName, Resources, TaskKey};
@@ -38,7 +38,7 @@ fn retire(
     live: &Live,
     state: &State,
     now: DurationMs,
-    fleet: &Cluster,
+    fleet: &ClusterSnapshot,
     queue: &[Demand],
 ) -> Option<Command> {
     let warm = state.deployments.values().flat_map(|deployment| {
@@ -48,7 +48,7 @@ fn retire(
     let mut warm: Vec<(&Arc<Deployment>, &Revision)> = warm.collect();
     warm.sort_by_key(|(_, revision)| revision.since);
     warm.retain(|(deployment, revision)| may_go(live, state, deployment, revision));
-    let limits = Limits { now_ms: state.clock.wall.0, ..Limits::default() };
+    let limits = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
     warm.into_iter().find_map(|(deployment, revision)| {
         let then =
             without(state, fleet.clone(), |task, _| is_of(task, deployment, revision.number));
@@ -70,7 +70,12 @@ fn retire(
 }
 
 /// Stops what serves for a revision that waits for room, where there is none for both, whoever else goes.
-fn replace(state: &State, now: DurationMs, fleet: &Cluster, queue: &[Demand]) -> Option<Command> {
+fn replace(
+    state: &State,
+    now: DurationMs,
+    fleet: &ClusterSnapshot,
+    queue: &[Demand],
+) -> Option<Command> {
     state.deployments.values().find_map(|deployment| {
         let rolling = deployment.rolling().filter(|r| r.state == RevisionState::Starting)?;
         let serving = deployment.revision(deployment.serving?)?;
@@ -175,14 +180,14 @@ fn copies(
     (0..replicas).map(copy).collect()
 }
 
-fn fit(fleet: &Cluster, demands: &[Demand]) -> bool {
-    let limits = Limits { reasons: false, ..Limits::default() };
+fn fit(fleet: &ClusterSnapshot, demands: &[Demand]) -> bool {
+    let limits = PassOptions { reasons: false, ..PassOptions::default() };
     schedule(fleet, demands, &limits).waiting.is_empty()
 }
 
 /// The fleet with nobody on it, and with what is likely to be there again soon: not a node that is being emptied, nor
 /// one that has been away for long.
-fn whole(state: &State, now: DurationMs) -> Cluster {
+fn whole(state: &State, now: DurationMs) -> ClusterSnapshot {
     let mut fleet = emptied(cluster(state));
     for node in state.nodes.values() {
         let is_away = node.liveness != Liveness::Ready

@@ -1,7 +1,7 @@
 //! Gangs of which a node is lost. The rest holds its room and may run on, so it is asked to leave only when another
 //! gang would have its place: that of the rest counted in.
 
-use runyard_scheduler::{Availability, Cluster, Limits, schedule};
+use runyard_scheduler::{Availability, ClusterSnapshot, PassOptions, schedule};
 use runyard_state::entity::{Attempt, Task, WorkerPhase};
 use runyard_state::{Command, State, StopAttempt};
 use runyard_types::{AttemptKey, Cause, DurationMs};
@@ -19,7 +19,8 @@ pub(crate) fn regather(state: &State, now: DurationMs) -> Option<Command> {
     });
     let first = lost.next()?;
     let (nodes, queue) = (cluster(state), demands(state, now, OF_STAGE_MAX).list);
-    let limits = Limits { now_ms: state.clock.wall.0, reasons: false, ..Limits::default() };
+    let limits =
+        PassOptions { now_ms: state.clock.wall.0, reasons: false, ..PassOptions::default() };
     std::iter::once(first).chain(lost).find_map(|(task, rest, reason)| {
         // Those before it in the queue take what they need first.
         let queue: Vec<_> = queue.iter().cloned().chain([demand(task)]).collect();
@@ -37,7 +38,7 @@ pub(crate) fn regather(state: &State, now: DurationMs) -> Option<Command> {
 }
 
 /// The nodes as they were if the attempt held nothing of those that are heard.
-fn without(nodes: &Cluster, task: &Task, attempt: &Attempt) -> Cluster {
+fn without(nodes: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> ClusterSnapshot {
     let mut nodes = nodes.clone();
     for worker in &attempt.workers {
         let holds = worker.phase != WorkerPhase::Released && worker.wedged.is_none();

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use runyard_scheduler::{Availability, Cluster, Demand, Device, GpuQuota, Limits, Node, schedule};
+use runyard_scheduler::{
+    Availability, ClusterSnapshot, Demand, Device, GpuQuota, Node, PassOptions, schedule,
+};
 use runyard_state::entity::{self, Attempt, Eligibility, Liveness};
 use runyard_state::{Command, Placement, State, WorkerPlacement};
 use runyard_types::{Arch, DurationMs, NodeName, ProjectName, TaskKey, WorkerKey};
@@ -68,14 +70,15 @@ pub fn place(live: &Live, state: &State, now: DurationMs) -> (Vec<Vec<Command>>,
 /// Where these demands go, in their order: those that find room, and then those that wait for that of another.
 fn placements(
     state: &State,
-    fleet: &Cluster,
+    fleet: &ClusterSnapshot,
     now: DurationMs,
     demands: &[Demand],
 ) -> Vec<Placement> {
     if demands.is_empty() {
         return Vec::new();
     }
-    let limits = Limits { now_ms: state.clock.wall.0, reasons: false, ..Limits::default() };
+    let limits =
+        PassOptions { now_ms: state.clock.wall.0, reasons: false, ..PassOptions::default() };
     let plan = schedule(fleet, demands, &limits);
     let reserved: Vec<NodeName> = plan.reservations.into_iter().flat_map(|one| one.nodes).collect();
     let mut placements: Vec<Placement> = plan
@@ -99,7 +102,7 @@ fn placements(
 
 /// The nodes as this leader finds them. After a failover the state calls all ready for a while; one that is gone would keep
 /// what is placed on it for minutes.
-fn present(live: &Live, state: &State) -> Cluster {
+fn present(live: &Live, state: &State) -> ClusterSnapshot {
     let mut fleet = cluster(state);
     for name in live.absent(state.nodes.keys()) {
         if let Some(node) = fleet.nodes.get_mut(name)
@@ -112,7 +115,7 @@ fn present(live: &Live, state: &State) -> Cluster {
 }
 
 /// The same fleet with nobody on it.
-pub fn emptied(mut fleet: Cluster) -> Cluster {
+pub fn emptied(mut fleet: ClusterSnapshot) -> ClusterSnapshot {
     for node in fleet.nodes.values_mut() {
         node.cpu_used = Default::default();
         node.memory_used = Default::default();
@@ -127,9 +130,9 @@ pub fn emptied(mut fleet: Cluster) -> Cluster {
 /// The same fleet once some of the attempts there are gone.
 pub(crate) fn without(
     state: &State,
-    mut fleet: Cluster,
+    mut fleet: ClusterSnapshot,
     gone: impl Fn(&TaskKey, &Attempt) -> bool,
-) -> Cluster {
+) -> ClusterSnapshot {
     for node in state.nodes.values() {
         let Some(entry) = fleet.nodes.get_mut(&node.name) else { continue };
         for worker in &node.workers {
@@ -178,7 +181,7 @@ pub fn devices(
 }
 
 /// The nodes as the scheduler sees them.
-pub fn cluster(state: &State) -> Cluster {
+pub fn cluster(state: &State) -> ClusterSnapshot {
     let nodes = state
         .nodes
         .values()
@@ -219,7 +222,7 @@ pub fn cluster(state: &State) -> Cluster {
             (node.name.clone(), entry)
         })
         .collect();
-    Cluster { nodes, gpu_quotas: gpu_quotas(state) }
+    ClusterSnapshot { nodes, gpu_quotas: gpu_quotas(state) }
 }
 
 /// Why no gang spans the node, by each network that it may want.

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use runyard_scheduler::{Cluster, Demand, Limits, Loss, Running, WorkerPlacement, preempt};
+use runyard_scheduler::{
+    ClusterSnapshot, Demand, PassOptions, PreemptibleAttempt, PreemptionCost, WorkerPlacement,
+    preempt,
+};
 use runyard_state::entity::{Attempt, Liveness, Task, Worker};
 use runyard_state::{Command, Preempt, State};
 use runyard_types::{AttemptKey, DurationMs, Parent, TaskKey, TimestampMs};
@@ -22,7 +25,7 @@ const SPARED_MS: u64 = 5 * 60_000;
 pub(super) fn make_room(
     state: &State,
     now: DurationMs,
-    fleet: &Cluster,
+    fleet: &ClusterSnapshot,
     queue: &[Demand],
 ) -> Option<Vec<Command>> {
     if !state.evicts() {
@@ -36,7 +39,8 @@ pub(super) fn make_room(
     let active = state.active.iter().filter_map(|key| state.tasks.get(key));
     let mut lower = active.filter(|task| task.class() < highest).peekable();
     lower.peek()?;
-    let running: Vec<Running> = lower.filter_map(|task| running(state, now, task)).collect();
+    let running: Vec<PreemptibleAttempt> =
+        lower.filter_map(|task| running(state, now, task)).collect();
     if running.is_empty() {
         return Some(Vec::new());
     }
@@ -50,7 +54,8 @@ pub(super) fn make_room(
         true => i32::MIN,
         false => class(&demand.key),
     };
-    let limits = Limits { now_ms: state.clock.wall.0, reasons: false, ..Limits::default() };
+    let limits =
+        PassOptions { now_ms: state.clock.wall.0, reasons: false, ..PassOptions::default() };
     let found = preempt(&fleet, queue, &running, waits, &limits).into_iter();
     let command = found.map(|room| {
         Command::Preempt(Preempt {
@@ -63,7 +68,7 @@ pub(super) fn make_room(
 }
 
 /// The attempt of a task, if it can be asked to leave.
-fn running(state: &State, now: DurationMs, task: &Task) -> Option<Running> {
+fn running(state: &State, now: DurationMs, task: &Task) -> Option<PreemptibleAttempt> {
     let attempt = task.attempts.last()?;
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     let hears = |worker: &Worker| {
@@ -78,7 +83,7 @@ fn running(state: &State, now: DurationMs, task: &Task) -> Option<Running> {
         && attempt.workers.iter().all(|worker| worker.wedged.is_none() && hears(worker))
         && state.lease_of(&task.key).is_none()
         && attempt.had_room(state.clock, now) >= spared(task);
-    can_leave.then(|| Running {
+    can_leave.then(|| PreemptibleAttempt {
         attempt: key.clone(),
         class: task.class(),
         workers: attempt.workers.iter().map(|worker| held(state, worker)).collect(),
@@ -109,13 +114,16 @@ fn held(state: &State, worker: &Worker) -> WorkerPlacement {
 }
 
 /// What it has done since its last checkpoint, or since it began.
-fn loss(task: &Task, attempt: &Attempt, wall: TimestampMs) -> Loss {
+fn loss(task: &Task, attempt: &Attempt, wall: TimestampMs) -> PreemptionCost {
     let saved = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
     let since = saved.map(|point| point.saved_at).or(attempt.started_at);
     let ms = since.map_or(0, |since| wall.since(since).0);
     let devices: u64 = attempt.workers.iter().map(|worker| worker.devices.len() as u64).sum();
     let cpu_milli = task.resources.cpu.0.saturating_mul(attempt.workers.len() as u64);
-    Loss { device_ms: ms.saturating_mul(devices), cpu_ms: ms.saturating_mul(cpu_milli) / 1_000 }
+    PreemptionCost {
+        device_ms: ms.saturating_mul(devices),
+        cpu_ms: ms.saturating_mul(cpu_milli) / 1_000,
+    }
 }
 
 /// The log's wall clock at `now` on its summed one.

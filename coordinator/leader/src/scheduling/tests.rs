@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_scheduler::{Limits, Plan, schedule};
+use runyard_scheduler::{PassOptions, SchedulingPlan, schedule};
 use runyard_state::entity::{
     Liveness, NodeSelector, Quota, ResolvedInput, ResolvedSource, Role, TaskResult,
 };
@@ -18,9 +18,9 @@ use super::placement::cluster;
 use super::prefetch;
 
 /// Where the whole queue would go now.
-fn plan(env: &Env) -> Plan {
+fn plan(env: &Env) -> SchedulingPlan {
     let queue = demands(&env.state, env.state.clock.elapsed, usize::MAX).list;
-    schedule(&cluster(&env.state), &queue, &Limits::default())
+    schedule(&cluster(&env.state), &queue, &PassOptions::default())
 }
 
 /// The node and devices that each task would get.

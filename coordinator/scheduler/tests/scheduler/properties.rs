@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use runyard_scheduler::{
-    Availability, Cluster, Demand, Device, Limits, Loss, Node, Plan, Reason, Running,
-    WorkerPlacement, explain, preempt, schedule,
+    Availability, ClusterSnapshot, Demand, Device, Node, PassOptions, PreemptibleAttempt,
+    PreemptionCost, SchedulingPlan, WaitReason, WorkerPlacement, explain, preempt, schedule,
 };
 use runyard_types::{
     Arch, AttemptKey, ByteSize, CpuMilli, DeviceMemory, DeviceVersions, GpuRequest, NodeName,
@@ -57,7 +57,7 @@ fn node() -> impl Strategy<Value = Node> {
     )
 }
 
-fn cluster() -> impl Strategy<Value = Cluster> {
+fn cluster() -> impl Strategy<Value = ClusterSnapshot> {
     prop::collection::vec(node(), 0..7).prop_map(|nodes| {
         let named = nodes.into_iter().enumerate().map(|(n, mut node)| {
             for (d, device) in node.devices.iter_mut().enumerate() {
@@ -65,7 +65,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
             }
             (NodeName::new(&format!("n-{n}")).expect("a name"), node)
         });
-        Cluster { nodes: named.collect(), ..Cluster::default() }
+        ClusterSnapshot { nodes: named.collect(), ..ClusterSnapshot::default() }
     })
 }
 
@@ -132,10 +132,15 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
     })
 }
 
-const LIMITS: Limits = Limits { now_ms: 1_000_000, reserve_after_ms: 600_000, reasons: true };
+const LIMITS: PassOptions =
+    PassOptions { now_ms: 1_000_000, reserve_after_ms: 600_000, reasons: true };
 
 /// The fleet after the placements, checking each as it goes.
-fn carry_out(cluster: &Cluster, queue: &[Demand], plan: &Plan) -> Result<Cluster, TestCaseError> {
+fn carry_out(
+    cluster: &ClusterSnapshot,
+    queue: &[Demand],
+    plan: &SchedulingPlan,
+) -> Result<ClusterSnapshot, TestCaseError> {
     let mut after = cluster.clone();
     for placement in &plan.placements {
         let demand = queue.iter().find(|d| d.key == placement.task).expect("of the queue");
@@ -167,7 +172,7 @@ fn carry_out(cluster: &Cluster, queue: &[Demand], plan: &Plan) -> Result<Cluster
 }
 
 /// The fleet with all work ended.
-fn emptied(cluster: &Cluster) -> Cluster {
+fn emptied(cluster: &ClusterSnapshot) -> ClusterSnapshot {
     let mut all = cluster.clone();
     for node in all.nodes.values_mut() {
         (node.cpu_used, node.memory_used) = (CpuMilli(0), ByteSize(0));
@@ -179,12 +184,12 @@ fn emptied(cluster: &Cluster) -> Cluster {
 }
 
 /// Whether there is no place for the demand but those that it avoids.
-fn in_vain(cluster: &Cluster, demand: &Demand) -> bool {
+fn in_vain(cluster: &ClusterSnapshot, demand: &Demand) -> bool {
     !demand.avoid.is_empty() && !could_start(&emptied(cluster), demand, &[])
 }
 
 /// Whether the gang could start on this fleet: written apart from the scheduler, and naively.
-fn could_start(cluster: &Cluster, demand: &Demand, kept: &[NodeName]) -> bool {
+fn could_start(cluster: &ClusterSnapshot, demand: &Demand, kept: &[NodeName]) -> bool {
     let wanted = &demand.resources;
     let mut on: BTreeMap<String, usize> = BTreeMap::new();
     for (name, node) in &cluster.nodes {
@@ -231,12 +236,12 @@ fn could_start(cluster: &Cluster, demand: &Demand, kept: &[NodeName]) -> bool {
 }
 
 /// An attempt for each device that is held; the first loses least.
-fn running(cluster: &Cluster) -> Vec<Running> {
+fn running(cluster: &ClusterSnapshot) -> Vec<PreemptibleAttempt> {
     let devices = cluster.nodes.iter().flat_map(|(name, node)| {
         let held = node.devices.iter().filter(|device| device.holder.is_some());
         held.map(move |device| (name, device))
     });
-    let one = |(number, (name, device)): (u64, (&NodeName, &Device))| Running {
+    let one = |(number, (name, device)): (u64, (&NodeName, &Device))| PreemptibleAttempt {
         attempt: AttemptKey::parse(
             &ProjectName::default_project(),
             &format!("old-1/x[{number}].1"),
@@ -246,13 +251,13 @@ fn running(cluster: &Cluster) -> Vec<Running> {
         workers: vec![WorkerPlacement { node: name.clone(), devices: vec![device.uuid.clone()] }],
         cpu: CpuMilli(0),
         memory: ByteSize(0),
-        loss: Loss { device_ms: number, cpu_ms: 0 },
+        loss: PreemptionCost { device_ms: number, cpu_ms: 0 },
     };
     (0..).zip(devices).map(one).collect()
 }
 
 /// The fleet when these have left.
-fn left(cluster: &Cluster, gone: &[&Running]) -> Cluster {
+fn left(cluster: &ClusterSnapshot, gone: &[&PreemptibleAttempt]) -> ClusterSnapshot {
     let mut after = cluster.clone();
     for worker in gone.iter().flat_map(|one| &one.workers) {
         let node = after.nodes.get_mut(&worker.node).expect("a node of the fleet");
@@ -294,8 +299,8 @@ proptest! {
         let class = |demand: &Demand| demand.priority;
         let found = preempt(&cluster, &queue, &running, class, &LIMITS);
         let Some(room) = found.first() else { return Ok(()) };
-        let goes = |one: &&Running| room.victims.contains(&one.attempt);
-        let victims: Vec<&Running> = running.iter().filter(goes).collect();
+        let goes = |one: &&PreemptibleAttempt| room.victims.contains(&one.attempt);
+        let victims: Vec<&PreemptibleAttempt> = running.iter().filter(goes).collect();
         let demand = queue.iter().find(|demand| demand.key == room.task).expect("of the queue");
         prop_assert!(!victims.is_empty());
         prop_assert!(victims.iter().all(|victim| victim.class < demand.priority));
@@ -307,7 +312,7 @@ proptest! {
         for demand in queue.iter_mut().filter(|demand| demand.key == room.task) {
             demand.promised = room.nodes.iter().cloned().collect();
         }
-        let goes_to = |gone: &[&Running]| {
+        let goes_to = |gone: &[&PreemptibleAttempt]| {
             let placements = schedule(&left(&after, gone), &queue, &LIMITS).placements;
             placements.into_iter().find(|placement| placement.task == room.task)
         };
@@ -329,7 +334,7 @@ proptest! {
         for waiting in &mut plan.waiting {
             waiting.reasons = std::sync::Arc::new([]);
         }
-        prop_assert_eq!(schedule(&cluster, &queue, &Limits { reasons: false, ..LIMITS }), plan);
+        prop_assert_eq!(schedule(&cluster, &queue, &PassOptions { reasons: false, ..LIMITS }), plan);
     }
 
     #[test]
@@ -354,7 +359,7 @@ proptest! {
             if let Some(waiting) = waiting {
                 prop_assert_eq!(&found.reasons[..], &waiting.reasons[..]);
                 let all_would_do =
-                    found.reasons.iter().all(|r| matches!(r.reason, Reason::GangIncomplete { .. }));
+                    found.reasons.iter().all(|r| matches!(r.reason, WaitReason::GangIncomplete { .. }));
                 let gang = demand.nodes.max(1) as usize;
                 prop_assert!(!all_would_do || gang > 1, "one worker that fits, yet it waits");
             }
@@ -364,14 +369,14 @@ proptest! {
     #[test]
     fn a_fleet_that_could_never_run_it_is_told_at_the_door(cluster in cluster(), queue in queue()) {
         for demand in &queue {
-            let empty = Cluster { nodes: cluster.nodes.iter().map(|(name, node)| {
+            let empty = ClusterSnapshot { nodes: cluster.nodes.iter().map(|(name, node)| {
                 let devices = node.devices.iter().map(|device| Device {
                     holder: None, withheld: None, ..device.clone()
                 }).collect();
                 let (cpu_used, memory_used) = (CpuMilli(0), ByteSize(0));
                 (name.clone(), Node { cpu_used, memory_used, devices,
                     availability: Availability::Open, apart: BTreeMap::new(), left_ms: None, closes_ms: None, ..node.clone() })
-            }).collect(), ..Cluster::default() };
+            }).collect(), ..ClusterSnapshot::default() };
             let alone = Demand { network: None, avoid: BTreeSet::new(), mounts: Vec::new(), container: false, ..demand.clone() };
             let fits = runyard_scheduler::ever_fits(&cluster, &alone.resources, alone.nodes);
             let placed = schedule(&empty, std::slice::from_ref(&alone), &LIMITS).placements;

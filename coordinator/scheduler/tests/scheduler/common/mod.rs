@@ -20,8 +20,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use runyard_scheduler::{
-    Availability, Cluster, Demand, Device, Explanation, GpuQuota, Limits, Loss, Node, Plan,
-    Running, Tenant, WorkerPlacement, ever_fits, explain, preempt, schedule,
+    Availability, ClusterSnapshot, Demand, Device, Explanation, GpuQuota, Node, PassOptions,
+    PreemptibleAttempt, PreemptionCost, SchedulingPlan, WorkerAllocation, WorkerPlacement,
+    ever_fits, explain, preempt, schedule,
 };
 use runyard_types::{
     Arch, AttemptKey, ByteSize, CpuMilli, DeviceMemory, DeviceVersions, GpuRequest, NodeName,
@@ -30,10 +31,10 @@ use runyard_types::{
 
 #[derive(Default)]
 struct Scenario {
-    cluster: Cluster,
+    cluster: ClusterSnapshot,
     queue: Vec<Demand>,
-    running: Vec<Running>,
-    limits: Limits,
+    running: Vec<PreemptibleAttempt>,
+    limits: PassOptions,
     out: String,
 }
 
@@ -184,7 +185,7 @@ impl Scenario {
         let node = self.cluster.nodes.get_mut(name).expect("a node named before");
         node.cpu_used.0 += args.cpu(0).0;
         node.memory_used.0 += args.bytes("mem", 0).0;
-        node.tenants.extend(args.get("by").map(|by| Tenant {
+        node.tenants.extend(args.get("by").map(|by| WorkerAllocation {
             name: by.to_owned(),
             cpu: args.cpu(0),
             memory: args.bytes("mem", 0),
@@ -214,13 +215,13 @@ impl Scenario {
         });
         let workers = workers.collect();
         let device_ms = args.number("loses", 0);
-        self.running.push(Running {
+        self.running.push(PreemptibleAttempt {
             attempt: AttemptKey::parse(&ProjectName::default_project(), attempt).expect("one"),
             class: args.parsed("prio").unwrap_or(0),
             workers,
             cpu,
             memory,
-            loss: Loss { device_ms, cpu_ms: 0 },
+            loss: PreemptionCost { device_ms, cpu_ms: 0 },
         });
     }
 
@@ -301,7 +302,7 @@ impl Scenario {
     }
 }
 
-pub(crate) fn plan(plan: &Plan) -> String {
+pub(crate) fn plan(plan: &SchedulingPlan) -> String {
     let mut out = String::new();
     for placement in &plan.placements {
         let workers = placement.workers.iter().map(|worker| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_leader::scheduling::placement::{cluster, emptied};
 use runyard_proto::agent::{SurveyReport, SurveyRequest, to_agent};
-use runyard_scheduler::{Cluster, Demand, Limits, schedule};
+use runyard_scheduler::{ClusterSnapshot, Demand, PassOptions, schedule};
 use runyard_state::State;
 use runyard_types::{Arch, Digest, NodeName};
 use tokio::time::Instant;
@@ -190,12 +190,15 @@ fn candidates(ctx: &InputLookupContext, demand: &Demand) -> BTreeMap<NodeName, L
 fn could_run(state: &State, demand: &Demand) -> Vec<NodeName> {
     // Of a gang, too, each reads what its own node has.
     let demand = Demand { nodes: 1, ..demand.clone() };
-    let limits = Limits { reasons: false, ..Limits::default() };
-    let takes_it = |alone: &Cluster| {
+    let limits = PassOptions { reasons: false, ..PassOptions::default() };
+    let takes_it = |alone: &ClusterSnapshot| {
         !schedule(alone, std::slice::from_ref(&demand), &limits).placements.is_empty()
     };
     let nodes = emptied(cluster(state)).nodes.into_iter();
-    let alone = nodes.map(|node| Cluster { nodes: BTreeMap::from([node]), ..Cluster::default() });
+    let alone = nodes.map(|node| ClusterSnapshot {
+        nodes: BTreeMap::from([node]),
+        ..ClusterSnapshot::default()
+    });
     alone.filter(takes_it).flat_map(|alone| alone.nodes.into_keys()).collect()
 }
 

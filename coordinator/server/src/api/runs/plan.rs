@@ -7,7 +7,7 @@ use runyard_leader::scheduling::placement::{cluster, emptied};
 use runyard_leader::stage_spec;
 use runyard_pipeline::{Input, Source};
 use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
-use runyard_scheduler::{Demand, Limits, schedule};
+use runyard_scheduler::{Demand, PassOptions, schedule};
 use tonic::Status;
 
 use self::predict::predict;
@@ -73,7 +73,7 @@ fn answer(ctx: &Core, request: &SubmitRequest) -> Result<PlanResponse, Status> {
                 lasts_ms: lasts_ms(stage),
                 ..Demand::new(key, stage.resources.clone())
             };
-            let result = schedule(&nodes, &[demand], &Limits::default());
+            let result = schedule(&nodes, &[demand], &PassOptions::default());
             match (result.placements.first(), result.waiting.first()) {
                 (Some(placement), _) => {
                     let names: Vec<_> =

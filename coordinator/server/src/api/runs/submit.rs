@@ -7,7 +7,7 @@ use runyard_leader::scheduling::placement::cluster;
 use runyard_leader::{content_key, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
-use runyard_scheduler::{Cluster, ever_fits};
+use runyard_scheduler::{ClusterSnapshot, ever_fits};
 use runyard_state::entity::GitInfo;
 use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_types::{Digest, Name, ProjectName, StageName, Uid, encode};
@@ -234,7 +234,7 @@ pub(super) fn check(ctx: &Core, request: &SubmitRequest, bytes: Bytes) -> Result
 }
 
 /// Why nodes that are there can't run the stage's image.
-fn lacks_containers(cluster: &Cluster, stage: &Stage) -> Option<String> {
+fn lacks_containers(cluster: &ClusterSnapshot, stage: &Stage) -> Option<String> {
     let image = stage.image.as_ref()?;
     let lack = cluster.nodes.values().all(|node| !node.containers);
     lack.then(|| {

@@ -12,7 +12,10 @@ use runyard_leader::scheduling::demands::queue_with;
 use runyard_leader::scheduling::placement::{cluster, devices};
 use runyard_pipeline::Source;
 use runyard_proto::v1::{Reason, WhyRequest, WhyResponse};
-use runyard_scheduler::{Change, Cluster, Demand, Limits, Reason as Cause, Tenant, explain};
+use runyard_scheduler::{
+    ClusterSnapshot, Demand, PassOptions, SuggestedChange, WaitReason as Cause, WorkerAllocation,
+    explain,
+};
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Grants, Node, Task, TaskState};
 use runyard_types::{AttemptKey, NodeName, ProjectName, StageName, WorkerKey};
@@ -59,7 +62,7 @@ pub(super) fn why(
 }
 
 /// The nodes with all who hold something of them, whom the reasons name.
-fn inhabited(state: &State, grants: &Grants) -> Cluster {
+fn inhabited(state: &State, grants: &Grants) -> ClusterSnapshot {
     let mut cluster = cluster(state);
     let name = |worker: &WorkerKey| match grants.role_in(Some(&worker.attempt.task.project)) {
         Some(_) => worker.to_string(),
@@ -75,7 +78,7 @@ fn inhabited(state: &State, grants: &Grants) -> Cluster {
         });
         let held = node.workers.iter().filter_map(|worker| {
             let (task, attempt) = state.attempt(&worker.attempt)?;
-            (!attempt.is_behind()).then(|| Tenant {
+            (!attempt.is_behind()).then(|| WorkerAllocation {
                 name: name(worker),
                 cpu: task.resources.cpu,
                 memory: task.resources.memory,
@@ -125,10 +128,11 @@ impl Strangers {
         }
     }
 
-    fn change(&self, change: &Change) -> String {
+    fn change(&self, change: &SuggestedChange) -> String {
         match change {
-            Change::Wait { nodes, holders } => {
-                Change::Wait { nodes: nodes.clone(), holders: self.names(holders) }.to_string()
+            SuggestedChange::Wait { nodes, holders } => {
+                SuggestedChange::Wait { nodes: nodes.clone(), holders: self.names(holders) }
+                    .to_string()
             }
             other => other.to_string(),
         }
@@ -143,7 +147,7 @@ fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse)
     }
     let cluster = inhabited(state, grants);
     let queue = queue_with(state, state.clock.elapsed, &task.key);
-    let limits = Limits { now_ms: state.clock.wall.0, ..Limits::default() };
+    let limits = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
     let Some(explanation) = explain(&cluster, &queue, &limits, &task.key) else {
         answer.sentence = if task.not_before > state.clock.elapsed {
             let wait = runyard_types::DurationMs(task.not_before.0 - state.clock.elapsed.0);
@@ -383,7 +387,7 @@ mod tests {
         let holders = vec!["own-1/a".to_owned(), "secret-1/train[0]".to_owned()];
         assert_eq!(strangers.names(&holders), ["own-1/a", ANOTHER_PROJECT]);
         let nodes = vec!["n1".parse().expect("a name")];
-        let change = strangers.change(&Change::Wait { nodes, holders });
+        let change = strangers.change(&SuggestedChange::Wait { nodes, holders });
         assert!(change.ends_with("(own-1/a, another project)"), "{change}");
     }
 

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Availability;
 use crate::candidates::first_gang;
-use crate::class::Class;
+use crate::class::DemandClass;
 use crate::predicate::fits;
-use crate::score::{Typical, cost};
-use crate::view::{Holder, NodeState, View};
+use crate::score::{TypicalWorkload, cost};
+use crate::view::{ClusterView, DeviceOccupant, NodeState};
 
 /// All of a node by which a class without preferences is judged. The free devices come first: those with too few
 /// are passed over at once.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Kind {
+struct NodeShape {
     free: usize,
     cpu: (u64, u64),
     memory: (u64, u64),
@@ -26,16 +26,16 @@ struct Kind {
     devices: Vec<(usize, u64, u8)>,
 }
 
-impl Kind {
+impl NodeShape {
     /// `None` for a node that takes nothing.
     fn of(node: &NodeState<'_>) -> Option<Self> {
         if *node.availability != Availability::Open || node.reserved > 0 {
             return None;
         }
         let state = |holder| match holder {
-            Holder::Nobody => 0,
-            Holder::Worker(_) | Holder::Demand(_) => 1,
-            Holder::Withheld(_) => 2,
+            DeviceOccupant::Nobody => 0,
+            DeviceOccupant::Worker(_) | DeviceOccupant::Demand(_) => 1,
+            DeviceOccupant::Withheld(_) => 2,
         };
         let devices: Vec<_> = node
             .devices
@@ -56,17 +56,17 @@ impl Kind {
 
 /// The open nodes by kind. Built at the first use; later uses look only at nodes touched since.
 #[derive(Default)]
-pub(crate) struct Groups {
-    by_kind: BTreeMap<Kind, BTreeSet<usize>>,
+pub(crate) struct NodeGroups {
+    by_kind: BTreeMap<NodeShape, BTreeSet<usize>>,
     /// By node.
-    kinds: Vec<Option<Kind>>,
-    /// How far `View::touched` was read.
+    kinds: Vec<Option<NodeShape>>,
+    /// How far `ClusterView::touched` was read.
     read_to: usize,
 }
 
-impl Groups {
+impl NodeGroups {
     /// Whether the class has no preference among nodes that are alike.
-    pub(crate) fn serve(class: &Class) -> bool {
+    pub(crate) fn serve(class: &DemandClass) -> bool {
         class.avoid_nodes.is_empty()
             && class.avoid_devices.is_empty()
             && class.apart.is_empty()
@@ -79,12 +79,12 @@ impl Groups {
     /// The cheapest place of a class that they serve, the same as by a scan of all nodes.
     pub(crate) fn pick(
         &mut self,
-        view: &View<'_>,
-        class: &Class,
-        typical: &Typical,
+        view: &ClusterView<'_>,
+        class: &DemandClass,
+        typical: &TypicalWorkload,
     ) -> Option<Vec<usize>> {
         self.refresh(view);
-        let enough = Kind {
+        let enough = NodeShape {
             free: class.devices,
             cpu: (0, 0),
             memory: (0, 0),
@@ -107,7 +107,7 @@ impl Groups {
         first_gang(view, class, ranked.into_iter().map(|(_, number)| number))
     }
 
-    fn refresh(&mut self, view: &View<'_>) {
+    fn refresh(&mut self, view: &ClusterView<'_>) {
         if self.kinds.is_empty() {
             self.kinds = vec![None; view.nodes.len()];
             for number in 0..view.nodes.len() {
@@ -121,8 +121,8 @@ impl Groups {
         self.read_to = view.touched.len();
     }
 
-    fn sort_in(&mut self, view: &View<'_>, number: usize) {
-        let kind = Kind::of(&view.nodes[number]);
+    fn sort_in(&mut self, view: &ClusterView<'_>, number: usize) {
+        let kind = NodeShape::of(&view.nodes[number]);
         if kind == self.kinds[number] {
             return;
         }

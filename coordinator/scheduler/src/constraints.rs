@@ -7,13 +7,13 @@ use runyard_types::{Arch, ByteSize, Constraints, DeviceVersions, Resources, Tain
 use crate::{Device, Node};
 
 /// The devices that will do.
-pub(crate) struct Wanted<'a> {
+pub(crate) struct DeviceFilter<'a> {
     resources: &'a Resources,
     /// Parts of a device's model name, compared without case; any if none.
     models: Vec<String>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> DeviceFilter<'a> {
     pub(crate) fn new(resources: &'a Resources) -> Self {
         let models = resources.gpu.models.iter().map(|model| model.to_lowercase()).collect();
         Self { resources, models }
@@ -41,29 +41,29 @@ impl<'a> Wanted<'a> {
 
 /// What a host is beside its room. Whoever is kept from one is kept from all that are alike in this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Terms<'a> {
+pub(crate) struct HostAttributes<'a> {
     /// `None`: nobody knows.
     pub(crate) arch: Option<Arch>,
     pub(crate) taints: &'a [Taint],
     pub(crate) labels: &'a BTreeMap<String, String>,
 }
 
-impl<'a> Terms<'a> {
+impl<'a> HostAttributes<'a> {
     pub(crate) fn of(node: &'a Node) -> Self {
         Self { arch: node.arch, taints: &node.taints, labels: &node.labels }
     }
 
     /// What keeps a worker from it, whatever room there is.
-    pub(crate) fn bar(self, wanted: &Resources) -> Option<Bar> {
+    pub(crate) fn bar(self, wanted: &Resources) -> Option<HostMismatch> {
         if let Some(constraints) = wanted.constraints.as_deref() {
             if constraints.arch.is_some_and(|arch| self.arch != Some(arch)) {
-                return Some(Bar::Arch);
+                return Some(HostMismatch::Arch);
             }
             if self.lacks(constraints).next().is_some() {
-                return Some(Bar::Label);
+                return Some(HostMismatch::Label);
             }
         }
-        self.untolerated(wanted).next().map(|_| Bar::Taint)
+        self.untolerated(wanted).next().map(|_| HostMismatch::Taint)
     }
 
     /// The taints that keep a worker away.
@@ -82,7 +82,7 @@ impl<'a> Terms<'a> {
 
 /// Why a worker can't go to a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Bar {
+pub(crate) enum HostMismatch {
     /// Its processors are of another architecture, or of one that nobody knows.
     Arch,
     /// It lacks one, or has it with another value.

@@ -5,17 +5,17 @@ use std::fmt;
 
 use runyard_types::{NodeName, Resources};
 
+use crate::constraints::{DeviceFilter, HostAttributes, HostMismatch, versions};
 use crate::explain::{NodeSummary, largest, suitable};
-use crate::wanted::{Bar, Terms, Wanted, versions};
-use crate::words::{cpus, label, list};
-use crate::{Cluster, Node};
+use crate::format::{cpus, label, list};
+use crate::{ClusterSnapshot, Node};
 
 /// Nodes that are named beside what keeps a stage from them.
 const NAMED_MAX: usize = 3;
 
 /// Why a request waits for ever unless the fleet changes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NeverFits {
+pub enum Unschedulable {
     #[error("there are no nodes yet")]
     NoNodes,
     /// No node is large enough.
@@ -23,7 +23,7 @@ pub enum NeverFits {
     NoNode { wanted: String, largest: NodeSummary },
     /// Nodes are large enough, and something else keeps it from each of them.
     #[error("no node can run it: {0}")]
-    Kept(Kept),
+    Kept(NodeExclusions),
     /// Enough for a smaller gang.
     #[error("{wanted} nodes on one network with {each} are wanted; {have} have it")]
     TooFewNodes { wanted: usize, have: usize, each: String },
@@ -31,7 +31,7 @@ pub enum NeverFits {
 
 /// What keeps a stage from nodes that are large enough, with what helps.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept {
+pub struct NodeExclusions {
     /// The first of them, each with what is in the way.
     pub nodes: Vec<(NodeName, String)>,
     /// How many others there are.
@@ -39,7 +39,7 @@ pub struct Kept {
     pub remedy: &'static str,
 }
 
-impl fmt::Display for Kept {
+impl fmt::Display for NodeExclusions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts: Vec<String> =
             self.nodes.iter().map(|(node, why)| format!("{node} {why}")).collect();
@@ -52,9 +52,13 @@ impl fmt::Display for Kept {
 
 /// Checks `nodes` workers with `resources` each against the hosts of all nodes, whatever their
 /// condition and whoever uses them: a warning at submission, or with `--strict` a refusal.
-pub fn ever_fits(cluster: &Cluster, resources: &Resources, nodes: u32) -> Result<(), NeverFits> {
+pub fn ever_fits(
+    cluster: &ClusterSnapshot,
+    resources: &Resources,
+    nodes: u32,
+) -> Result<(), Unschedulable> {
     let fits = cluster.nodes.values().filter(|node| {
-        is_large_enough(node, resources) && Terms::of(node).bar(resources).is_none()
+        is_large_enough(node, resources) && HostAttributes::of(node).bar(resources).is_none()
     });
     let mut on: BTreeMap<&str, usize> = BTreeMap::new();
     let mut any = 0;
@@ -68,16 +72,16 @@ pub fn ever_fits(cluster: &Cluster, resources: &Resources, nodes: u32) -> Result
             *on.entry(network).or_default() += 1;
         }
     }
-    let Some(largest) = largest(cluster, resources) else { return Err(NeverFits::NoNodes) };
+    let Some(largest) = largest(cluster, resources) else { return Err(Unschedulable::NoNodes) };
     let wanted = nodes.max(1) as usize;
     let have = on.into_values().max().unwrap_or(0);
     if any == 0 {
         Err(match kept(cluster, resources) {
-            Some(kept) => NeverFits::Kept(kept),
-            None => NeverFits::NoNode { wanted: words(resources), largest },
+            Some(kept) => Unschedulable::Kept(kept),
+            None => Unschedulable::NoNode { wanted: words(resources), largest },
         })
     } else if wanted > 1 && have < wanted {
-        Err(NeverFits::TooFewNodes { wanted, have, each: words(resources) })
+        Err(Unschedulable::TooFewNodes { wanted, have, each: words(resources) })
     } else {
         Ok(())
     }
@@ -123,36 +127,36 @@ fn is_large_enough(node: &Node, resources: &Resources) -> bool {
 }
 
 /// What keeps it from the nodes that are large enough; `None` if there are none.
-fn kept(cluster: &Cluster, resources: &Resources) -> Option<Kept> {
+fn kept(cluster: &ClusterSnapshot, resources: &Resources) -> Option<NodeExclusions> {
     let amounts = Resources { constraints: None, ..resources.clone() };
     let large = cluster.nodes.iter().filter(|(_, node)| is_large_enough(node, &amounts));
     let mut nodes = large.map(|(name, node)| (name.clone(), in_the_way(node, &amounts, resources)));
     let (first, (why, remedy)) = nodes.next()?;
     let others = nodes.by_ref().take(NAMED_MAX - 1).map(|(name, (why, _))| (name, why));
     let named = std::iter::once((first, why)).chain(others).collect();
-    Some(Kept { nodes: named, more: nodes.count(), remedy })
+    Some(NodeExclusions { nodes: named, more: nodes.count(), remedy })
 }
 
 /// What is wrong with a node that is large enough, and what helps. `amounts`: the request without its constraints.
 fn in_the_way(node: &Node, amounts: &Resources, resources: &Resources) -> (String, &'static str) {
     let constraints = resources.constraints.as_deref();
-    let terms = Terms::of(node);
+    let terms = HostAttributes::of(node);
     match terms.bar(resources) {
-        Some(Bar::Arch) => {
+        Some(HostMismatch::Arch) => {
             let is =
                 node.arch.map_or("of an unknown architecture".to_owned(), |arch| arch.to_string());
             let wanted = constraints.and_then(|constraints| constraints.arch);
             let wanted = wanted.map(|arch| format!(" (wanted: {arch})")).unwrap_or_default();
             (format!("is {is}{wanted}"), "build it for what the nodes are, or add one that is")
         }
-        Some(Bar::Label) => {
+        Some(HostMismatch::Label) => {
             let missing = constraints.into_iter().flat_map(|wanted| terms.lacks(wanted)).map(label);
             (
                 format!("has no label {}", list(&missing.collect::<Vec<_>>())),
                 "`runyard nodes ls -o wide` shows their labels, and `runyard nodes label` gives them others",
             )
         }
-        Some(Bar::Taint) => {
+        Some(HostMismatch::Taint) => {
             let taints = terms.untolerated(resources).map(ToString::to_string);
             let taints = list(&taints.collect::<Vec<_>>());
             (
@@ -161,7 +165,7 @@ fn in_the_way(node: &Node, amounts: &Resources, resources: &Resources) -> (Strin
             )
         }
         None => {
-            let wanted = Wanted::new(amounts);
+            let wanted = DeviceFilter::new(amounts);
             let devices = node.devices.iter().filter(|device| wanted.suits(device));
             let mut unmet = devices.map(|device| {
                 let unmet = constraints.into_iter().flat_map(|one| one.unmet(&device.versions));

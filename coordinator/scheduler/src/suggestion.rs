@@ -7,18 +7,18 @@ use runyard_types::{ByteSize, CpuMilli, NodeName, Resources, Taint, VersionRange
 
 use crate::Availability;
 use crate::candidates::first_gang;
-use crate::class::Class;
-use crate::pass::{Pass, Unplaced};
+use crate::class::DemandClass;
+use crate::constraints::{DeviceFilter, HostMismatch};
+use crate::format::{cpus, gpus};
+use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, blockers};
 use crate::reason::largest_gang;
 use crate::reserve;
-use crate::view::Holder;
-use crate::wanted::{Bar, Wanted};
-use crate::words::{cpus, gpus};
+use crate::view::DeviceOccupant;
 
 /// A single change; the earlier in this list, the cheaper.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum SuggestedChange {
     /// Open these nodes, which an operator closed.
     Uncordon { nodes: Vec<NodeName> },
     /// Ask for so much CPU per node.
@@ -39,7 +39,7 @@ pub enum Change {
     UpdateDriver { nodes: Vec<NodeName> },
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for SuggestedChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Uncordon { nodes } => write!(f, "uncordon {}", names(nodes)),
@@ -70,13 +70,16 @@ fn names(nodes: &[NodeName]) -> String {
 }
 
 /// Tries the changes from the cheapest on, against the nodes as they stand after the pass.
-pub(crate) fn cheapest(pass: &Pass<'_>, unplaced: Unplaced) -> Option<Change> {
+pub(crate) fn cheapest(
+    pass: &SchedulingPass<'_>,
+    unplaced: UnplacedDemand,
+) -> Option<SuggestedChange> {
     if unplaced.is_over_quota {
         return None;
     }
     let class = pass.class_of(unplaced);
     let resources = &pass.queue[unplaced.demand].resources;
-    let finder = Finder { pass, class, resources, behind: unplaced.behind };
+    let finder = SuggestionFinder { pass, class, resources, behind: unplaced.behind };
     finder
         .uncordon()
         .or_else(|| finder.less_cpu())
@@ -85,31 +88,31 @@ pub(crate) fn cheapest(pass: &Pass<'_>, unplaced: Unplaced) -> Option<Change> {
         .or_else(|| finder.fewer_devices())
         .or_else(|| {
             let to = largest_gang(pass, unplaced);
-            (to > 0 && to < class.gang).then_some(Change::FewerNodes { to })
+            (to > 0 && to < class.gang).then_some(SuggestedChange::FewerNodes { to })
         })
         .or_else(|| finder.tolerate())
         .or_else(|| finder.wait())
         .or_else(|| finder.update_driver())
 }
 
-struct Finder<'f, 'p> {
-    pass: &'f Pass<'p>,
-    class: &'f Class,
+struct SuggestionFinder<'f, 'p> {
+    pass: &'f SchedulingPass<'p>,
+    class: &'f DemandClass,
     resources: &'f Resources,
     behind: usize,
 }
 
-impl Finder<'_, '_> {
-    fn blockers(&self, number: usize, class: &Class) -> Vec<Blocker> {
+impl SuggestionFinder<'_, '_> {
+    fn blockers(&self, number: usize, class: &DemandClass) -> Vec<Blocker> {
         blockers(&self.pass.view, number, class, self.behind)
     }
 
-    fn gang(&self, class: &Class, fits: impl Fn(usize) -> bool) -> Option<Vec<usize>> {
+    fn gang(&self, class: &DemandClass, fits: impl Fn(usize) -> bool) -> Option<Vec<usize>> {
         let numbers = (0..self.pass.view.nodes.len()).filter(|&number| fits(number));
         first_gang(&self.pass.view, class, numbers)
     }
 
-    fn uncordon(&self) -> Option<Change> {
+    fn uncordon(&self) -> Option<SuggestedChange> {
         let cordoned = |number: usize| {
             let node = &self.pass.view.nodes[number];
             matches!(node.availability, Availability::Cordoned(_))
@@ -119,23 +122,25 @@ impl Finder<'_, '_> {
             [Blocker::NotOpen] => cordoned(number),
             _ => false,
         })?;
-        Some(Change::Uncordon { nodes: self.names(gang.into_iter().filter(|&n| cordoned(n))) })
+        Some(SuggestedChange::Uncordon {
+            nodes: self.names(gang.into_iter().filter(|&n| cordoned(n))),
+        })
     }
 
-    fn less_cpu(&self) -> Option<Change> {
-        let without = Class { cpu: 0, ..self.class.clone() };
+    fn less_cpu(&self) -> Option<SuggestedChange> {
+        let without = DemandClass { cpu: 0, ..self.class.clone() };
         let to = self.lowered(&without, |number| self.pass.view.nodes[number].cpu_free)?;
-        (to < self.class.cpu).then_some(Change::LessCpu { to: CpuMilli(to) })
+        (to < self.class.cpu).then_some(SuggestedChange::LessCpu { to: CpuMilli(to) })
     }
 
-    fn less_memory(&self) -> Option<Change> {
-        let without = Class { memory: 0, ..self.class.clone() };
+    fn less_memory(&self) -> Option<SuggestedChange> {
+        let without = DemandClass { memory: 0, ..self.class.clone() };
         let to = self.lowered(&without, |number| self.pass.view.nodes[number].memory_free)?;
-        (to < self.class.memory).then_some(Change::LessMemory { to: ByteSize(to) })
+        (to < self.class.memory).then_some(SuggestedChange::LessMemory { to: ByteSize(to) })
     }
 
     /// The most that a gang can have of what `free` counts, where it would start `without` any.
-    fn lowered(&self, without: &Class, free: impl Fn(usize) -> u64) -> Option<u64> {
+    fn lowered(&self, without: &DemandClass, free: impl Fn(usize) -> u64) -> Option<u64> {
         let mut ranked: Vec<usize> = (0..self.pass.view.nodes.len())
             .filter(|&number| free(number) > 0 && self.blockers(number, without).is_empty())
             .collect();
@@ -144,51 +149,55 @@ impl Finder<'_, '_> {
         gang.into_iter().map(free).min()
     }
 
-    fn other_models(&self) -> Option<Change> {
+    fn other_models(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
-        let any = Class { models: vec![true; view.kinds.len()], ..self.class.clone() };
+        let any = DemandClass { models: vec![true; view.kinds.len()], ..self.class.clone() };
         if self.class.devices == 0 || any.models == self.class.models {
             return None;
         }
         let gang = self.gang(&any, |number| self.blockers(number, &any).is_empty())?;
         let devices = gang.iter().flat_map(|&number| &view.nodes[number].devices);
         let models: BTreeSet<&str> = devices
-            .filter(|device| device.holder == Holder::Nobody && !self.class.models[device.kind])
+            .filter(|device| {
+                device.holder == DeviceOccupant::Nobody && !self.class.models[device.kind]
+            })
             .map(|device| view.kinds[device.kind].0)
             .collect();
-        Some(Change::AcceptModels { models: models.into_iter().map(str::to_owned).collect() })
-    }
-
-    fn fewer_devices(&self) -> Option<Change> {
-        (1..self.class.devices).rev().find_map(|to| {
-            let fewer = Class { devices: to, ..self.class.clone() };
-            self.gang(&fewer, |number| self.blockers(number, &fewer).is_empty())
-                .map(|_| Change::FewerDevices { to })
+        Some(SuggestedChange::AcceptModels {
+            models: models.into_iter().map(str::to_owned).collect(),
         })
     }
 
-    fn tolerate(&self) -> Option<Change> {
+    fn fewer_devices(&self) -> Option<SuggestedChange> {
+        (1..self.class.devices).rev().find_map(|to| {
+            let fewer = DemandClass { devices: to, ..self.class.clone() };
+            self.gang(&fewer, |number| self.blockers(number, &fewer).is_empty())
+                .map(|_| SuggestedChange::FewerDevices { to })
+        })
+    }
+
+    fn tolerate(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
-        let bars = self.class.bars.iter().map(|bar| bar.filter(|bar| *bar != Bar::Taint));
-        let tolerant = Class { bars: bars.collect(), ..self.class.clone() };
+        let bars = self.class.bars.iter().map(|bar| bar.filter(|bar| *bar != HostMismatch::Taint));
+        let tolerant = DemandClass { bars: bars.collect(), ..self.class.clone() };
         let gang = self.gang(&tolerant, |number| self.blockers(number, &tolerant).is_empty())?;
         let taints = gang
             .iter()
             .flat_map(|&number| view.terms[view.nodes[number].terms].untolerated(self.resources));
         let taints: BTreeSet<&Taint> = taints.collect();
-        Some(Change::Tolerate { taints: taints.into_iter().cloned().collect() })
+        Some(SuggestedChange::Tolerate { taints: taints.into_iter().cloned().collect() })
     }
 
-    fn update_driver(&self) -> Option<Change> {
+    fn update_driver(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
         let mut any_driver = self.resources.clone();
         any_driver.constrain(|constraints| {
             (constraints.driver, constraints.cuda) =
                 (VersionRange::default(), VersionRange::default());
         });
-        let wanted = Wanted::new(&any_driver);
+        let wanted = DeviceFilter::new(&any_driver);
         let versions = view.kinds.iter().map(|(_, versions)| wanted.versions(versions));
-        let updated = Class { versions: versions.collect(), ..self.class.clone() };
+        let updated = DemandClass { versions: versions.collect(), ..self.class.clone() };
         if updated.versions == self.class.versions {
             return None;
         }
@@ -197,23 +206,23 @@ impl Finder<'_, '_> {
             let suitable = |device| updated.suits(device) && !self.class.suits(device);
             view.nodes[*number].devices.iter().any(suitable)
         };
-        Some(Change::UpdateDriver { nodes: self.names(gang.into_iter().filter(is_old)) })
+        Some(SuggestedChange::UpdateDriver { nodes: self.names(gang.into_iter().filter(is_old)) })
     }
 
-    fn wait(&self) -> Option<Change> {
+    fn wait(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
         let gang = reserve::nodes_for(view, self.class, |_| true)?;
         let mut holders = BTreeSet::new();
         for node in gang.iter().map(|&number| &view.nodes[number]) {
             for device in node.devices.iter().filter(|_| self.class.devices > 0) {
                 match device.holder {
-                    Holder::Worker(holder) => {
+                    DeviceOccupant::Worker(holder) => {
                         holders.insert(holder.to_owned());
                     }
-                    Holder::Demand(demand) => {
+                    DeviceOccupant::Demand(demand) => {
                         holders.insert(self.pass.queue[demand].key.to_string());
                     }
-                    Holder::Nobody | Holder::Withheld(_) => {}
+                    DeviceOccupant::Nobody | DeviceOccupant::Withheld(_) => {}
                 }
             }
             // What waits for CPU or memory waits for those who have it; who waits for devices, for theirs.
@@ -223,7 +232,7 @@ impl Finder<'_, '_> {
             holders.extend(node.given_to.iter().map(|&d| self.pass.queue[d].key.to_string()));
         }
         let nodes = self.names(gang.into_iter());
-        Some(Change::Wait { nodes, holders: holders.into_iter().collect() })
+        Some(SuggestedChange::Wait { nodes, holders: holders.into_iter().collect() })
     }
 
     fn names(&self, numbers: impl Iterator<Item = usize>) -> Vec<NodeName> {

@@ -4,12 +4,17 @@ use std::collections::BTreeSet;
 
 use runyard_types::TaskKey;
 
-use crate::{Cluster, Demand, Limits, schedule};
+use crate::{ClusterSnapshot, Demand, PassOptions, schedule};
 
 /// The demands that find no room in `now` and would in `then`, the same fleet with something gone from it; in the
 /// order of the queue.
-pub fn gain(now: &Cluster, then: &Cluster, queue: &[Demand], limits: &Limits) -> Vec<TaskKey> {
-    let limits = Limits { reasons: false, ..*limits };
+pub fn gain(
+    now: &ClusterSnapshot,
+    then: &ClusterSnapshot,
+    queue: &[Demand],
+    limits: &PassOptions,
+) -> Vec<TaskKey> {
+    let limits = PassOptions { reasons: false, ..*limits };
     let waiting = schedule(now, queue, &limits).waiting;
     if waiting.is_empty() {
         return Vec::new();
@@ -26,9 +31,12 @@ mod tests {
     use super::*;
     use crate::Node;
 
-    fn fleet(used: u64) -> Cluster {
+    fn fleet(used: u64) -> ClusterSnapshot {
         let node = Node { cpu: CpuMilli(2_000), cpu_used: CpuMilli(used), ..Node::default() };
-        Cluster { nodes: [("n1".parse().expect("a name"), node)].into(), ..Cluster::default() }
+        ClusterSnapshot {
+            nodes: [("n1".parse().expect("a name"), node)].into(),
+            ..ClusterSnapshot::default()
+        }
     }
 
     fn demand(key: &str, cpu: u64) -> Demand {
@@ -40,7 +48,7 @@ mod tests {
     fn more_room_is_good_for_what_would_be_placed_there_and_waits_now() {
         let queue =
             [demand("a-1/fits", 500), demand("a-1/large", 9_000), demand("a-1/waits", 1_000)];
-        let gained = |now, then| gain(&fleet(now), &fleet(then), &queue, &Limits::default());
+        let gained = |now, then| gain(&fleet(now), &fleet(then), &queue, &PassOptions::default());
         assert_eq!(gained(1_500, 500), [queue[2].key.clone()]);
         assert_eq!(gained(1_500, 1_400), [], "too little is gone");
         assert_eq!(gained(500, 0), [], "it has room as it is");
