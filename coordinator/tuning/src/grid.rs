@@ -2,7 +2,7 @@
 
 use runyard_types::Name;
 
-use crate::{Dimension, Point, Space, Value};
+use crate::{Dimension, HyperparamValue, SearchPoint, SearchSpace};
 
 /// A stage has at most this many tasks.
 pub const POINTS_MAX: u64 = 4_096;
@@ -23,14 +23,14 @@ pub enum GridError {
 /// All combinations of a space. The last hyperparameter by name varies fastest, like the digits of a
 /// number.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Grid {
-    axes: Vec<(Name, Vec<Value>)>,
+pub struct GridSampler {
+    axes: Vec<(Name, Vec<HyperparamValue>)>,
     len: u64,
 }
 
-impl Grid {
+impl GridSampler {
     /// The grid of `space`.
-    pub fn new(space: &Space) -> Result<Self, GridError> {
+    pub fn new(space: &SearchSpace) -> Result<Self, GridError> {
         let mut axes = Vec::new();
         let mut len = 1_u64;
         for (name, dimension) in space.dimensions() {
@@ -46,7 +46,7 @@ impl Grid {
             }
             let values = match dimension {
                 Dimension::Choice(values) => values.clone(),
-                Dimension::Int { min, max } => (*min..=*max).map(Value::Int).collect(),
+                Dimension::Int { min, max } => (*min..=*max).map(HyperparamValue::Int).collect(),
                 Dimension::Float { .. } => Vec::new(),
             };
             axes.push((name.clone(), values));
@@ -61,12 +61,12 @@ impl Grid {
     }
 
     /// Point `number`, from 0; `None` past the end.
-    pub fn point(&self, number: u64) -> Option<Point> {
+    pub fn point(&self, number: u64) -> Option<SearchPoint> {
         if number >= self.len {
             return None;
         }
         let mut rest = number;
-        let mut point = Point::new();
+        let mut point = SearchPoint::new();
         for (name, values) in self.axes.iter().rev() {
             let count = values.len() as u64;
             let value = values.get(usize::try_from(rest % count).ok()?)?;
@@ -85,8 +85,8 @@ mod tests {
     use crate::Scale;
     use crate::space::tests::space;
 
-    fn text(value: &str) -> Value {
-        Value::Text(value.into())
+    fn text(value: &str) -> HyperparamValue {
+        HyperparamValue::Text(value.into())
     }
 
     #[test]
@@ -95,11 +95,13 @@ mod tests {
             ("depth", Dimension::Int { min: 2, max: 4 }),
             ("solver", Dimension::Choice(vec![text("a"), text("b")])),
         ]);
-        let grid = Grid::new(&space.expect("valid")).expect("finite");
+        let grid = GridSampler::new(&space.expect("valid")).expect("finite");
         assert_eq!(grid.len(), 6);
         let shown: Vec<String> = (0..7)
             .filter_map(|number| grid.point(number))
-            .map(|point| point.values().map(Value::to_string).collect::<Vec<_>>().join(" "))
+            .map(|point| {
+                point.values().map(HyperparamValue::to_string).collect::<Vec<_>>().join(" ")
+            })
             .collect();
         assert_eq!(shown, ["2 a", "2 b", "3 a", "3 b", "4 a", "4 b"]);
         assert_eq!(shown.iter().collect::<BTreeSet<_>>().len(), 6);
@@ -108,15 +110,15 @@ mod tests {
     #[test]
     fn endless_and_huge_grids_are_refused() {
         let float = Dimension::Float { min: 0.0, max: 1.0, scale: Scale::Linear };
-        let continuous = Grid::new(&space(&[("lr", float)]).expect("valid"));
+        let continuous = GridSampler::new(&space(&[("lr", float)]).expect("valid"));
         assert!(continuous.expect_err("endless").to_string().contains("`lr`"));
         let wide = |max| Dimension::Int { min: 1, max };
         let at_limit = space(&[("a", wide(64)), ("b", wide(64))]).expect("valid");
-        assert_eq!(Grid::new(&at_limit).expect("fits").len(), POINTS_MAX);
+        assert_eq!(GridSampler::new(&at_limit).expect("fits").len(), POINTS_MAX);
         let over = space(&[("a", wide(64)), ("b", wide(65))]).expect("valid");
-        assert_eq!(Grid::new(&over), Err(GridError::TooLarge));
+        assert_eq!(GridSampler::new(&over), Err(GridError::TooLarge));
         let all = Dimension::Int { min: i64::MIN, max: i64::MAX };
         let huge = space(&[("a", all.clone()), ("b", all)]).expect("valid");
-        assert_eq!(Grid::new(&huge), Err(GridError::TooLarge));
+        assert_eq!(GridSampler::new(&huge), Err(GridError::TooLarge));
     }
 }

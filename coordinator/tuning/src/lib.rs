@@ -7,6 +7,6 @@ mod grid;
 mod random;
 mod space;
 
-pub use grid::{Grid, GridError, POINTS_MAX};
-pub use random::Random;
-pub use space::{Dimension, Point, Scale, Space, SpaceError, Value};
+pub use grid::{GridError, GridSampler, POINTS_MAX};
+pub use random::RandomSampler;
+pub use space::{Dimension, HyperparamValue, Scale, SearchPoint, SearchSpace, SearchSpaceError};

@@ -7,14 +7,14 @@ use runyard_types::Name;
 
 /// One value of a hyperparameter.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Value {
+pub enum HyperparamValue {
     Bool(bool),
     Int(i64),
     Float(f64),
     Text(String),
 }
 
-impl fmt::Display for Value {
+impl fmt::Display for HyperparamValue {
     /// As a stage gets it in its environment. Floats read back as the same number.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -39,7 +39,7 @@ pub enum Scale {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Dimension {
     /// One of these.
-    Choice(Vec<Value>),
+    Choice(Vec<HyperparamValue>),
     /// A whole number from `min` to `max`, both included.
     Int { min: i64, max: i64 },
     /// A number from `min` up to `max`.
@@ -47,11 +47,11 @@ pub enum Dimension {
 }
 
 /// A chosen value for each hyperparameter.
-pub type Point = BTreeMap<Name, Value>;
+pub type SearchPoint = BTreeMap<Name, HyperparamValue>;
 
 /// Why a space was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SpaceError {
+pub enum SearchSpaceError {
     /// There is nothing to search.
     #[error("the search space has no hyperparameter")]
     Empty,
@@ -71,13 +71,13 @@ pub enum SpaceError {
 
 /// A checked search space; its hyperparameters are in the order of their names.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Space(BTreeMap<Name, Dimension>);
+pub struct SearchSpace(BTreeMap<Name, Dimension>);
 
-impl Space {
+impl SearchSpace {
     /// Checks every dimension.
-    pub fn new(dimensions: BTreeMap<Name, Dimension>) -> Result<Self, SpaceError> {
+    pub fn new(dimensions: BTreeMap<Name, Dimension>) -> Result<Self, SearchSpaceError> {
         if dimensions.is_empty() {
-            return Err(SpaceError::Empty);
+            return Err(SearchSpaceError::Empty);
         }
         for (name, dimension) in &dimensions {
             check(name, dimension)?;
@@ -91,31 +91,33 @@ impl Space {
     }
 }
 
-fn check(name: &Name, dimension: &Dimension) -> Result<(), SpaceError> {
-    let range = |min: &dyn fmt::Display, max: &dyn fmt::Display| SpaceError::Range {
+fn check(name: &Name, dimension: &Dimension) -> Result<(), SearchSpaceError> {
+    let range = |min: &dyn fmt::Display, max: &dyn fmt::Display| SearchSpaceError::Range {
         name: name.clone(),
         min: min.to_string(),
         max: max.to_string(),
     };
     match dimension {
-        Dimension::Choice(values) if values.is_empty() => Err(SpaceError::NoValues(name.clone())),
+        Dimension::Choice(values) if values.is_empty() => {
+            Err(SearchSpaceError::NoValues(name.clone()))
+        }
         Dimension::Choice(values) => {
-            let finite = |value: &Value| !matches!(value, Value::Float(x) if !x.is_finite());
+            let finite = |value: &HyperparamValue| !matches!(value, HyperparamValue::Float(x) if !x.is_finite());
             if values.iter().all(finite) {
                 Ok(())
             } else {
-                Err(SpaceError::NotFinite(name.clone()))
+                Err(SearchSpaceError::NotFinite(name.clone()))
             }
         }
         // One value alone is a fixed hyperparameter, which is fine.
         Dimension::Int { min, max } if min > max => Err(range(min, max)),
         Dimension::Int { .. } => Ok(()),
         Dimension::Float { min, max, .. } if !min.is_finite() || !max.is_finite() => {
-            Err(SpaceError::NotFinite(name.clone()))
+            Err(SearchSpaceError::NotFinite(name.clone()))
         }
         Dimension::Float { min, max, .. } if min >= max => Err(range(min, max)),
         Dimension::Float { min, scale: Scale::Log, .. } if *min <= 0.0 => {
-            Err(SpaceError::LogOfZero { name: name.clone(), min: min.to_string() })
+            Err(SearchSpaceError::LogOfZero { name: name.clone(), min: min.to_string() })
         }
         Dimension::Float { .. } => Ok(()),
     }
@@ -129,17 +131,17 @@ pub(crate) mod tests {
         Name::new(text).expect("a name")
     }
 
-    pub(crate) fn space(dimensions: &[(&str, Dimension)]) -> Result<Space, SpaceError> {
-        Space::new(dimensions.iter().map(|(n, d)| (name(n), d.clone())).collect())
+    pub(crate) fn space(dimensions: &[(&str, Dimension)]) -> Result<SearchSpace, SearchSpaceError> {
+        SearchSpace::new(dimensions.iter().map(|(n, d)| (name(n), d.clone())).collect())
     }
 
     #[test]
     fn spaces_that_cannot_be_searched_are_refused_by_name() {
         let float = |min, max, scale| Dimension::Float { min, max, scale };
-        assert_eq!(space(&[]), Err(SpaceError::Empty));
+        assert_eq!(space(&[]), Err(SearchSpaceError::Empty));
         for (dimension, part) in [
             (Dimension::Choice(vec![]), "no value"),
-            (Dimension::Choice(vec![Value::Float(f64::NAN)]), "not finite"),
+            (Dimension::Choice(vec![HyperparamValue::Float(f64::NAN)]), "not finite"),
             (Dimension::Int { min: 2, max: 1 }, "from 2 to 1"),
             (float(1.0, 1.0, Scale::Linear), "from 1 to 1"),
             (float(0.0, f64::INFINITY, Scale::Linear), "not finite"),
@@ -153,7 +155,7 @@ pub(crate) mod tests {
     #[test]
     fn floats_read_back_as_the_same_number() {
         for x in [0.1, 1e-5, 1.0, 1e300, -0.0, 1.0 / 3.0] {
-            let text = Value::Float(x).to_string();
+            let text = HyperparamValue::Float(x).to_string();
             assert_eq!(text.parse::<f64>().map(f64::to_bits), Ok(x.to_bits()), "{text}");
         }
     }
