@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use runyard_blobs::LocalStore;
 use runyard_datadir::blob_dir::remembered;
 use runyard_datadir::directory::store_dir;
-use runyard_pki::identity::Group;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::v1::BackupFile;
-use runyard_replication::View;
+use runyard_replication::StateView;
 use runyard_state::entity::CompletedBackup;
 use runyard_support::{instant, replace};
 use runyard_types::TimestampMs;
 
 use crate::error::BackupError;
 use crate::format::check_whole;
-use crate::header::Summary;
+use crate::header::BackupSummary;
 use crate::schedule::superfluous;
 use crate::verify::inspect;
 use crate::write::write;
@@ -29,23 +29,23 @@ const ASIDE: &str = ".tmp-";
 
 /// A backup in a folder.
 #[derive(Debug)]
-pub struct Listed {
+pub struct ListedBackup {
     pub path: PathBuf,
     pub bytes: u64,
     /// What it says of itself, or why it can't be used.
-    pub summary: Result<Summary, BackupError>,
+    pub summary: Result<BackupSummary, BackupError>,
 }
 
-impl Listed {
+impl ListedBackup {
     /// Where it stands among those of its group, whatever the clocks said.
     fn order(&self) -> Option<(u64, u64)> {
         self.summary.as_ref().ok().map(|summary| (summary.generation, summary.index))
     }
 }
 
-impl From<Listed> for BackupFile {
-    fn from(listed: Listed) -> Self {
-        let Listed { path, bytes, summary } = listed;
+impl From<ListedBackup> for BackupFile {
+    fn from(listed: ListedBackup) -> Self {
+        let ListedBackup { path, bytes, summary } = listed;
         let file = Self { file: path.display().to_string(), bytes, ..Self::default() };
         match summary {
             Ok(summary) => Self {
@@ -76,7 +76,7 @@ pub fn backups_of(dir: &Path) -> PathBuf {
 /// # Errors
 ///
 /// If the folder can't be read; one that is not there yet has none.
-pub fn list_in_store(store: &Path) -> Result<Vec<Listed>, BackupError> {
+pub fn list_in_store(store: &Path) -> Result<Vec<ListedBackup>, BackupError> {
     let folder = store.join(FOLDER);
     if folder.is_dir() { list(&folder) } else { Ok(Vec::new()) }
 }
@@ -86,7 +86,7 @@ pub fn list_in_store(store: &Path) -> Result<Vec<Listed>, BackupError> {
 /// # Errors
 ///
 /// If the folder can't be read.
-pub fn list(folder: &Path) -> Result<Vec<Listed>, BackupError> {
+pub fn list(folder: &Path) -> Result<Vec<ListedBackup>, BackupError> {
     let mut all = Vec::new();
     for entry in fs_err::read_dir(folder).map_err(BackupError::io(folder))? {
         let path = entry.map_err(BackupError::io(folder))?.path();
@@ -96,7 +96,7 @@ pub fn list(folder: &Path) -> Result<Vec<Listed>, BackupError> {
         }
         let bytes = fs_err::metadata(&path).map_or(0, |meta| meta.len());
         let summary = inspect(&path);
-        all.push(Listed { path, bytes, summary });
+        all.push(ListedBackup { path, bytes, summary });
     }
     all.sort_by_key(|one| std::cmp::Reverse(one.order()));
     Ok(all)
@@ -128,8 +128,8 @@ fn is_own(path: &Path) -> bool {
 /// If it can't be written, or not be read back as it was written: then the next try puts another one in its place.
 pub fn create_scheduled(
     store: &LocalStore,
-    group: &Group,
-    view: &View,
+    group: &ClusterIdentity,
+    view: &StateView,
     due: TimestampMs,
 ) -> io::Result<CompletedBackup> {
     // Else it would lie on a local disk, where nobody finds it.
@@ -137,7 +137,7 @@ pub fn create_scheduled(
     let folder = store.dir().join(FOLDER);
     let file = name(due, group.generation);
     let path = folder.join(&file);
-    let made = |summary: Summary| {
+    let made = |summary: BackupSummary| {
         let bytes = fs_err::metadata(&path)?.len();
         let saved = TimestampMs(summary.saved_ms.saturating_sub(summary.age_ms));
         Ok(CompletedBackup { due, saved, file: file.clone(), bytes })
@@ -162,10 +162,10 @@ pub fn create_scheduled(
 
 /// Removes old backups by schedule, so that `keep` stay. Those of the group's former lives do in any case: what it began anew
 /// from may have been the wrong one.
-pub fn prune(store: &LocalStore, group: &Group, keep: u32) -> Result<(), BackupError> {
+pub fn prune(store: &LocalStore, group: &ClusterIdentity, keep: u32) -> Result<(), BackupError> {
     let mut own = list_in_store(store.dir())?;
     // What can't be read now may be read tomorrow.
-    let is_of_now = |one: &Listed| one.order().is_some_and(|at| at.0 == group.generation);
+    let is_of_now = |one: &ListedBackup| one.order().is_some_and(|at| at.0 == group.generation);
     own.retain(|one| is_own(&one.path) && is_of_now(one));
     for old in superfluous(&own, keep, |one| check_whole(&one.path).is_ok()) {
         fs_err::remove_file(&old.path).map_err(BackupError::io(&old.path))?;

@@ -1,16 +1,16 @@
 //! The file: parts under a rolling checksum, so that damage is found where it is, then a digest of all, and the
 //! group's seal on that.
 //!
-//! `RUNYBACK`, the format; then parts, each with its length, its checksum and its bytes. The first is the [`Header`] as
+//! `RUNYBACK`, the format; then parts, each with its length, its checksum and its bytes. The first is the [`BackupHeader`] as
 //! JSON, the others are the state as snapshots have it. A part without bytes is the last.
 
 use std::io::{self, BufReader, Read as _, Write};
 use std::path::{Path, PathBuf};
 
-use runyard_encryption::SealingKey;
+use runyard_encryption::EncryptionKey;
 
 use crate::error::BackupError;
-use crate::header::{Header, Summary};
+use crate::header::{BackupHeader, BackupSummary};
 
 const MAGIC: &[u8; 8] = b"RUNYBACK";
 /// Raised when older programs could not read what this one writes.
@@ -21,15 +21,15 @@ const PART_BYTES: usize = 256 << 10;
 const PART_BYTES_MAX: usize = 4 << 20;
 
 /// Writes a backup; what is written to it is the state.
-pub(crate) struct Writer<W> {
+pub(crate) struct BackupWriter<W> {
     out: W,
     crc: u32,
     digest: blake3::Hasher,
     part: Vec<u8>,
 }
 
-impl<W: Write> Writer<W> {
-    pub(crate) fn begin(out: W, header: &Header) -> io::Result<Self> {
+impl<W: Write> BackupWriter<W> {
+    pub(crate) fn begin(out: W, header: &BackupHeader) -> io::Result<Self> {
         let (digest, part) = (blake3::Hasher::new(), Vec::with_capacity(PART_BYTES));
         let mut writer = Self { out, crc: 0, digest, part };
         let start = [MAGIC.as_slice(), &FORMAT.to_le_bytes()].concat();
@@ -58,7 +58,7 @@ impl<W: Write> Writer<W> {
     }
 
     /// Ends the file, sealed with `key`.
-    pub(crate) fn finish(mut self, key: &SealingKey) -> io::Result<()> {
+    pub(crate) fn finish(mut self, key: &EncryptionKey) -> io::Result<()> {
         self.put_part()?;
         self.put(&[])?;
         let digest = self.digest.finalize();
@@ -67,7 +67,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-impl<W: Write> Write for Writer<W> {
+impl<W: Write> Write for BackupWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(PART_BYTES - self.part.len());
         self.part.extend_from_slice(&bytes[..taken]);
@@ -83,7 +83,7 @@ impl<W: Write> Write for Writer<W> {
 }
 
 /// Reads a backup part by part.
-pub(crate) struct Reader {
+pub(crate) struct BackupReader {
     path: PathBuf,
     from: BufReader<fs_err::File>,
     at: u64,
@@ -92,27 +92,27 @@ pub(crate) struct Reader {
 }
 
 /// The end of a file that is whole.
-pub(crate) struct Ending {
+pub(crate) struct BackupTrailer {
     digest: blake3::Hash,
     seal: blake3::Hash,
 }
 
-impl Ending {
+impl BackupTrailer {
     /// Whether a holder of the key wrote the file as it is.
-    pub(crate) fn is_sealed_by(&self, key: &SealingKey) -> bool {
+    pub(crate) fn is_sealed_by(&self, key: &EncryptionKey) -> bool {
         // Of `blake3::Hash`, this takes the same time wherever they differ.
         key.vouch(&self.digest) == self.seal
     }
 }
 
 /// A part of the state, or the end.
-pub(crate) enum Next {
+pub(crate) enum BackupPart {
     State(Vec<u8>),
-    End(Ending),
+    End(BackupTrailer),
 }
 
-impl Reader {
-    pub(crate) fn open(path: &Path) -> Result<(Header, Self), BackupError> {
+impl BackupReader {
+    pub(crate) fn open(path: &Path) -> Result<(BackupHeader, Self), BackupError> {
         let file = fs_err::File::open(path).map_err(BackupError::io(path))?;
         let mut reader = Self {
             path: path.to_owned(),
@@ -178,10 +178,10 @@ impl Reader {
         Ok(bytes)
     }
 
-    pub(crate) fn next(&mut self) -> Result<Next, BackupError> {
+    pub(crate) fn next(&mut self) -> Result<BackupPart, BackupError> {
         let part = self.part()?;
         if !part.is_empty() {
-            return Ok(Next::State(part));
+            return Ok(BackupPart::State(part));
         }
         let (at, digest) = (self.at, self.digest.finalize());
         let (said, seal) = (self.take_array::<32>()?, self.take_array::<32>()?);
@@ -192,14 +192,14 @@ impl Reader {
         if more > 0 {
             return Err(self.damaged(self.at, "something follows its end"));
         }
-        Ok(Next::End(Ending { digest, seal: seal.into() }))
+        Ok(BackupPart::End(BackupTrailer { digest, seal: seal.into() }))
     }
 }
 
 /// Reads a backup from end to end, keeping nothing of it: an error if it is not whole.
-pub fn check_whole(path: &Path) -> Result<Summary, BackupError> {
-    let (header, mut reader) = Reader::open(path)?;
-    while let Next::State(_) = reader.next()? {}
+pub fn check_whole(path: &Path) -> Result<BackupSummary, BackupError> {
+    let (header, mut reader) = BackupReader::open(path)?;
+    while let BackupPart::State(_) = reader.next()? {}
     Ok(header.summary)
 }
 
@@ -208,9 +208,9 @@ mod tests {
     use super::*;
     use crate::header::StoreSummary;
 
-    fn header() -> Header {
+    fn header() -> BackupHeader {
         let store = StoreSummary { dir: "/blobs".into(), shared: false, references: 3 };
-        let summary = Summary {
+        let summary = BackupSummary {
             group: "G".into(),
             generation: 1,
             peer: "07".into(),
@@ -227,16 +227,16 @@ mod tests {
             store,
             key: "k".into(),
         };
-        Header { summary, ca_pem: "pem".into(), ca_key: "00".into() }
+        BackupHeader { summary, ca_pem: "pem".into(), ca_key: "00".into() }
     }
 
-    fn read(path: &Path, key: &SealingKey) -> Result<(Vec<u8>, bool), BackupError> {
-        let (_, mut reader) = Reader::open(path)?;
+    fn read(path: &Path, key: &EncryptionKey) -> Result<(Vec<u8>, bool), BackupError> {
+        let (_, mut reader) = BackupReader::open(path)?;
         let mut state = Vec::new();
         loop {
             match reader.next()? {
-                Next::State(part) => state.extend(part),
-                Next::End(ending) => return Ok((state, ending.is_sealed_by(key))),
+                BackupPart::State(part) => state.extend(part),
+                BackupPart::End(ending) => return Ok((state, ending.is_sealed_by(key))),
             }
         }
     }
@@ -245,10 +245,10 @@ mod tests {
     fn a44_what_is_damaged_cut_swapped_or_forged_is_refused_by_place() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("backup");
-        let key = SealingKey::generate().expect("random bytes");
+        let key = EncryptionKey::generate().expect("random bytes");
         let state: Vec<u8> = (0..PART_BYTES as u32 * 2 + 77).map(|n| (n / 7) as u8).collect();
         let mut bytes = Vec::new();
-        let mut writer = Writer::begin(&mut bytes, &header()).expect("written");
+        let mut writer = BackupWriter::begin(&mut bytes, &header()).expect("written");
         // In pieces of any size.
         state.chunks(100_003).for_each(|piece| writer.write_all(piece).expect("written"));
         writer.finish(&key).expect("written");
@@ -257,7 +257,7 @@ mod tests {
         written(&bytes);
         assert_eq!(read(&path, &key).expect("whole"), (state, true));
         assert_eq!(check_whole(&path).expect("whole"), header().summary);
-        let other = SealingKey::generate().expect("random bytes");
+        let other = EncryptionKey::generate().expect("random bytes");
         assert!(!read(&path, &other).expect("whole").1, "another's seal is none");
 
         for at in (0..bytes.len()).step_by(9_973).chain(bytes.len() - 65..bytes.len() - 32) {
@@ -281,7 +281,7 @@ mod tests {
         assert!(check_whole(&path).is_err(), "something follows");
         // Sums can be made right by anybody, the seal can't.
         let mut forged = Vec::new();
-        let mut writer = Writer::begin(&mut forged, &header()).expect("written");
+        let mut writer = BackupWriter::begin(&mut forged, &header()).expect("written");
         writer.write_all(b"another state").expect("written");
         writer.finish(&other).expect("written");
         written(&forged);

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// What is in a backup, for everybody who can read the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Summary {
+pub struct BackupSummary {
     pub group: String,
     /// Raised by each restore and recovery.
     pub generation: u64,
@@ -42,8 +42,8 @@ pub struct StoreSummary {
 
 /// The first part of the file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Header {
-    pub(crate) summary: Summary,
+pub(crate) struct BackupHeader {
+    pub(crate) summary: BackupSummary,
     pub(crate) ca_pem: String,
     /// The authority's key, sealed; hexadecimal.
     pub(crate) ca_key: String,

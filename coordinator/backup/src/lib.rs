@@ -13,11 +13,11 @@ mod schedule;
 mod verify;
 mod write;
 
-pub use directory::{Listed, backups_of, create_scheduled, list, list_in_store, prune};
+pub use directory::{ListedBackup, backups_of, create_scheduled, list, list_in_store, prune};
 pub use error::BackupError;
 pub use format::check_whole;
-pub use header::{StoreSummary, Summary};
-pub use restore::{Authority, Recovered, Recovery, Restored, recover, restore};
-pub use schedule::{Next, next_due};
-pub use verify::{FoundBlobs, Verified, inspect, verify};
+pub use header::{BackupSummary, StoreSummary};
+pub use restore::{ClusterRecovery, RecoveryReport, RestoreCa, RestoreReport, recover, restore};
+pub use schedule::{BackupAction, next_due};
+pub use verify::{BlobCheckReport, VerifiedBackup, inspect, verify};
 pub use write::write;

@@ -8,8 +8,8 @@ use runyard_consensus::{
     ClusterId, LockstepPeer, MembershipChange, OsDisk, PeerId, RaftConfig, RaftInput, RaftRole,
 };
 use runyard_datadir::{directory, init};
-use runyard_encryption::SealingKey;
-use runyard_replication::{Machine, Published};
+use runyard_encryption::EncryptionKey;
+use runyard_replication::{PublishedState, RaftStateMachine};
 use runyard_state::{Command, Entry, EntryTimestamp, RemovePeer, SetPeer};
 use runyard_transport::ca::Ca;
 use runyard_types::{TimestampMs, encode};
@@ -18,30 +18,30 @@ use crate::error::BackupError;
 use crate::restore::recover;
 
 /// Coordinators 1 and 2 and their directories. Messages go where the test lets them.
-struct Two {
+struct TwoPeerCluster {
     root: tempfile::TempDir,
-    peers: Vec<LockstepPeer<Machine>>,
+    peers: Vec<LockstepPeer<RaftStateMachine>>,
 }
 
-fn start(dir: &Path) -> LockstepPeer<Machine> {
+fn start(dir: &Path) -> LockstepPeer<RaftStateMachine> {
     let (identity, _) = directory::load(dir).expect("a group");
     let group = ClusterId(directory::group_number(&identity.group));
     let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
-    LockstepPeer::start(settings, Arc::new(OsDisk), Machine::new(Published::new()))
+    LockstepPeer::start(settings, Arc::new(OsDisk), RaftStateMachine::new(PublishedState::new()))
         .expect("it starts")
 }
 
-impl Two {
+impl TwoPeerCluster {
     fn new() -> Self {
         let root = tempfile::tempdir().expect("a folder");
         let group = ulid::Ulid::generate().to_string();
         let ca = Ca::create(&group, SystemTime::now()).expect("a CA");
-        let sealing_key = SealingKey::generate().expect("random bytes");
+        let sealing_key = EncryptionKey::generate().expect("random bytes");
         let mut two = Self { root, peers: Vec::new() };
         for peer in [1, 2] {
             let dir = two.dir(peer);
             init::prepare(&dir).expect("made");
-            let entry = init::Entry {
+            let entry = init::PeerBootstrap {
                 group: &group,
                 peer,
                 generation: 1,
@@ -108,7 +108,7 @@ impl Two {
 
 #[test]
 fn one_of_two_is_not_alone_until_raft_says_so() {
-    let mut two = Two::new();
+    let mut two = TwoPeerCluster::new();
     let (leader, other) = two.leader();
     two.introduce(leader);
     let remove = Command::RemovePeer(RemovePeer { peer: other, principal: "ada".into() });
@@ -132,7 +132,7 @@ fn one_of_two_is_not_alone_until_raft_says_so() {
 
 #[test]
 fn one_of_two_is_alone_once_the_other_has_left() {
-    let mut two = Two::new();
+    let mut two = TwoPeerCluster::new();
     let (leader, other) = two.leader();
     two.introduce(leader);
     let leave = RaftInput::Change { id: 2, change: MembershipChange::Remove(PeerId(other)) };

@@ -10,17 +10,17 @@ use nix::unistd::{Uid, User};
 use runyard_consensus::{
     ClusterId, OsDisk, PeerId, RaftConfig, RecoveredPeer, StartError, salvage,
 };
-use runyard_datadir::address_book::Book;
+use runyard_datadir::address_book::PeerAddressBook;
 use runyard_datadir::blob_dir::remember;
 use runyard_datadir::directory;
 use runyard_datadir::error::InitError;
-use runyard_datadir::init::{self, GivenAuthority, Initialised, clear_unfinished};
-use runyard_encryption::{SealingKey, sealed_with};
-use runyard_replication::{Machine, Published, encode_state};
+use runyard_datadir::init::{self, ExternalCa, InitReport, clear_unfinished};
+use runyard_encryption::{EncryptionKey, sealed_with};
+use runyard_replication::{PublishedState, RaftStateMachine, encode_state};
 
 use crate::error::BackupError;
-use crate::header::Summary;
-use crate::verify::{Loaded, read_key};
+use crate::header::BackupSummary;
+use crate::verify::{LoadedBackup, read_key};
 
 /// The generation of a group that begins now: above `known`, and above all that others, which are lost, may have had,
 /// for terms and entries take their numbers from it.
@@ -52,7 +52,7 @@ fn check_owner(dir: &Path) -> Result<(), BackupError> {
 
 /// Whose signature agents, users and coordinators are to trust.
 #[derive(Debug, Clone, Copy)]
-pub enum Authority<'a> {
+pub enum RestoreCa<'a> {
     /// The group's own, opened by the sealing key in this file.
     Sealed(&'a Path),
     /// Another one: all who trust the old one have to join and log in anew, unless it has the same key and name.
@@ -61,18 +61,18 @@ pub enum Authority<'a> {
         /// the projects' secrets any more.
         key: Option<&'a Path>,
         /// The one that is given, or else a new one.
-        given: Option<&'a GivenAuthority>,
+        given: Option<&'a ExternalCa>,
     },
 }
 
 /// What was made of a backup.
 #[derive(Debug)]
-pub struct Restored {
+pub struct RestoreReport {
     /// The directory's, with a new first token.
-    pub made: Initialised,
+    pub made: InitReport,
     pub generation: u64,
     /// The backup that it was.
-    pub summary: Summary,
+    pub summary: BackupSummary,
 }
 
 /// Makes `dir` the directory of the first coordinator of the group in the backup at `path`, with a new generation.
@@ -81,20 +81,24 @@ pub struct Restored {
 /// # Errors
 ///
 /// If `dir` has a group, or the backup can't be used.
-pub fn restore(path: &Path, dir: &Path, authority: Authority<'_>) -> Result<Restored, BackupError> {
+pub fn restore(
+    path: &Path,
+    dir: &Path,
+    authority: RestoreCa<'_>,
+) -> Result<RestoreReport, BackupError> {
     init::check_free(dir)?;
     check_owner(dir)?;
-    let loaded = Loaded::read(path)?;
+    let loaded = LoadedBackup::read(path)?;
     let summary = loaded.header.summary.clone();
-    let is_other = matches!(authority, Authority::New { .. });
+    let is_other = matches!(authority, RestoreCa::New { .. });
     let (ca, key) = match authority {
-        Authority::Sealed(from) => {
+        RestoreCa::Sealed(from) => {
             let key = read_key(from)?;
             (loaded.open(&key, from)?, key)
         }
-        Authority::New { key, given } => {
+        RestoreCa::New { key, given } => {
             let key = match key {
-                None => SealingKey::generate().map_err(|_| InitError::Random)?,
+                None => EncryptionKey::generate().map_err(|_| InitError::Random)?,
                 Some(from) => {
                     let key = read_key(from)?;
                     loaded.open(&key, from)?;
@@ -117,21 +121,21 @@ pub fn restore(path: &Path, dir: &Path, authority: Authority<'_>) -> Result<Rest
     }
     let state = encode_state(state);
     let made = init::found_alone(dir, &summary.group, &ca, &key, generation, Some(&state))?;
-    Ok(Restored { made, generation, summary })
+    Ok(RestoreReport { made, generation, summary })
 }
 
 /// What the last coordinator of a group has. Nobody else can use its directory as long as this is there.
 #[derive(Debug)]
-pub struct Recovery {
-    remains: RecoveredPeer<Machine>,
+pub struct ClusterRecovery {
+    remains: RecoveredPeer<RaftStateMachine>,
     dir: PathBuf,
     /// What is known of it.
-    pub found: Recovered,
+    pub found: RecoveryReport,
 }
 
 /// A group that goes on, or could, with one coordinator.
 #[derive(Debug, Clone)]
-pub struct Recovered {
+pub struct RecoveryReport {
     pub group: String,
     pub peer: String,
     pub generation: u64,
@@ -150,13 +154,13 @@ pub struct Recovered {
 /// # Errors
 ///
 /// If there is no group, it needs no other coordinator, or the directory is in use, damaged or another user's.
-pub fn recover(dir: &Path) -> Result<Recovery, BackupError> {
+pub fn recover(dir: &Path) -> Result<ClusterRecovery, BackupError> {
     let (identity, _) = directory::load(dir)?;
     check_owner(dir)?;
     directory::check_writable(dir)?;
     let group = ClusterId(directory::group_number(&identity.group));
     let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
-    let machine = Machine::new(Published::new());
+    let machine = RaftStateMachine::new(PublishedState::new());
     let mut remains =
         salvage(settings, Arc::new(OsDisk), machine).map_err(|source| unusable(dir, source))?;
     // The state alone can't tell: of one that it calls removed, raft may need the vote still.
@@ -167,12 +171,12 @@ pub fn recover(dir: &Path) -> Result<Recovery, BackupError> {
     let known = peers.iter().filter(|(_, peer)| !peer.removed && !peer.address.is_empty());
     let mut others: BTreeMap<u64, String> =
         known.map(|(id, peer)| (*id, peer.address.clone())).collect();
-    let book = Book::open(dir);
+    let book = PeerAddressBook::open(dir);
     for id in remains.members.voters.iter().chain(&remains.members.learners) {
         others.entry(*id).or_insert_with(|| book.address(*id).unwrap_or_default());
     }
     others.remove(&identity.peer);
-    let found = Recovered {
+    let found = RecoveryReport {
         group: identity.group,
         peer: format!("{:016x}", identity.peer),
         generation: remains.identity.generation,
@@ -181,22 +185,22 @@ pub fn recover(dir: &Path) -> Result<Recovery, BackupError> {
         newest_ms: remains.machine.state_mut().clock.newest.0,
         others: others.into_iter().map(|(id, at)| (format!("{id:016x}"), at)).collect(),
     };
-    Ok(Recovery { remains, dir: dir.to_owned(), found })
+    Ok(ClusterRecovery { remains, dir: dir.to_owned(), found })
 }
 
-impl Recovery {
+impl ClusterRecovery {
     /// Gives the others up for ever: this coordinator is the group from now on, with a new generation.
     ///
     /// # Errors
     ///
     /// If the disk refuses; then all is as it was.
-    pub fn carry_out(mut self) -> Result<Recovered, BackupError> {
+    pub fn carry_out(mut self) -> Result<RecoveryReport, BackupError> {
         let own = self.remains.identity.peer.0;
         self.remains.machine.state_mut().rebootstrap(Some(own));
         let known = self.found.generation.max(self.remains.term).max(self.found.last_index);
         let generation = next_generation(known);
         self.remains.rebootstrap(generation).map_err(|source| unusable(&self.dir, source))?;
-        Ok(Recovered { generation, ..self.found })
+        Ok(RecoveryReport { generation, ..self.found })
     }
 }
 

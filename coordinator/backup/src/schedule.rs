@@ -10,7 +10,7 @@ use runyard_types::TimestampMs;
 
 /// What is to be done about backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum BackupAction {
     /// One that was due at this time.
     Make(TimestampMs),
     /// One is due after this time.
@@ -19,17 +19,23 @@ pub enum Next {
 }
 
 /// What a leader has to do at `now`, when the last backup was made for the time `made`.
-pub fn next_due(schedule: &BackupSchedule, made: Option<TimestampMs>, now: TimestampMs) -> Next {
-    let Some(every) = schedule.every.filter(|every| every.0 > 0) else { return Next::Never };
+pub fn next_due(
+    schedule: &BackupSchedule,
+    made: Option<TimestampMs>,
+    now: TimestampMs,
+) -> BackupAction {
+    let Some(every) = schedule.every.filter(|every| every.0 > 0) else {
+        return BackupAction::Never;
+    };
     let due = now.0 - now.0 % every.0;
     let after = due.saturating_add(every.0);
     match made {
         // The clock of the leader before may have been a little ahead, and that was no reason for two. One that was far
         // ahead does not count.
         Some(made) if (due..=after).contains(&made.0) => {
-            Next::In(Duration::from_millis(after - now.0))
+            BackupAction::In(Duration::from_millis(after - now.0))
         }
-        _ => Next::Make(TimestampMs(due)),
+        _ => BackupAction::Make(TimestampMs(due)),
     }
 }
 
@@ -67,7 +73,7 @@ mod tests {
     ) -> Vec<(u64, u64)> {
         let mut all = Vec::new();
         for now in (from..to).step_by(step) {
-            if let Next::Make(due) = next_due(schedule, *made, TimestampMs(now)) {
+            if let BackupAction::Make(due) = next_due(schedule, *made, TimestampMs(now)) {
                 *made = Some(due);
                 all.push((now, due.0));
             }
@@ -95,11 +101,17 @@ mod tests {
     fn another_schedule_holds_at_once_and_none_makes_none() {
         let at = |hours| TimestampMs(hours * HOUR);
         let made = Some(at(24));
-        assert_eq!(next_due(&every(24), made, at(31)), Next::In(Duration::from_secs(17 * 3_600)));
-        assert_eq!(next_due(&every(1), made, at(31)), Next::Make(at(31)));
-        assert_eq!(next_due(&every(48), made, at(31)), Next::In(Duration::from_secs(17 * 3_600)));
+        assert_eq!(
+            next_due(&every(24), made, at(31)),
+            BackupAction::In(Duration::from_secs(17 * 3_600))
+        );
+        assert_eq!(next_due(&every(1), made, at(31)), BackupAction::Make(at(31)));
+        assert_eq!(
+            next_due(&every(48), made, at(31)),
+            BackupAction::In(Duration::from_secs(17 * 3_600))
+        );
         let off = BackupSchedule { every: None, ..every(1) };
-        assert_eq!(next_due(&off, None, at(31)), Next::Never);
+        assert_eq!(next_due(&off, None, at(31)), BackupAction::Never);
     }
 
     #[test]

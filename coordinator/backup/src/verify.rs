@@ -6,16 +6,16 @@ use std::path::Path;
 use runyard_blobs::segment::SegmentManifest;
 use runyard_blobs::{LocalStore, StoreError};
 use runyard_consensus::StateMachine as _;
-use runyard_encryption::SealingKey;
-use runyard_replication::{Machine, Published};
+use runyard_encryption::EncryptionKey;
+use runyard_replication::{PublishedState, RaftStateMachine};
 use runyard_state::{BlobKind, State, check_invariants};
 use runyard_transport::ca::Ca;
 use runyard_types::{Digest, ProjectName};
 use serde::Serialize;
 
 use crate::error::BackupError;
-use crate::format::{Ending, Next, Reader};
-use crate::header::{Header, Summary};
+use crate::format::{BackupPart, BackupReader, BackupTrailer};
+use crate::header::{BackupHeader, BackupSummary};
 
 /// Names of things without their blobs that are told; all are counted.
 const NAMED_MAX: usize = 10;
@@ -25,25 +25,25 @@ const NAMED_MAX: usize = 10;
 /// # Errors
 ///
 /// If it is none, or its beginning is damaged.
-pub fn inspect(path: &Path) -> Result<Summary, BackupError> {
-    Ok(Reader::open(path)?.0.summary)
+pub fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
+    Ok(BackupReader::open(path)?.0.summary)
 }
 
 /// What a backup turned out to be.
 #[derive(Debug, Serialize)]
-pub struct Verified {
-    pub summary: Summary,
+pub struct VerifiedBackup {
+    pub summary: BackupSummary,
     /// The size of the state.
     pub state_bytes: u64,
     /// Its seal is right, and the authority's key opens: `false` if no key was given.
     pub opened: bool,
     /// `None` if no store was given.
-    pub blobs: Option<FoundBlobs>,
+    pub blobs: Option<BlobCheckReport>,
 }
 
 /// How much of what the state names is in a blob store.
 #[derive(Debug, Default, Serialize)]
-pub struct FoundBlobs {
+pub struct BlobCheckReport {
     /// Trees, records and logs, each counted once.
     pub needed: u64,
     pub missing: u64,
@@ -62,37 +62,37 @@ pub fn verify(
     path: &Path,
     key: Option<&Path>,
     blobs: Option<&Path>,
-) -> Result<Verified, BackupError> {
-    let loaded = Loaded::read(path)?;
+) -> Result<VerifiedBackup, BackupError> {
+    let loaded = LoadedBackup::read(path)?;
     if let Some(key) = key {
         loaded.open(&read_key(key)?, key)?;
     }
     let blobs = blobs.map(|dir| find_blobs(&loaded.state, dir)).transpose()?;
     let summary = loaded.header.summary;
-    Ok(Verified { summary, state_bytes: loaded.state_bytes, opened: key.is_some(), blobs })
+    Ok(VerifiedBackup { summary, state_bytes: loaded.state_bytes, opened: key.is_some(), blobs })
 }
 
 /// A backup in memory, sound as far as can be told without a key.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedBackup {
     path: std::path::PathBuf,
-    pub(crate) header: Header,
+    pub(crate) header: BackupHeader,
     pub(crate) state: State,
     state_bytes: u64,
-    ending: Ending,
+    ending: BackupTrailer,
 }
 
-impl Loaded {
+impl LoadedBackup {
     pub(crate) fn read(path: &Path) -> Result<Self, BackupError> {
-        let (header, mut reader) = Reader::open(path)?;
+        let (header, mut reader) = BackupReader::open(path)?;
         let mut bytes = Vec::new();
         let ending = loop {
             match reader.next()? {
-                Next::State(part) => bytes.extend_from_slice(&part),
-                Next::End(ending) => break ending,
+                BackupPart::State(part) => bytes.extend_from_slice(&part),
+                BackupPart::End(ending) => break ending,
             }
         };
         let unusable = |what: String| BackupError::State { path: path.to_owned(), what };
-        let mut machine = Machine::new(Published::new());
+        let mut machine = RaftStateMachine::new(PublishedState::new());
         machine.restore(&bytes).map_err(|error| unusable(error.to_string()))?;
         let state = machine.state_mut().clone();
         if let Some(wrong) = check_invariants(&state).into_iter().next() {
@@ -103,8 +103,8 @@ impl Loaded {
     }
 
     /// The group's authority; `from` is where the key was found.
-    pub(crate) fn open(&self, key: &SealingKey, from: &Path) -> Result<Ca, BackupError> {
-        let Summary { group, key: wanted, .. } = &self.header.summary;
+    pub(crate) fn open(&self, key: &EncryptionKey, from: &Path) -> Result<Ca, BackupError> {
+        let BackupSummary { group, key: wanted, .. } = &self.header.summary;
         let other = || BackupError::OtherKey {
             path: from.to_owned(),
             found: key.id(),
@@ -121,13 +121,13 @@ impl Loaded {
     }
 }
 
-fn find_blobs(state: &State, dir: &Path) -> Result<FoundBlobs, BackupError> {
+fn find_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError> {
     if !dir.join("projects").is_dir() {
         return Err(BackupError::NoStore { dir: dir.to_owned() });
     }
     let store = LocalStore::view(dir)?;
     let mut seen: BTreeSet<(ProjectName, Digest)> = BTreeSet::new();
-    let (mut found, mut missing, mut failed) = (FoundBlobs::default(), Vec::new(), None);
+    let (mut found, mut missing, mut failed) = (BlobCheckReport::default(), Vec::new(), None);
     state.for_each_blob_ref(|held| {
         if failed.is_some() || !seen.insert((held.project.clone(), held.digest)) {
             return;
@@ -189,10 +189,10 @@ fn has(
 }
 
 /// Reads a sealing key from a file that only its owner can read.
-pub(crate) fn read_key(path: &Path) -> Result<SealingKey, BackupError> {
+pub(crate) fn read_key(path: &Path) -> Result<EncryptionKey, BackupError> {
     let text = runyard_transport::read_secret(path)
         .map_err(|source| BackupError::Key { path: path.to_owned(), source })?;
-    SealingKey::parse(&text).ok_or_else(|| BackupError::NoKey { path: path.to_owned() })
+    EncryptionKey::parse(&text).ok_or_else(|| BackupError::NoKey { path: path.to_owned() })
 }
 
 #[cfg(test)]
@@ -205,19 +205,19 @@ mod tests {
     #[test]
     fn an_archive_is_whole_if_its_oldest_segments_are_there_too() {
         #[derive(Serialize)]
-        struct List {
+        struct SegmentList {
             segments: Vec<SegmentRef>,
             before: Option<Digest>,
         }
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();
-        let put = |list: &List| store.put_blob(&project, encode(list)).expect("written");
+        let put = |list: &SegmentList| store.put_blob(&project, encode(list)).expect("written");
         let kept = store.put_blob(&project, "a segment").expect("written");
         for (digest, is_whole) in [(kept, true), (Digest::of(b"lost"), false)] {
             let segment = SegmentRef { from: 0, to: 9, digest, lines: 0, last_at_ms: 7 };
-            let before = Some(put(&List { segments: vec![segment], before: None }));
-            let newest = put(&List { segments: Vec::new(), before });
+            let before = Some(put(&SegmentList { segments: vec![segment], before: None }));
+            let newest = put(&SegmentList { segments: Vec::new(), before });
             let found = has(&store, &project, newest, BlobKind::Manifest).expect("it reads");
             assert_eq!(found, is_whole);
         }

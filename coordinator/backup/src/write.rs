@@ -4,18 +4,18 @@ use std::io::{self, Write as _};
 
 use runyard_blobs::LocalStore;
 use runyard_encryption::sealed_with;
-use runyard_pki::identity::Group;
-use runyard_replication::{View, write_state};
+use runyard_pki::identity::ClusterIdentity;
+use runyard_replication::{StateView, write_state};
 use runyard_support::{VERSION, error_chain, wall_ms};
 
-use crate::format::Writer;
-use crate::header::{Header, StoreSummary, Summary};
+use crate::format::BackupWriter;
+use crate::header::{BackupHeader, BackupSummary, StoreSummary};
 
 /// Writes the same to wherever it is wanted.
 pub fn write(
     store: &LocalStore,
-    group: &Group,
-    view: &View,
+    group: &ClusterIdentity,
+    view: &StateView,
     age_ms: u64,
     out: impl io::Write,
 ) -> io::Result<()> {
@@ -24,12 +24,12 @@ pub fn write(
     let key =
         group.sealing_key_of(&view.state).map_err(|error| io::Error::other(error_chain(&error)))?;
     let sealed = key.seal(&group.id, ca.key_der()).map_err(io::Error::other)?;
-    let header = Header {
+    let header = BackupHeader {
         summary: summary(store, group, view, age_ms, key.id()),
         ca_pem: ca.to_pem(),
         ca_key: hex::encode(sealed),
     };
-    let mut writer = Writer::begin(out, &header)?;
+    let mut writer = BackupWriter::begin(out, &header)?;
     let state = sealed_with(&key, &group.id, view.state.without_keys());
     write_state(&state, &mut writer).map_err(|error| match error {
         // What is wrong is said by where it goes, not by MessagePack.
@@ -40,12 +40,18 @@ pub fn write(
     writer.finish(&key)
 }
 
-fn summary(store: &LocalStore, group: &Group, view: &View, age_ms: u64, key: String) -> Summary {
+fn summary(
+    store: &LocalStore,
+    group: &ClusterIdentity,
+    view: &StateView,
+    age_ms: u64,
+    key: String,
+) -> BackupSummary {
     let state = &view.state;
     let mut references = 0;
     state.for_each_blob_ref(|_| references += 1);
     let count = |size: usize| size as u64;
-    Summary {
+    BackupSummary {
         group: group.id.clone(),
         generation: group.generation,
         peer: format!("{:016x}", group.peer),

@@ -8,7 +8,7 @@ use runyard_state::entity::Peer;
 
 /// Addresses of peers, `host:port` by id, kept in a file beside the log.
 #[derive(Debug)]
-pub struct Book {
+pub struct PeerAddressBook {
     path: PathBuf,
     known: Mutex<BTreeMap<u64, String>>,
 }
@@ -17,7 +17,7 @@ pub fn path(dir: &Path) -> PathBuf {
     dir.join("peers.json")
 }
 
-impl Book {
+impl PeerAddressBook {
     /// The one in the coordinator's directory. One that is not there or not readable is empty: whoever calls
     /// says where it is.
     pub fn open(dir: &Path) -> Self {
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn addresses_outlive_a_restart_and_follow_the_state() {
         let dir = tempfile::tempdir().expect("a folder");
-        let book = Book::open(dir.path());
+        let book = PeerAddressBook::open(dir.path());
         book.note(1, "a:1");
         book.note(2, "b:1");
         book.note(2, "");
@@ -110,10 +110,13 @@ mod tests {
         book.take(peers.into_iter(), |id| id == 1);
         assert_eq!(book.address(1).as_deref(), Some("a:1"), "its vote is needed still");
         book.take(peers.into_iter(), |_| false);
-        let again = Book::open(dir.path());
+        let again = PeerAddressBook::open(dir.path());
         assert_eq!(again.all(), BTreeMap::from([(2, "b:2".to_owned())]));
         assert_eq!((again.address(1), again.address(2)), (None, Some("b:2".into())));
         fs_err::write(path(dir.path()), "{").expect("written");
-        assert!(Book::open(dir.path()).all().is_empty(), "damage is no reason not to start");
+        assert!(
+            PeerAddressBook::open(dir.path()).all().is_empty(),
+            "damage is no reason not to start"
+        );
     }
 }

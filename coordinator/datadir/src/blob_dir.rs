@@ -13,7 +13,7 @@ use crate::error::InitError;
 
 /// The file's form.
 #[derive(Debug, Serialize, Deserialize)]
-struct Place {
+struct BlobDirSetting {
     dir: PathBuf,
 }
 
@@ -31,7 +31,7 @@ fn read(path: PathBuf) -> Result<Option<PathBuf>, InitError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.map_err(InitError::io(&path))?,
     };
-    match serde_json::from_slice::<Place>(&text) {
+    match serde_json::from_slice::<BlobDirSetting>(&text) {
         Ok(place) => Ok(Some(place.dir)),
         Err(error) => Err(InitError::Damaged { path, what: error.to_string() }),
     }
@@ -57,7 +57,7 @@ pub fn prepare(home: &Path, dir: &Path) -> Result<(), InitError> {
         return Ok(());
     }
     // A path may be no text.
-    let text = serde_json::to_string(&Place { dir: dir.to_owned() })
+    let text = serde_json::to_string(&BlobDirSetting { dir: dir.to_owned() })
         .map_err(|error| InitError::io(dir)(error.into()))?;
     replace(&path, &path.with_extension("tmp"), |file| writeln!(file, "{text}"))
         .map_err(InitError::io(&path))

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_encryption::SealingKey;
+use runyard_encryption::EncryptionKey;
 use runyard_state::entity::CaBundle;
 use runyard_transport::ca::{Ca, CaError};
 use runyard_types::{Digest, decode, encode};
@@ -12,7 +12,7 @@ use crate::error::InitError;
 
 /// The directory's own description.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Identity {
+pub struct ServerIdentity {
     pub(crate) format: u32,
     pub group: String,
     pub peer: u64,
@@ -25,7 +25,7 @@ pub struct Identity {
     pub first_token: Option<(String, Digest)>,
 }
 
-impl Identity {
+impl ServerIdentity {
     /// Who the group's log begins with.
     pub fn founders(&self) -> Vec<u64> {
         if self.founders.is_empty() { vec![self.peer] } else { self.founders.clone() }
@@ -76,7 +76,7 @@ pub fn load_authorities(dir: &Path) -> Result<Option<CaBundle>, InitError> {
 }
 
 /// Keeps a sealing key that took the place of the one before, for the next start.
-pub fn save_sealing_key(dir: &Path, key: &SealingKey) -> Result<(), InitError> {
+pub fn save_sealing_key(dir: &Path, key: &EncryptionKey) -> Result<(), InitError> {
     write(&sealing_path(dir), &format!("{}\n", key.expose()))
 }
 
@@ -120,7 +120,7 @@ pub fn check_writable(dir: &Path) -> Result<(), InitError> {
 }
 
 /// Reads who the directory belongs to, with the authority's key.
-pub fn load(dir: &Path) -> Result<(Identity, Ca), InitError> {
+pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
     let path = identity_path(dir);
     // A folder that can't be looked into is not an empty one.
     if !path.try_exists().map_err(InitError::io(&path))? {
@@ -131,7 +131,7 @@ pub fn load(dir: &Path) -> Result<(Identity, Ca), InitError> {
             .map_err(|source| InitError::Secret { path: path.to_owned(), source })
     };
     let damaged = |path: &Path, what: String| InitError::Damaged { path: path.to_owned(), what };
-    let identity: Identity =
+    let identity: ServerIdentity =
         serde_json::from_str(&read(&path)?).map_err(|error| damaged(&path, error.to_string()))?;
     if identity.format > FORMAT {
         return Err(damaged(
@@ -150,15 +150,15 @@ pub fn load(dir: &Path) -> Result<(Identity, Ca), InitError> {
 }
 
 /// The key that seals backups. A directory that is older than it gets the one that all peers of its group come to.
-pub fn sealing_key(dir: &Path, ca: &Ca) -> Result<SealingKey, InitError> {
+pub fn sealing_key(dir: &Path, ca: &Ca) -> Result<EncryptionKey, InitError> {
     let path = sealing_path(dir);
     if !path.try_exists().map_err(InitError::io(&path))? {
-        let key = SealingKey::of_older_group(ca.key_der());
+        let key = EncryptionKey::of_older_group(ca.key_der());
         save_sealing_key(dir, &key)?;
         return Ok(key);
     }
     let text = runyard_transport::read_secret(&path)
         .map_err(|source| InitError::Secret { path: path.clone(), source })?;
-    SealingKey::parse(&text)
+    EncryptionKey::parse(&text)
         .ok_or_else(|| InitError::Damaged { path, what: "it is no sealing key".to_owned() })
 }

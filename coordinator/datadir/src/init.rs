@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use runyard_consensus::{BootstrapConfig, ClusterId, OsDisk, PeerId, discard_unstarted};
-use runyard_encryption::SealingKey;
+use runyard_encryption::EncryptionKey;
 use runyard_state::entity::CaBundle;
 use runyard_transport::ca::Ca;
 use runyard_transport::token::UserToken;
@@ -12,7 +12,7 @@ use runyard_types::Digest;
 
 use crate::blob_dir;
 use crate::directory::{
-    self, FORMAT, Identity, authorities_path, forget, group_number, identity_path, key_path,
+    self, FORMAT, ServerIdentity, authorities_path, forget, group_number, identity_path, key_path,
     raft_dir, save_authorities, save_sealing_key, sealing_path, write,
 };
 use crate::error::InitError;
@@ -30,7 +30,7 @@ const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// What `server init` made.
 #[derive(Debug)]
-pub struct Initialised {
+pub struct InitReport {
     pub group: String,
     /// The first admin's token; it is kept nowhere else in clear but in `admin_file`.
     pub token: String,
@@ -43,7 +43,7 @@ pub struct Initialised {
 }
 
 /// A peer's beginning in its group.
-pub struct Entry<'a> {
+pub struct PeerBootstrap<'a> {
     pub group: &'a str,
     pub peer: u64,
     pub generation: u64,
@@ -54,7 +54,7 @@ pub struct Entry<'a> {
     pub ca_key: &'a [u8],
     pub first_token: Option<(String, Digest)>,
     /// What seals backups, the same in all peers.
-    pub sealing_key: &'a SealingKey,
+    pub sealing_key: &'a EncryptionKey,
     /// The group's authorities of now, where the log begins with others: by those of the past nobody knows it any more.
     pub authorities: Option<&'a CaBundle>,
     /// What the log begins with, if not with nothing.
@@ -62,9 +62,9 @@ pub struct Entry<'a> {
 }
 
 // Not derived: the output must not contain key material.
-impl std::fmt::Debug for Entry<'_> {
+impl std::fmt::Debug for PeerBootstrap<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Entry")
+        f.debug_struct("PeerBootstrap")
             .field("group", &self.group)
             .field("peer", &self.peer)
             .finish_non_exhaustive()
@@ -93,14 +93,14 @@ pub fn check_free(dir: &Path) -> Result<(), InitError> {
 
 /// A certificate authority that an operator has, for a group that is to make none of its own.
 #[derive(Debug, Clone)]
-pub struct GivenAuthority {
+pub struct ExternalCa {
     /// PEM: its certificate, and those of the ones above it if clients are to be shown them.
     pub certificates: PathBuf,
     /// PEM, PKCS #8; a file that nobody else can read.
     pub key: PathBuf,
 }
 
-impl GivenAuthority {
+impl ExternalCa {
     fn read(&self) -> Result<Ca, InitError> {
         let certificates = fs_err::read_to_string(&self.certificates)
             .map_err(InitError::io(&self.certificates))?;
@@ -114,7 +114,7 @@ impl GivenAuthority {
 }
 
 /// The authority of a group that begins: the one that is given, or else a new one.
-pub fn authority(group: &str, given: Option<&GivenAuthority>) -> Result<Ca, InitError> {
+pub fn authority(group: &str, given: Option<&ExternalCa>) -> Result<Ca, InitError> {
     match given {
         Some(given) => given.read(),
         None => Ok(Ca::create(group, SystemTime::now())?),
@@ -122,7 +122,7 @@ pub fn authority(group: &str, given: Option<&GivenAuthority>) -> Result<Ca, Init
 }
 
 /// Makes a new group of one in `dir`.
-pub fn init(dir: &Path) -> Result<Initialised, InitError> {
+pub fn init(dir: &Path) -> Result<InitReport, InitError> {
     init_under(dir, None)
 }
 
@@ -131,13 +131,13 @@ pub fn init(dir: &Path) -> Result<Initialised, InitError> {
 /// # Errors
 ///
 /// If `dir` has a group or can't be written, or the authority won't do; then nothing is made.
-pub fn init_under(dir: &Path, given: Option<&GivenAuthority>) -> Result<Initialised, InitError> {
+pub fn init_under(dir: &Path, given: Option<&ExternalCa>) -> Result<InitReport, InitError> {
     check_free(dir)?;
     let group = ulid::Ulid::generate().to_string();
     let ca = authority(&group, given)?;
     prepare(dir)?;
     clear_unfinished(dir)?;
-    let sealing_key = SealingKey::generate().map_err(|_| InitError::Random)?;
+    let sealing_key = EncryptionKey::generate().map_err(|_| InitError::Random)?;
     found_alone(dir, &group, &ca, &sealing_key, 1, None)
 }
 
@@ -146,10 +146,10 @@ pub fn found_alone(
     dir: &Path,
     group: &str,
     ca: &Ca,
-    sealing_key: &SealingKey,
+    sealing_key: &EncryptionKey,
     generation: u64,
     state: Option<&[u8]>,
-) -> Result<Initialised, InitError> {
+) -> Result<InitReport, InitError> {
     let peer = new_peer();
     let token = UserToken::generate();
     let admin_file = dir.join("admin.token");
@@ -157,7 +157,7 @@ pub fn found_alone(
     let ca_pem = ca.to_pem();
     found(
         dir,
-        &Entry {
+        &PeerBootstrap {
             group,
             peer,
             generation,
@@ -171,11 +171,11 @@ pub fn found_alone(
         },
     )?;
     let (group, token, pin) = (group.to_owned(), token.expose(), ca.pin().to_string());
-    Ok(Initialised { group, token, ca_pem, pin, admin_file, sealing_file: sealing_path(dir) })
+    Ok(InitReport { group, token, ca_pem, pin, admin_file, sealing_file: sealing_path(dir) })
 }
 
 /// Writes a peer's log, keys and description. The description is written last: a directory without it is none.
-pub fn found(dir: &Path, entry: &Entry<'_>) -> Result<(), InitError> {
+pub fn found(dir: &Path, entry: &PeerBootstrap<'_>) -> Result<(), InitError> {
     let founding = BootstrapConfig {
         group: ClusterId(group_number(entry.group)),
         peer: PeerId(entry.peer),
@@ -196,7 +196,7 @@ pub fn found(dir: &Path, entry: &Entry<'_>) -> Result<(), InitError> {
         Some(known) => save_authorities(dir, known)?,
         None => forget(&authorities_path(dir))?,
     }
-    let identity = Identity {
+    let identity = ServerIdentity {
         format: FORMAT,
         group: entry.group.to_owned(),
         peer: entry.peer,

@@ -12,7 +12,7 @@ use crate::error::InitError;
 
 /// Why a folder is not taken for the group's.
 #[derive(Debug, thiserror::Error)]
-pub enum SharedError {
+pub enum SharedBlobDirError {
     #[error("cannot use the folder of blobs {}", dir.display())]
     Io {
         dir: PathBuf,
@@ -68,7 +68,7 @@ const PROJECTS: &str = "projects";
 
 /// A coordinator that is to share a folder.
 #[derive(Debug)]
-pub struct Sharer<'a> {
+pub struct SharedDirSetup<'a> {
     /// Its own directory.
     pub home: &'a Path,
     pub group: &'a str,
@@ -79,46 +79,46 @@ pub struct Sharer<'a> {
 }
 
 /// Whose mark a folder has.
-enum Mark {
+enum DirOwnership {
     Ours,
     /// Ours, and not all is there yet.
     Coming,
     None,
 }
 
-impl Sharer<'_> {
+impl SharedDirSetup<'_> {
     /// Makes `dir` the folder of this coordinator's blobs, from now on also without being told; or says why it can't be. What it
     /// has in its own directory is copied there first, which may take long.
-    pub fn settle(&self, dir: &Path) -> Result<(), SharedError> {
+    pub fn settle(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
         let before = remembered(self.home)?;
         let is_known = before.as_deref().is_some_and(|before| is_same(before, dir));
         let own = store_dir(self.home);
         let has_own = own.join(PROJECTS).exists() && !is_same(&own, dir);
         // Where they never came whole, as for want of room, they are still here, and may go elsewhere.
-        let is_coming = |before: &PathBuf| matches!(self.mark(before), Ok(Mark::Coming));
+        let is_coming = |before: &PathBuf| matches!(self.mark(before), Ok(DirOwnership::Coming));
         let before = before.filter(|before| is_known || !has_own || !is_coming(before));
         match self.mark(dir)? {
-            Mark::Ours if has_own && before.is_none() && self.is_alone => {
-                return Err(SharedError::Twice { own, dir: dir.to_owned() });
+            DirOwnership::Ours if has_own && before.is_none() && self.is_alone => {
+                return Err(SharedBlobDirError::Twice { own, dir: dir.to_owned() });
             }
-            Mark::Ours => {
+            DirOwnership::Ours => {
                 if let Some(before) = before.filter(|before| !is_known && is_older(dir, before)) {
-                    return Err(SharedError::Older { dir: dir.to_owned(), before });
+                    return Err(SharedBlobDirError::Older { dir: dir.to_owned(), before });
                 }
             }
-            Mark::Coming | Mark::None if !self.is_alone => {
-                return Err(SharedError::NotShared { dir: dir.to_owned() });
+            DirOwnership::Coming | DirOwnership::None if !self.is_alone => {
+                return Err(SharedBlobDirError::NotShared { dir: dir.to_owned() });
             }
-            Mark::Coming if has_own => self.move_here(&own, dir)?,
-            Mark::None if has_own && before.is_none() => self.move_here(&own, dir)?,
-            Mark::Coming if dir.join(PROJECTS).exists() => {
-                return Err(SharedError::Unfinished { own, dir: dir.to_owned() });
+            DirOwnership::Coming if has_own => self.move_here(&own, dir)?,
+            DirOwnership::None if has_own && before.is_none() => self.move_here(&own, dir)?,
+            DirOwnership::Coming if dir.join(PROJECTS).exists() => {
+                return Err(SharedBlobDirError::Unfinished { own, dir: dir.to_owned() });
             }
-            mark @ (Mark::Coming | Mark::None) => {
+            mark @ (DirOwnership::Coming | DirOwnership::None) => {
                 // A coordinator that had none yet has moved none.
-                let had_some = self.has_blobs || (is_known && matches!(mark, Mark::None));
+                let had_some = self.has_blobs || (is_known && matches!(mark, DirOwnership::None));
                 if had_some && !dir.join(PROJECTS).exists() {
-                    return Err(SharedError::Empty { dir: dir.to_owned(), before });
+                    return Err(SharedBlobDirError::Empty { dir: dir.to_owned(), before });
                 }
                 self.begin(dir)?;
                 self.finish(dir)?;
@@ -138,21 +138,21 @@ impl Sharer<'_> {
     }
 
     /// Whether the coordinator can have its blobs to itself in `own`: there are some if there must be.
-    pub fn check_own(&self, own: &Path) -> Result<(), SharedError> {
+    pub fn check_own(&self, own: &Path) -> Result<(), SharedBlobDirError> {
         match self.has_blobs && !own.join(PROJECTS).exists() {
-            true => Err(SharedError::Empty { dir: own.to_owned(), before: None }),
+            true => Err(SharedBlobDirError::Empty { dir: own.to_owned(), before: None }),
             false => Ok(()),
         }
     }
 
     /// Copies what this coordinator has to itself. Whoever breaks off here goes on with the next start.
-    fn move_here(&self, own: &Path, dir: &Path) -> Result<(), SharedError> {
+    fn move_here(&self, own: &Path, dir: &Path) -> Result<(), SharedBlobDirError> {
         tracing::info!(from = %own.display(), to = %dir.display(), "copying the blobs");
         self.claim(dir)?;
         remember(self.home, dir)?;
         let making = coming(dir);
         let copying = StoreCopyOptions { from: own, to: dir, making: &making, in_use: false };
-        copying.run(|_| true).map_err(|source| SharedError::Copy {
+        copying.run(|_| true).map_err(|source| SharedBlobDirError::Copy {
             own: own.to_owned(),
             dir: dir.to_owned(),
             source: Box::new(source),
@@ -160,34 +160,40 @@ impl Sharer<'_> {
         self.finish(dir)
     }
 
-    fn mark(&self, dir: &Path) -> Result<Mark, SharedError> {
-        for (path, mark) in [(dir.join(MARK), Mark::Ours), (coming(dir).join(MARK), Mark::Coming)] {
+    fn mark(&self, dir: &Path) -> Result<DirOwnership, SharedBlobDirError> {
+        for (path, mark) in
+            [(dir.join(MARK), DirOwnership::Ours), (coming(dir).join(MARK), DirOwnership::Coming)]
+        {
             match fs_err::read_to_string(&path) {
                 Ok(found) if found.trim() == self.group => return Ok(mark),
                 Ok(found) => {
                     let (found, group) = (found.trim().to_owned(), self.group.to_owned());
-                    return Err(SharedError::OtherGroup { dir: dir.to_owned(), found, group });
+                    return Err(SharedBlobDirError::OtherGroup {
+                        dir: dir.to_owned(),
+                        found,
+                        group,
+                    });
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-                Err(source) => return Err(SharedError::Io { dir: dir.to_owned(), source }),
+                Err(source) => return Err(SharedBlobDirError::Io { dir: dir.to_owned(), source }),
             }
         }
-        Ok(Mark::None)
+        Ok(DirOwnership::None)
     }
 
     /// Says that this coordinator's blobs are coming to `dir`, where there must be none.
-    pub fn claim(&self, dir: &Path) -> Result<(), SharedError> {
+    pub fn claim(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
         match self.mark(dir)? {
-            Mark::Coming => Ok(()),
-            Mark::None if !dir.join(PROJECTS).exists() => self.begin(dir),
-            Mark::None | Mark::Ours => {
-                Err(SharedError::Twice { own: store_dir(self.home), dir: dir.to_owned() })
+            DirOwnership::Coming => Ok(()),
+            DirOwnership::None if !dir.join(PROJECTS).exists() => self.begin(dir),
+            DirOwnership::None | DirOwnership::Ours => {
+                Err(SharedBlobDirError::Twice { own: store_dir(self.home), dir: dir.to_owned() })
             }
         }
     }
 
-    fn begin(&self, dir: &Path) -> Result<(), SharedError> {
-        let io = |source| SharedError::Io { dir: dir.to_owned(), source };
+    fn begin(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
+        let io = |source| SharedBlobDirError::Io { dir: dir.to_owned(), source };
         let coming = coming(dir);
         fs_err::create_dir_all(&coming).map_err(io)?;
         let aside = coming.join(".new");
@@ -200,10 +206,10 @@ impl Sharer<'_> {
     }
 
     /// All is there: the folder is the group's.
-    fn finish(&self, dir: &Path) -> Result<(), SharedError> {
+    fn finish(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
         fs_err::rename(coming(dir).join(MARK), dir.join(MARK))
             .and_then(|()| fs_err::File::open(dir)?.sync_all())
-            .map_err(|source| SharedError::Io { dir: dir.to_owned(), source })?;
+            .map_err(|source| SharedBlobDirError::Io { dir: dir.to_owned(), source })?;
         // Nobody looks there any more.
         let _ = fs_err::remove_dir_all(coming(dir));
         Ok(())
@@ -238,9 +244,9 @@ mod tests {
     use super::*;
 
     /// A coordinator's directory, and folders that others may see.
-    struct Hosts(tempfile::TempDir);
+    struct SharedDirFixture(tempfile::TempDir);
 
-    impl Hosts {
+    impl SharedDirFixture {
         fn new() -> Self {
             let root = tempfile::tempdir().expect("a folder");
             fs_err::create_dir(root.path().join("home")).expect("made");
@@ -251,9 +257,14 @@ mod tests {
             self.0.path().join(name)
         }
 
-        fn settle(&self, name: &str, is_alone: bool, has_blobs: bool) -> Result<(), SharedError> {
+        fn settle(
+            &self,
+            name: &str,
+            is_alone: bool,
+            has_blobs: bool,
+        ) -> Result<(), SharedBlobDirError> {
             let home = self.at("home");
-            let sharer = Sharer { home: &home, group: "G1", is_alone, has_blobs };
+            let sharer = SharedDirSetup { home: &home, group: "G1", is_alone, has_blobs };
             sharer.settle(&self.at(name))
         }
 
@@ -267,31 +278,31 @@ mod tests {
 
     #[test]
     fn a_group_told_to_use_local_disks_is_refused() {
-        let hosts = Hosts::new();
+        let hosts = SharedDirFixture::new();
         hosts.settle("shared", true, false).expect("the first peer makes it the group's");
         hosts.settle("shared", false, true).expect("another peer sees the same");
         let refused = hosts.settle("local", false, true).expect_err("nobody shares it");
         assert!(refused.to_string().contains("can't use local disks"), "{refused}");
         fs_err::write(hosts.at("shared/group"), "G2\n").expect("written");
         let refused = hosts.settle("shared", true, false).expect_err("another group's");
-        assert!(matches!(refused, SharedError::OtherGroup { .. }), "{refused}");
+        assert!(matches!(refused, SharedBlobDirError::OtherGroup { .. }), "{refused}");
     }
 
     #[test]
     fn what_a_coordinator_had_to_itself_comes_along_and_the_place_is_remembered() {
-        let hosts = Hosts::new();
+        let hosts = SharedDirFixture::new();
         let (home, project) = (hosts.at("home"), ProjectName::default_project());
         let own = LocalStore::open(store_dir(&home)).expect("a store");
         let id = own.put_blob(&project, "from before").expect("written");
         drop(own);
         hosts.write("others", 1);
         let refused = hosts.settle("others", true, true).expect_err("there are blobs");
-        assert!(matches!(refused, SharedError::Twice { .. }), "{refused}");
+        assert!(matches!(refused, SharedBlobDirError::Twice { .. }), "{refused}");
         assert_eq!(remembered(&home).expect("read"), None, "nothing is changed");
 
         // It breaks off in the middle, and the next start goes on.
         let shared = hosts.at("shared");
-        Sharer { home: &home, group: "G1", is_alone: true, has_blobs: true }
+        SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: true }
             .claim(&shared)
             .expect("it is empty");
         for _ in 0..2 {
@@ -306,11 +317,11 @@ mod tests {
 
     #[test]
     fn a_coordinator_that_has_no_blobs_yet_can_be_told_to_move_them() {
-        let hosts = Hosts::new();
+        let hosts = SharedDirFixture::new();
         let (home, shared) = (hosts.at("home"), hosts.at("shared"));
         drop(LocalStore::open(store_dir(&home)).expect("a store"));
         // As it begins anew.
-        let sharer = Sharer { home: &home, group: "G1", is_alone: true, has_blobs: false };
+        let sharer = SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: false };
         sharer.claim(&shared).expect("it is empty");
         remember(&home, &shared).expect("written");
         for _ in 0..2 {
@@ -321,13 +332,13 @@ mod tests {
 
     #[test]
     fn blobs_that_found_no_room_in_one_folder_can_go_to_another() {
-        let hosts = Hosts::new();
+        let hosts = SharedDirFixture::new();
         let (home, small, large) = (hosts.at("home"), hosts.at("small"), hosts.at("large"));
         let own = LocalStore::open(store_dir(&home)).expect("a store");
         own.put_blob(&ProjectName::default_project(), "from before").expect("written");
         drop(own);
         // A start that could not copy them leaves this.
-        let sharer = Sharer { home: &home, group: "G1", is_alone: true, has_blobs: true };
+        let sharer = SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: true };
         sharer.claim(&small).expect("it is empty");
         remember(&home, &small).expect("written");
         sharer.settle(&large).expect("they are copied");
@@ -337,7 +348,7 @@ mod tests {
 
     #[test]
     fn a_folder_that_lacks_the_groups_blobs_or_has_older_ones_is_refused() {
-        let hosts = Hosts::new();
+        let hosts = SharedDirFixture::new();
         hosts.settle("shared", true, false).expect("new");
         hosts.write("shared", 3);
         // It is copied as it is, and used there.

@@ -7,5 +7,5 @@ mod sealing_key;
 mod secrets;
 
 pub use reencrypt::{reencrypt, sealed_with};
-pub use sealing_key::{KeyError, SealingKey};
-pub use secrets::{Nonce, SealError, nonce, open_secret, seal, seal_by};
+pub use sealing_key::{EncryptionKey, EncryptionKeyError};
+pub use secrets::{EncryptError, Nonce, nonce, open_secret, seal, seal_by};

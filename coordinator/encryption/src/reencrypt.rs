@@ -4,15 +4,15 @@ use runyard_state::State;
 use runyard_state::entity::{CaBundle, Ciphertext, Secret, StoredCa};
 use tonic::Status;
 
-use crate::sealing_key::SealingKey;
+use crate::sealing_key::EncryptionKey;
 use crate::secrets;
 
 /// The same authorities, sealed with the `next` key.
 pub fn reencrypt(
     known: &CaBundle,
     group: &str,
-    now: &SealingKey,
-    next: &SealingKey,
+    now: &EncryptionKey,
+    next: &EncryptionKey,
 ) -> Result<CaBundle, Status> {
     let seal = |one: &StoredCa| {
         let key = now.open(group, &one.key.0).and_then(|key| next.seal(group, &key).ok());
@@ -32,7 +32,7 @@ pub fn reencrypt(
 
 /// The state of a backup: all in it opens with this `key` alone, whichever before it had sealed it. Else whoever has an old key
 /// could read in newer backups, and who kept only the newest could not. What no key opens stays as it is.
-pub fn sealed_with(key: &SealingKey, group: &str, mut state: State) -> State {
+pub fn sealed_with(key: &EncryptionKey, group: &str, mut state: State) -> State {
     let (own, number) = (key.alone(), state.sealing_key());
     let known = state.authorities.as_deref();
     let known = known.filter(|known| own.open(group, &known.shown.key.0).is_none());

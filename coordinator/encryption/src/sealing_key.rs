@@ -8,16 +8,16 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 /// The system gave no random bytes, or what was sealed is too long to be a key.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot make or use a sealing key")]
-pub struct KeyError;
+pub struct EncryptionKeyError;
 
 /// 256 random bits.
 #[derive(Clone, PartialEq, Eq)]
-struct One([u8; 32]);
+struct KeyMaterial([u8; 32]);
 
-impl One {
-    fn generate() -> Result<Self, KeyError> {
+impl KeyMaterial {
+    fn generate() -> Result<Self, EncryptionKeyError> {
         let mut bytes = [0; 32];
-        SystemRandom::new().fill(&mut bytes).map_err(|_| KeyError)?;
+        SystemRandom::new().fill(&mut bytes).map_err(|_| EncryptionKeyError)?;
         Ok(Self(bytes))
     }
 
@@ -34,9 +34,9 @@ impl One {
         blake3::derive_key(&format!("runyard 2026-12-17 backups: {what}"), &self.0)
     }
 
-    fn cipher(&self) -> Result<LessSafeKey, KeyError> {
+    fn cipher(&self) -> Result<LessSafeKey, EncryptionKeyError> {
         let key = UnboundKey::new(&CHACHA20_POLY1305, &self.derived("secrets"));
-        Ok(LessSafeKey::new(key.map_err(|_| KeyError)?))
+        Ok(LessSafeKey::new(key.map_err(|_| EncryptionKeyError)?))
     }
 
     fn open(&self, group: &str, sealed: &[u8]) -> Option<Vec<u8>> {
@@ -50,37 +50,38 @@ impl One {
 
 /// The group's sealing key, the same in all its peers. It has those with it whose place it took: what they sealed opens still.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SealingKey {
-    own: One,
+pub struct EncryptionKey {
+    own: KeyMaterial,
     /// The newest first; one more each time that somebody has the key replaced.
-    before: Vec<One>,
+    before: Vec<KeyMaterial>,
 }
 
-impl fmt::Debug for SealingKey {
+impl fmt::Debug for EncryptionKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SealingKey({})", self.id())
     }
 }
 
-impl From<One> for SealingKey {
-    fn from(own: One) -> Self {
+impl From<KeyMaterial> for EncryptionKey {
+    fn from(own: KeyMaterial) -> Self {
         Self { own, before: Vec::new() }
     }
 }
 
-impl SealingKey {
-    pub fn generate() -> Result<Self, KeyError> {
-        One::generate().map(Self::from)
+impl EncryptionKey {
+    pub fn generate() -> Result<Self, EncryptionKeyError> {
+        KeyMaterial::generate().map(Self::from)
     }
 
     /// That of a group that is older than sealing keys: each of its peers comes to the same one by itself.
     pub fn of_older_group(ca_key: &[u8]) -> Self {
-        One(blake3::derive_key("runyard 2026-12-17 sealing key of an older group", ca_key)).into()
+        KeyMaterial(blake3::derive_key("runyard 2026-12-17 sealing key of an older group", ca_key))
+            .into()
     }
 
     /// From its form in files.
     pub fn parse(text: &str) -> Option<Self> {
-        let all: Option<Vec<One>> = text.trim().lines().map(One::parse).collect();
+        let all: Option<Vec<KeyMaterial>> = text.trim().lines().map(KeyMaterial::parse).collect();
         let mut all = all?.into_iter();
         Some(Self { own: all.next()?, before: all.collect() })
     }
@@ -91,7 +92,7 @@ impl SealingKey {
         all.join("\n")
     }
 
-    fn all(&self) -> impl Iterator<Item = &One> {
+    fn all(&self) -> impl Iterator<Item = &KeyMaterial> {
         std::iter::once(&self.own).chain(&self.before)
     }
 
@@ -116,14 +117,14 @@ impl SealingKey {
     }
 
     /// A secret that opens with this key, and for this group only.
-    pub fn seal(&self, group: &str, secret: &[u8]) -> Result<Vec<u8>, KeyError> {
+    pub fn seal(&self, group: &str, secret: &[u8]) -> Result<Vec<u8>, EncryptionKeyError> {
         let mut nonce = [0; NONCE_LEN];
-        SystemRandom::new().fill(&mut nonce).map_err(|_| KeyError)?;
+        SystemRandom::new().fill(&mut nonce).map_err(|_| EncryptionKeyError)?;
         let (mut sealed, aad) = (secret.to_vec(), Aad::from(group.as_bytes()));
         self.own
             .cipher()?
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed)
-            .map_err(|_| KeyError)?;
+            .map_err(|_| EncryptionKeyError)?;
         Ok([nonce.as_slice(), &sealed].concat())
     }
 
@@ -133,8 +134,8 @@ impl SealingKey {
     }
 
     /// Another one in its place, and how that is handed on to whoever has this one.
-    pub fn replaced(&self, group: &str) -> Result<(Self, Vec<u8>), KeyError> {
-        let next = One::generate()?;
+    pub fn replaced(&self, group: &str) -> Result<(Self, Vec<u8>), EncryptionKeyError> {
+        let next = KeyMaterial::generate()?;
         let handed_on = self.seal(&handed_on(group), &next.0)?;
         Ok((self.clone().followed_by(next), handed_on))
     }
@@ -148,13 +149,13 @@ impl SealingKey {
                 key.open(&handed_on(group), sealed).and_then(|next| next.try_into().ok());
             is_newest = next.is_some();
             if let Some(next) = next {
-                key = key.followed_by(One(next));
+                key = key.followed_by(KeyMaterial(next));
             }
         }
         is_newest.then_some(key)
     }
 
-    fn followed_by(self, next: One) -> Self {
+    fn followed_by(self, next: KeyMaterial) -> Self {
         if self.all().any(|known| *known == next) {
             return self;
         }
@@ -179,27 +180,27 @@ mod tests {
 
     #[test]
     fn a44_a_secret_opens_with_its_own_key_for_its_own_group() {
-        let key = SealingKey::generate().expect("random bytes");
+        let key = EncryptionKey::generate().expect("random bytes");
         let sealed = key.seal("one", b"hush").expect("sealed");
         assert!(!sealed.windows(4).any(|part| part == b"hush"));
         assert_ne!(sealed, key.seal("one", b"hush").expect("sealed"), "no nonce comes twice");
         assert_eq!(key.open("one", &sealed).as_deref(), Some(b"hush".as_slice()));
         assert_eq!(key.open("two", &sealed), None);
-        assert_eq!(SealingKey::generate().expect("random bytes").open("one", &sealed), None);
+        assert_eq!(EncryptionKey::generate().expect("random bytes").open("one", &sealed), None);
         for at in 0..sealed.len() {
             let mut wrong = sealed.clone();
             wrong[at] ^= 1;
             assert_eq!(key.open("one", &wrong), None, "byte {at}");
             assert_eq!(key.open("one", &sealed[..at]), None, "cut at {at}");
         }
-        assert_eq!(SealingKey::parse(&format!("{}\n", key.expose())), Some(key.clone()));
+        assert_eq!(EncryptionKey::parse(&format!("{}\n", key.expose())), Some(key.clone()));
         assert!(!format!("{key:?}").contains(&key.expose()));
-        assert_eq!(SealingKey::parse("00"), None);
+        assert_eq!(EncryptionKey::parse("00"), None);
     }
 
     #[test]
     fn whoever_has_a_key_comes_to_those_that_took_its_place_and_by_no_other_way() {
-        let first = SealingKey::generate().expect("random bytes");
+        let first = EncryptionKey::generate().expect("random bytes");
         let (second, to_second) = first.replaced("one").expect("made");
         let (third, to_third) = second.replaced("one").expect("made");
         let both = || [to_second.as_slice(), &to_third];
@@ -209,9 +210,9 @@ mod tests {
         }
         let mut text = third.expose();
         assert_eq!(text.lines().count(), 3);
-        assert_eq!(SealingKey::parse(&format!("{text}\n")), Some(third.clone()));
+        assert_eq!(EncryptionKey::parse(&format!("{text}\n")), Some(third.clone()));
         text.pop();
-        assert_eq!(SealingKey::parse(&text), None, "its last line was cut");
+        assert_eq!(EncryptionKey::parse(&text), None, "its last line was cut");
 
         // The old ones' work opens still, and nothing new opens with them.
         let old = first.seal("one", b"hush").expect("sealed");

@@ -7,7 +7,7 @@ use runyard_pipeline::SecretName;
 use runyard_state::entity::Ciphertext;
 use runyard_types::ProjectName;
 
-use crate::sealing_key::SealingKey;
+use crate::sealing_key::EncryptionKey;
 
 const NONCE_BYTES: usize = 24;
 
@@ -17,10 +17,10 @@ pub type Nonce = [u8; NONCE_BYTES];
 /// The system gave no random bytes, or the value is beyond all bounds.
 #[derive(Debug, thiserror::Error)]
 #[error("the secret cannot be sealed")]
-pub struct SealError;
+pub struct EncryptError;
 
 /// That of the key, and those of the keys before it.
-fn ciphers(key: &SealingKey) -> impl Iterator<Item = XChaCha20Poly1305> {
+fn ciphers(key: &EncryptionKey) -> impl Iterator<Item = XChaCha20Poly1305> {
     key.derive("runyard 2026-12-17 secrets of projects")
         .map(|key| XChaCha20Poly1305::new(&key.into()))
 }
@@ -33,38 +33,38 @@ fn place(project: &ProjectName, name: &SecretName) -> Vec<u8> {
 
 /// Seals a value for its place.
 pub fn seal(
-    key: &SealingKey,
+    key: &EncryptionKey,
     project: &ProjectName,
     name: &SecretName,
     value: &[u8],
-) -> Result<Ciphertext, SealError> {
+) -> Result<Ciphertext, EncryptError> {
     seal_by(nonce()?, key, project, name, value)
 }
 
 /// It must not come twice, also not in a machine that was resumed from a snapshot: only the system's generator knows of that.
-pub fn nonce() -> Result<Nonce, SealError> {
+pub fn nonce() -> Result<Nonce, EncryptError> {
     let mut nonce = [0; NONCE_BYTES];
-    SystemRandom::new().fill(&mut nonce).map_err(|_| SealError)?;
+    SystemRandom::new().fill(&mut nonce).map_err(|_| EncryptError)?;
     Ok(nonce)
 }
 
 /// Seals a value for its place, by a nonce that was drawn for it alone.
 pub fn seal_by(
     nonce: Nonce,
-    key: &SealingKey,
+    key: &EncryptionKey,
     project: &ProjectName,
     name: &SecretName,
     value: &[u8],
-) -> Result<Ciphertext, SealError> {
+) -> Result<Ciphertext, EncryptError> {
     let payload = Payload { msg: value, aad: &place(project, name) };
-    let cipher = ciphers(key).next().ok_or(SealError)?;
-    let sealed = cipher.encrypt(&XNonce::from(nonce), payload).map_err(|_| SealError)?;
+    let cipher = ciphers(key).next().ok_or(EncryptError)?;
+    let sealed = cipher.encrypt(&XNonce::from(nonce), payload).map_err(|_| EncryptError)?;
     Ok(Ciphertext([nonce.as_slice(), &sealed].concat()))
 }
 
 /// The value, if it was sealed for this place with this key, or one before it.
 pub fn open_secret(
-    key: &SealingKey,
+    key: &EncryptionKey,
     project: &ProjectName,
     name: &SecretName,
     sealed: &Ciphertext,
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_value_opens_with_its_own_key_in_its_own_place() {
-        let key = SealingKey::generate().expect("random bytes");
+        let key = EncryptionKey::generate().expect("random bytes");
         let project = |name: &str| name.parse::<ProjectName>().expect("a name");
         let name = |name: &str| SecretName::new(name).expect("a name");
         let (here, token) = (project("vision"), name("HF_TOKEN"));
@@ -95,7 +95,7 @@ mod tests {
         );
         assert_eq!(open_secret(&key, &project("speech"), &token, &sealed), None);
         assert_eq!(open_secret(&key, &here, &name("KEY"), &sealed), None);
-        let other = SealingKey::generate().expect("random bytes");
+        let other = EncryptionKey::generate().expect("random bytes");
         assert_eq!(open_secret(&other, &here, &token, &sealed), None);
         for at in 0..sealed.0.len() {
             let mut wrong = sealed.clone();

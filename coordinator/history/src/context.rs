@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use runyard_blobs::LocalStore;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 
 use crate::read_model::store::ReadModel;
 
 /// The handles that archive lookups and the read model updater use.
 #[derive(Debug, Clone)]
 pub struct HistoryContext {
-    pub replicated: Truth,
+    pub replicated: ReplicatedState,
     pub store: Arc<LocalStore>,
     pub read_model: Arc<ReadModel>,
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_replication::{Past, Truth};
+use runyard_replication::{ArchivedRunOverlay, ReplicatedState};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Event, EventNumber, State};
 use runyard_types::{AliasName, ModelName, ProjectName, RunName};
@@ -15,7 +15,7 @@ use crate::archive::replicas::{self, RevisionRef};
 use crate::context::HistoryContext;
 use crate::event_filter::is_about;
 use crate::read_model::error::ReadModelError;
-use crate::read_model::query::Events;
+use crate::read_model::query::EventQueryResult;
 
 /// The read model learns of what was archived a moment later.
 const INDEXING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub async fn load_archived(
     ctx: &HistoryContext,
     project: &str,
     target: &str,
-) -> Result<Truth, Status> {
+) -> Result<ReplicatedState, Status> {
     let project = match project {
         "" => Ok(ProjectName::default_project()),
         text => ProjectName::new(text),
@@ -65,7 +65,7 @@ pub async fn load_model_origin(
     project: &str,
     model: &str,
     selector: &str,
-) -> Result<Truth, Status> {
+) -> Result<ReplicatedState, Status> {
     let origin = || {
         let project = match project {
             "" => ProjectName::default_project(),
@@ -95,7 +95,7 @@ async fn put_back(
     project: &ProjectName,
     run: Option<(Arc<Run>, Vec<Arc<Task>>)>,
     revisions: Vec<RevisionRef>,
-) -> Result<Truth, Status> {
+) -> Result<ReplicatedState, Status> {
     let state = Arc::clone(&ctx.replicated.local_view().state);
     let places = revisions.iter().flat_map(|one| replicas::places(&state, project, one));
     let places: Vec<u64> = places.collect();
@@ -115,7 +115,7 @@ async fn put_back(
     if run.is_none() && found.is_empty() {
         return Ok(ctx.replicated.clone());
     }
-    Ok(ctx.replicated.with(Past::new(run, found)))
+    Ok(ctx.replicated.with(ArchivedRunOverlay::new(run, found)))
 }
 
 async fn by_uid(
@@ -123,7 +123,7 @@ async fn by_uid(
     state: &State,
     project: ProjectName,
     beginning: &str,
-) -> Result<Truth, Status> {
+) -> Result<ReplicatedState, Status> {
     let wanted = beginning.to_ascii_uppercase();
     let is_here = |run: &Arc<Run>| run.uid.to_string().starts_with(&wanted);
     if state.runs.iter().any(|((own, _), run)| *own == project && is_here(run)) {
@@ -144,7 +144,11 @@ async fn by_uid(
     }
 }
 
-async fn bring(ctx: &HistoryContext, project: ProjectName, name: RunName) -> Result<Truth, Status> {
+async fn bring(
+    ctx: &HistoryContext,
+    project: ProjectName,
+    name: RunName,
+) -> Result<ReplicatedState, Status> {
     let place = place(ctx, &project, &name).await?;
     let archive =
         ctx.replicated.local_view().state.archives.get(&project).cloned().unwrap_or_default();
@@ -181,7 +185,7 @@ pub async fn events(
     subject: &str,
     from: EventNumber,
     limit: usize,
-) -> Result<Events, ReadModelError> {
+) -> Result<EventQueryResult, ReadModelError> {
     let (ctx, project, subject) = (ctx.clone(), project.clone(), subject.to_owned());
     let found = tokio::task::spawn_blocking(move || {
         let Some(past) = run_events(&ctx, &project, &subject) else {
@@ -192,7 +196,7 @@ pub async fn events(
         items.truncate(limit);
         // Nothing more will come of it.
         let next = next.unwrap_or((ctx.replicated.local_view().index, u32::MAX));
-        Ok(Events { items, next })
+        Ok(EventQueryResult { items, next })
     });
     found.await.unwrap_or(Err(ReadModelError::NotReady))
 }

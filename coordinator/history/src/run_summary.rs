@@ -179,14 +179,14 @@ pub fn idle(attempt: &Attempt) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use runyard_state::entity::{GateOutcome, GateVerdict};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::Digest;
 
     use super::*;
 
     #[test]
     fn a_list_says_what_of_a_run_waits() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
             "version: 1\nname: t\nstages: { a: { run: 'true', matrix: { axes: { seed: [1, 2, 3] } } }, b: { run: 'true' } }\n",
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_run_costs_what_its_stages_cost() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.submit("version: 1\nname: t\nstages: { a: { run: 'true' }, b: { run: 'true' } }\n");
         let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
         for (stage, micros) in run.stages.values_mut().zip([2_000_000, 500_000]) {
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_list_says_that_a_gate_waits_for_a_person() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.submit(
             "version: 1\nname: t\nstages:\n  e: { run: 'true', results: r.csv }\n  \
              g: { gate: { results: e, checks: { a: { metric: correct, min: 0.5 } } } }\n",

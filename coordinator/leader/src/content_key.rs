@@ -25,9 +25,9 @@ const FILES_MAX: usize = 15_000;
 
 /// Everything that counts, by a name that people understand.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Components(pub BTreeMap<String, String>);
+pub struct CacheKeyInputs(pub BTreeMap<String, String>);
 
-impl Components {
+impl CacheKeyInputs {
     pub fn key(&self) -> Digest {
         Digest::of(&runyard_types::encode(&(KEY_VERSION, &self.0)))
     }
@@ -173,7 +173,7 @@ fn belongs_to_list(list: &str, path: &str) -> bool {
 const IMAGE: &str = "the image";
 
 /// The image that a task ran in, by its components.
-pub fn image(components: &Components) -> Option<ImageRef> {
+pub fn image(components: &CacheKeyInputs) -> Option<ImageRef> {
     ImageRef::parse(components.0.get(IMAGE)?).ok()
 }
 
@@ -194,7 +194,7 @@ pub fn components(
     inputs: &[ResolvedInput],
     env: &BTreeMap<String, String>,
     code: &BTreeMap<String, String>,
-) -> Components {
+) -> CacheKeyInputs {
     let mut all = BTreeMap::new();
     all.insert("the command".to_owned(), stage_spec::command(run, stage));
     for (name, value) in stage_spec::visible_params(run, stage) {
@@ -252,12 +252,12 @@ pub fn components(
     // Not which: what is trained on one device of any kind is taken to be equal.
     let devices = stage.resources.gpu.count;
     all.insert("the number of devices".to_owned(), devices.to_string());
-    Components(all)
+    CacheKeyInputs(all)
 }
 
 #[cfg(test)]
 mod tests {
-    use runyard_test_state::{Env, task};
+    use runyard_test_state::{StateFixture, task};
 
     use super::*;
 
@@ -277,8 +277,8 @@ mod tests {
     }
 
     /// The components of a task with these inputs, which are all named `data`.
-    fn with(sources: Vec<ResolvedSource>) -> Components {
-        let mut env = Env::new();
+    fn with(sources: Vec<ResolvedSource>) -> CacheKeyInputs {
+        let mut env = StateFixture::new();
         env.submit("version: 1\nname: read\nstages: { a: { run: 'true' } }\n");
         let task = &env.state.tasks[&task("read-1/a")];
         let run = env.state.run(&task.key.project, task.key.run().expect("a run's"));
@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn a_miss_names_what_changed() {
         let form = |pairs: &[(&str, &str)]| {
-            Components(pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
+            CacheKeyInputs(pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
         };
         let before = form(&[("parameter lr", "0.1"), ("file train.py", "a"), ("input data", "x")]);
         let after = form(&[

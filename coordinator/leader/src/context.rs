@@ -5,12 +5,12 @@ use std::sync::Arc;
 use runyard_blobs::StoreError;
 use runyard_types::{Digest, ProjectName};
 
-use crate::soft_state::Live;
+use crate::soft_state::LeaderSoftState;
 
 /// What its decisions go by, beside the state.
-pub trait Leader {
+pub trait LeaderContext {
     /// What agents have told.
-    fn live(&self) -> &Live;
+    fn live(&self) -> &LeaderSoftState;
 
     /// Whether the project has the whole tree at `root`.
     ///

@@ -412,7 +412,7 @@ mod tests {
     use runyard_state::{
         Command, LoseAttempt, ReportWorkers, SetLiveness, StopAttempt, WorkerStep,
     };
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::ProjectName;
 
     use super::*;
@@ -421,7 +421,7 @@ mod tests {
 
     #[test]
     fn workers_of_a_gang_are_told_what_they_publish_and_their_addresses_in_its_network() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         let [first, second]: [NodeName; 2] = ["n1", "n2"].map(|name| name.parse().expect("a name"));
         for (name, address) in [(&first, "10.1.0.1"), (&second, "10.1.0.2")] {
             env.node(name.as_str(), &[]);
@@ -432,7 +432,7 @@ mod tests {
         env.submit(GANG);
         env.queue("g-1/a", Vec::new());
         let attempt = env.place("g-1/a", &["n1", "n2"]);
-        let told = |env: &Env, node| desired_set(&env.state, 1, 1, node);
+        let told = |env: &StateFixture, node| desired_set(&env.state, 1, 1, node);
         for (node, address, outputs) in
             [(&first, "10.1.0.1", &["model", "shards"][..]), (&second, "10.1.0.2", &["shards"][..])]
         {
@@ -458,26 +458,26 @@ mod tests {
 
     #[test]
     fn a16_no_request_goes_to_an_attempt_of_a_replica_that_another_has_replaced() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.model();
         let [first, second]: [NodeName; 2] = ["n1", "n2"].map(|name| name.parse().expect("a name"));
         env.node("n1", &[]);
         env.node("n2", &[]);
         let number = env.deploy(0, None);
-        let start = |env: &mut Env, node: &NodeName, port| {
+        let start = |env: &mut StateFixture, node: &NodeName, port| {
             let attempt = env.place(&format!("digits@{number}/replica[0]"), &[node.as_str()]);
             let key = WorkerKey { attempt: attempt.clone(), rank: 0 };
             let items = vec![(key, WorkerStep::Running { port })];
             env.ok(Command::ReportWorkers(ReportWorkers { node: node.clone(), items }));
             attempt
         };
-        let addresses = |env: &Env| {
+        let addresses = |env: &StateFixture| {
             let name = "digits".parse().expect("a name");
             let deployment = env.state.deployment(&ProjectName::default_project(), &name);
             let told = replicas(&env.state, deployment.expect("it is known"), number);
             told.into_iter().map(|replica| replica.address).collect::<Vec<_>>()
         };
-        let turn = |env: &mut Env, liveness| {
+        let turn = |env: &mut StateFixture, liveness| {
             env.ok(Command::SetLiveness(SetLiveness { node: first.clone(), liveness }));
         };
         let attempt = start(&mut env, &first, 4_001);

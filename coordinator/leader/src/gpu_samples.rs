@@ -11,16 +11,16 @@ const APART_MS: u64 = 2_500;
 
 /// By device, of those that workers have.
 #[derive(Debug, Default)]
-pub(crate) struct Trends(BTreeMap<String, Trend>);
+pub(crate) struct GpuTrends(BTreeMap<String, GpuTrend>);
 
 #[derive(Debug, Default)]
-struct Trend {
+struct GpuTrend {
     worker: String,
-    readings: VecDeque<Reading>,
+    readings: VecDeque<GpuTrendSample>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Reading {
+struct GpuTrendSample {
     at_ms: u64,
     utilization_ratio: Option<f64>,
     memory_used_bytes: Option<u64>,
@@ -28,7 +28,7 @@ struct Reading {
     power_watts: Option<f64>,
 }
 
-impl Trends {
+impl GpuTrends {
     /// Takes in what an agent tells of all devices of its node.
     pub(crate) fn take(&mut self, devices: &[Device]) {
         let held = || devices.iter().filter(|device| !device.held_by.is_empty());
@@ -39,18 +39,19 @@ impl Trends {
             if trend.worker != device.held_by {
                 // Growing by itself it would take room for a third more.
                 let readings = VecDeque::with_capacity(READINGS);
-                *trend = Trend { worker: device.held_by.clone(), readings };
+                *trend = GpuTrend { worker: device.held_by.clone(), readings };
             }
             // One from before the last: the node's clock was set back.
-            let is_early =
-                |before: &Reading| (before.at_ms..before.at_ms + APART_MS).contains(&last.at_ms);
+            let is_early = |before: &GpuTrendSample| {
+                (before.at_ms..before.at_ms + APART_MS).contains(&last.at_ms)
+            };
             if trend.readings.back().is_some_and(is_early) {
                 continue;
             }
             if trend.readings.len() == READINGS {
                 trend.readings.pop_front();
             }
-            trend.readings.push_back(Reading {
+            trend.readings.push_back(GpuTrendSample {
                 at_ms: last.at_ms,
                 utilization_ratio: last.utilization_ratio,
                 memory_used_bytes: last.memory_used_bytes,
@@ -91,7 +92,7 @@ mod tests {
             }),
             ..Device::default()
         };
-        let mut trends = Trends::default();
+        let mut trends = GpuTrends::default();
         (1..=600).for_each(|second| trends.take(&[told(second, "d-1/train.1:0")]));
         let minute = trends.of("GPU-1");
         assert_eq!(minute.len(), READINGS);

@@ -8,7 +8,7 @@ use runyard_types::{Cause, DurationMs, NodeName, Parent, WorkerKey};
 use crate::node_timeouts::NodeTimeouts;
 use crate::reports::{checkpoints, idle, ingest};
 use crate::scheduling::{drain, gangs, maintenance};
-use crate::soft_state::{Live, RevisionKey};
+use crate::soft_state::{LeaderSoftState, RevisionKey};
 use crate::upgrade;
 
 /// Time after which a node is unreachable if its connection was reset and no new session followed.
@@ -24,7 +24,7 @@ const GANG_MS_MAX: u64 = 1_800_000;
 const REVISIONS_SHOWN: u32 = 8;
 
 /// What follows from who is heard and who is not, and from what has taken too long at `now` of the state's summed clock.
-pub fn monitor(live: &Live, state: &State, now: DurationMs) -> Vec<Command> {
+pub fn monitor(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in state.nodes.values() {
         commands.extend(judge(live, now, node));
@@ -44,7 +44,7 @@ pub fn monitor(live: &Live, state: &State, now: DurationMs) -> Vec<Command> {
 }
 
 /// Lets go of what nobody asks for any more.
-pub fn forget(live: &Live, state: &State) {
+pub fn forget(live: &LeaderSoftState, state: &State) {
     // An attempt that this view does not know yet may be newer than it: its reports stay.
     live.retain_workers(|key| {
         state.unsettled.contains(&key.attempt) || state.attempt(&key.attempt).is_none()
@@ -87,7 +87,10 @@ fn late_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> +
 
 /// Workers whose reports did not come into the state, as when a proposal was refused for want of room, with their nodes. Agents
 /// report a change once, so it is to be taken in again.
-pub fn unapplied_reports<'a>(live: &Live, state: &'a State) -> Vec<(&'a NodeName, WorkerKey)> {
+pub fn unapplied_reports<'a>(
+    live: &LeaderSoftState,
+    state: &'a State,
+) -> Vec<(&'a NodeName, WorkerKey)> {
     let mut untold = Vec::new();
     for key in state.unsettled.iter() {
         let Some((_, attempt)) = state.attempt(key) else { continue };
@@ -110,7 +113,7 @@ pub fn unapplied_reports<'a>(live: &Live, state: &'a State) -> Vec<(&'a NodeName
     untold
 }
 
-fn judge(live: &Live, now: DurationMs, node: &Node) -> Option<Command> {
+fn judge(live: &LeaderSoftState, now: DurationMs, node: &Node) -> Option<Command> {
     let timeouts = live.timeouts();
     let since = now.0.saturating_sub(node.liveness_since.0);
     let set =
@@ -227,7 +230,7 @@ fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<
 #[cfg(test)]
 mod tests {
     use runyard_state::{ReportWorkers, STATE_VERSION, SetVersion, WorkerStep};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
 
     use super::*;
 
@@ -240,8 +243,8 @@ mod tests {
     }
 
     /// Returns a cluster whose only node, `n1`, runs one attempt of a stage with the given YAML.
-    fn running(stage: &str) -> Env {
-        let mut env = Env::new();
+    fn running(stage: &str) -> StateFixture {
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(&format!("version: 1\nname: t\nstages: {{ a: {stage} }}\n"));
@@ -252,8 +255,8 @@ mod tests {
 
     /// Applies the decisions of a leader that has had no heartbeat for `silent_ms`. Returns the liveness of `n1`, and
     /// whether its attempt was given up.
-    fn decide(env: &mut Env, timeouts: NodeTimeouts, silent_ms: u64) -> (Liveness, bool) {
-        let live = Live::by(move || silent_ms).with_timeouts(timeouts);
+    fn decide(env: &mut StateFixture, timeouts: NodeTimeouts, silent_ms: u64) -> (Liveness, bool) {
+        let live = LeaderSoftState::by(move || silent_ms).with_timeouts(timeouts);
         let commands = monitor(&live, &env.state, env.state.clock.elapsed);
         let gave_up = commands.iter().any(|command| matches!(command, Command::LoseAttempt(_)));
         for command in commands {
@@ -263,7 +266,7 @@ mod tests {
     }
 
     /// Advances a silent node to the moment at which it is marked lost.
-    fn run_until_lost(env: &mut Env, timeouts: NodeTimeouts) {
+    fn run_until_lost(env: &mut StateFixture, timeouts: NodeTimeouts) {
         let silent_ms = timeouts.unreachable_ms();
         assert_eq!(decide(env, timeouts, silent_ms - 1), (Liveness::Ready, false));
         assert_eq!(decide(env, timeouts, silent_ms), (Liveness::Unreachable, false));
@@ -310,7 +313,7 @@ mod tests {
 
     #[test]
     fn f22_a_lease_is_waited_for_by_the_states_clock_and_by_the_leaders_own() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };
         env.ok(Command::SetVersion(raise));
         env.node("n1", &[]);
@@ -324,7 +327,7 @@ mod tests {
             env.ok(Command::SetLiveness(SetLiveness { node: node.clone(), liveness }));
             env.pass(ms);
         }
-        let lost = |env: &Env, silent_ms| {
+        let lost = |env: &StateFixture, silent_ms| {
             lose(
                 &env.state,
                 NodeTimeouts::DEFAULT,
@@ -348,7 +351,7 @@ mod tests {
         for (old_ms, limit_ms) in
             [(OLD_ATTEMPT_MS - 2 * LOST_MS, LOST_MS), (OLD_ATTEMPT_MS, OLD_LOST_AFTER_MS)]
         {
-            let mut env = Env::new();
+            let mut env = StateFixture::new();
             env.state.version = STATE_VERSION;
             env.node("n1", &[]);
             env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
@@ -360,7 +363,7 @@ mod tests {
                 env.ok(Command::SetLiveness(SetLiveness { node: node.clone(), liveness }));
                 env.pass(ms);
             }
-            let lost = |env: &Env| {
+            let lost = |env: &StateFixture| {
                 lose(
                     &env.state,
                     NodeTimeouts::DEFAULT,
@@ -383,10 +386,10 @@ mod tests {
 
     #[test]
     fn f12_whoever_says_hello_is_not_missed_before_its_session_is_open() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         let node = &env.state.nodes[&"n1".parse::<NodeName>().expect("a name")];
-        let live = Live::by(|| 10 * UNREACHABLE_MS);
+        let live = LeaderSoftState::by(|| 10 * UNREACHABLE_MS);
         let judged = || judge(&live, env.state.clock.elapsed, node);
         assert!(judged().is_some(), "it was never heard");
         live.record_hello(&node.name);
@@ -395,7 +398,7 @@ mod tests {
 
     #[test]
     fn f43_a_gang_that_is_not_prepared_in_time_is_stopped() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.node("n2", &[]);

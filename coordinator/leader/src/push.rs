@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_proto::agent::DesiredSet;
-use runyard_replication::View;
+use runyard_replication::StateView;
 use runyard_state::State;
 use runyard_state::entity::{Node, Task};
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
@@ -21,26 +21,26 @@ const GONE_HELD_MS: u64 = 20;
 
 /// What a node was sent in its session.
 #[derive(Debug, Default)]
-pub struct Pushed {
+pub struct PushState {
     sent: Option<Vec<u8>>,
-    made_of: Option<Basis>,
+    made_of: Option<DesiredSetInputs>,
     /// The workers that it was told of.
     told: BTreeSet<(String, String)>,
     /// Until when a set waits in which something is gone, and nothing is new.
     pub held_ms: Option<u64>,
 }
 
-impl Pushed {
+impl PushState {
     /// The set that the node is to be sent now; `None` if that changes nothing for it. `now_ms` is of a clock that only goes
     /// on.
     pub fn next(
         &mut self,
-        view: &View,
+        view: &StateView,
         generation: u64,
         node: &NodeName,
         now_ms: u64,
     ) -> Option<DesiredSet> {
-        let basis = Basis::of(&view.state, node);
+        let basis = DesiredSetInputs::of(&view.state, node);
         if basis == self.made_of && basis.is_some() {
             self.held_ms = None;
             return None;
@@ -70,13 +70,13 @@ impl Pushed {
 /// All of the state that the set of a node is made of, beside what never changes: while it is the same, so is the
 /// set, and a group of many nodes need not make the sets of all for each change of one.
 #[derive(Debug)]
-struct Basis {
+struct DesiredSetInputs {
     /// The node, and those whose address the ranks of its gangs are told.
     nodes: Vec<Arc<Node>>,
     tasks: Vec<Arc<Task>>,
 }
 
-impl Basis {
+impl DesiredSetInputs {
     /// `None` where deployments go into the set.
     fn of(state: &State, name: &NodeName) -> Option<Self> {
         let node = state.nodes.get(name)?;
@@ -114,7 +114,7 @@ impl Basis {
     }
 }
 
-impl PartialEq for Basis {
+impl PartialEq for DesiredSetInputs {
     /// By identity: whatever changed is another.
     fn eq(&self, other: &Self) -> bool {
         fn same<T>(one: &[Arc<T>], other: &[Arc<T>]) -> bool {

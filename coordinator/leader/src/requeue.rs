@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// When the next pass is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Pass {
+pub enum Requeue {
     /// At this time at the latest.
     After(Duration),
     /// When something changes: no clock is waited for.

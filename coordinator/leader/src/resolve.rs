@@ -13,11 +13,11 @@ use runyard_types::{Cause, Digest, ProjectName};
 use crate::expressions::TaskEnv;
 use crate::stage_spec;
 
-pub type Failed = (Cause, String);
+pub type ResolveFailure = (Cause, String);
 
 /// What the state alone says of a waiting task.
 #[derive(Debug)]
-pub enum Outlook {
+pub enum TaskReadiness {
     /// This becomes of it.
     Is(Resolution),
     /// It runs, or begins, with these inputs, unless equal work was done before.
@@ -33,23 +33,23 @@ pub fn outlook(
     run: &Run,
     stage: &Stage,
     task: &Task,
-) -> Result<Outlook, (Cause, String)> {
+) -> Result<TaskReadiness, (Cause, String)> {
     if let Some(reason) = &run.cancelled {
         let (cause, reason) = (Cause::Cancelled, reason.clone());
-        return Ok(Outlook::Is(Resolution::Fail { cause, reason }));
+        return Ok(TaskReadiness::Is(Resolution::Fail { cause, reason }));
     }
     let env = TaskEnv { state, run, stage, task };
     // A reference task belongs to its gate, which has looked already.
     if task.variant.is_none()
         && let Some(reason) = skipped(run, stage, &env)?
     {
-        return Ok(Outlook::Is(Resolution::Skip { reason }));
+        return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
     }
     let inputs = inputs(state, run, stage, task)?;
     // Which image a tag names, the state does not tell.
     Ok(match stage_spec::runs_on_coordinator(stage) && stage.image.is_none() {
-        true => Outlook::Is(Resolution::Begin { inputs }),
-        false => Outlook::Runs(inputs),
+        true => TaskReadiness::Is(Resolution::Begin { inputs }),
+        false => TaskReadiness::Runs(inputs),
     })
 }
 
@@ -67,7 +67,7 @@ pub fn variables(
 }
 
 /// Why the task is skipped, if it is.
-fn skipped(run: &Run, stage: &Stage, env: &TaskEnv<'_>) -> Result<Option<String>, Failed> {
+fn skipped(run: &Run, stage: &Stage, env: &TaskEnv<'_>) -> Result<Option<String>, ResolveFailure> {
     let blocked = || {
         stage
             .needs
@@ -107,7 +107,7 @@ fn inputs(
     run: &Run,
     stage: &Stage,
     task: &Task,
-) -> Result<Vec<ResolvedInput>, Failed> {
+) -> Result<Vec<ResolvedInput>, ResolveFailure> {
     let mut resolved = Vec::new();
     for (name, input) in &stage.inputs {
         let swapped = task.variant.as_deref().filter(|(swapped, _)| swapped == name.as_str());
@@ -160,7 +160,7 @@ fn from_stage(
     (name, at): (&str, &Option<String>),
     from: &runyard_types::StageName,
     output: &runyard_types::Name,
-) -> Result<Vec<ResolvedInput>, Failed> {
+) -> Result<Vec<ResolvedInput>, ResolveFailure> {
     let mut resolved = Vec::new();
     for task in state.stage_tasks(&run.project, &run.name, from) {
         let found = task.result.outputs.get(output.as_str()).ok_or_else(|| {
@@ -191,7 +191,7 @@ pub fn model_root(
     state: &State,
     project: &ProjectName,
     model: &ModelRef,
-) -> Result<Digest, Failed> {
+) -> Result<Digest, ResolveFailure> {
     model_version(state, project, model).map(|version| version.root)
 }
 
@@ -200,7 +200,7 @@ pub fn model_version<'a>(
     state: &'a State,
     project: &ProjectName,
     model: &ModelRef,
-) -> Result<&'a ModelVersion, Failed> {
+) -> Result<&'a ModelVersion, ResolveFailure> {
     let missing = |what: String| (Cause::Failure, what);
     let entity = state
         .model(project, &model.name)
@@ -222,13 +222,13 @@ pub fn model_version<'a>(
 
 #[cfg(test)]
 mod tests {
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
 
     use super::*;
 
     #[test]
     fn the_outputs_of_a_matrix_share_one_folder() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
             "version: 1\nname: grid\nstages:\n  many: { run: 'true', matrix: { axes: { seed: [0, 1] } }, outputs: { rows: out } }\n  one: { run: 'true', outputs: { rows: out } }\n  pick: { run: 'true', inputs: { rows: many.rows } }\n",

@@ -16,23 +16,23 @@ use runyard_types::{DeploymentName, NodeName, ProjectName, WorkerKey};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use crate::gpu_samples::Trends;
+use crate::gpu_samples::GpuTrends;
 use crate::node_timeouts::NodeTimeouts;
 
 /// Where messages to an agent go. In a box, for a place is kept for each of 32 of them.
-pub type ToSession = mpsc::Sender<Box<ToAgent>>;
+pub type SessionSender = mpsc::Sender<Box<ToAgent>>;
 
 /// The open session of a node.
 #[derive(Debug, Clone)]
 pub struct SessionHandle {
     pub id: u64,
-    pub send: ToSession,
-    pub capabilities: Abilities,
+    pub send: SessionSender,
+    pub capabilities: AgentCapabilities,
 }
 
 /// What an agent can do that older ones can't.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Abilities {
+pub struct AgentCapabilities {
     /// Say what a mount holds.
     pub survey: bool,
     /// Let users into its workers.
@@ -43,9 +43,9 @@ pub struct Abilities {
     pub meet: bool,
 }
 
-/// What is known of a node's connection. Times are those of [`Live::age_ms`].
+/// What is known of a node's connection. Times are those of [`LeaderSoftState::age_ms`].
 #[derive(Debug)]
-struct Contact {
+struct AgentConnection {
     session: Option<SessionHandle>,
     heard_ms: u64,
     /// When the last session broke with none following; `None` while one is open.
@@ -54,7 +54,7 @@ struct Contact {
     greeted: bool,
     /// What its driver told last, encoded: so it takes a quarter of the memory, and few ask for it.
     devices: Vec<u8>,
-    trends: Trends,
+    trends: GpuTrends,
     /// When the certificate ends that the open session was begun with.
     certificate_until_ms: u64,
     /// Fingerprints of the authorities that the agent believes, sorted; none of one that learns of no other.
@@ -76,8 +76,8 @@ const ORPHANS_MAX: usize = 1_000;
 pub type RevisionKey = (ProjectName, DeploymentName, u32);
 
 #[derive(Debug, Default)]
-struct Inner {
-    contacts: BTreeMap<NodeName, Contact>,
+struct SoftStateInner {
+    contacts: BTreeMap<NodeName, AgentConnection>,
     workers: BTreeMap<WorkerKey, WorkerReport>,
     revisions: BTreeMap<(RevisionKey, NodeName), RevisionReport>,
     next_session: u64,
@@ -89,16 +89,16 @@ struct Inner {
     grants: BTreeSet<(NodeName, ProjectName)>,
 }
 
-impl Inner {
+impl SoftStateInner {
     /// That of a node, which is new now if it was never heard.
-    fn contact(&mut self, node: &NodeName, now_ms: u64) -> &mut Contact {
-        self.contacts.entry(node.clone()).or_insert_with(|| Contact {
+    fn contact(&mut self, node: &NodeName, now_ms: u64) -> &mut AgentConnection {
+        self.contacts.entry(node.clone()).or_insert_with(|| AgentConnection {
             session: None,
             heard_ms: now_ms,
             reset_ms: None,
             greeted: false,
             devices: Vec::new(),
-            trends: Trends::default(),
+            trends: GpuTrends::default(),
             certificate_until_ms: 0,
             authorities: Vec::new(),
             is_to_renew: false,
@@ -110,16 +110,16 @@ impl Inner {
 
 /// Silence and reset of a node, as the liveness monitor sees them.
 #[derive(Debug, Clone, Copy)]
-pub struct Heard {
+pub struct NodeSilence {
     pub silent_ms: u64,
     /// Since the session broke, if none is open.
     pub reset_ms: Option<u64>,
 }
 
 /// Milliseconds since somebody leads, by a clock that only goes on.
-struct Age(Box<dyn Fn() -> u64 + Send + Sync>);
+struct LeaderClock(Box<dyn Fn() -> u64 + Send + Sync>);
 
-impl fmt::Debug for Age {
+impl fmt::Debug for LeaderClock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ms", self.0())
     }
@@ -127,21 +127,21 @@ impl fmt::Debug for Age {
 
 /// The leader's memory.
 #[derive(Debug)]
-pub struct Live {
-    inner: Mutex<Inner>,
-    age: Age,
+pub struct LeaderSoftState {
+    inner: Mutex<SoftStateInner>,
+    age: LeaderClock,
     timeouts: NodeTimeouts,
     /// Moves whenever a report came, so that reconcilers wake.
     pub reports: watch::Sender<u64>,
 }
 
-impl Default for Live {
+impl Default for LeaderSoftState {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Live {
+impl LeaderSoftState {
     pub fn new() -> Self {
         let begun = Instant::now();
         Self::by(move || begun.elapsed().as_millis() as u64)
@@ -149,7 +149,7 @@ impl Live {
 
     /// The memory of a leader whose clock is not this machine's. `age_ms` never goes back.
     pub fn by(age_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        let age = Age(Box::new(age_ms));
+        let age = LeaderClock(Box::new(age_ms));
         let timeouts = NodeTimeouts::DEFAULT;
         Self { inner: Mutex::default(), age, timeouts, reports: watch::Sender::new(0) }
     }
@@ -169,7 +169,7 @@ impl Live {
         self.age.0()
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut Inner) -> T) -> T {
+    fn with<T>(&self, f: impl FnOnce(&mut SoftStateInner) -> T) -> T {
         f(&mut self.inner.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
@@ -186,7 +186,12 @@ impl Live {
     }
 
     /// Opens a session, taking over from an older one of the node.
-    pub fn open_session(&self, node: &NodeName, send: ToSession, capabilities: Abilities) -> u64 {
+    pub fn open_session(
+        &self,
+        node: &NodeName,
+        send: SessionSender,
+        capabilities: AgentCapabilities,
+    ) -> u64 {
         let now_ms = self.age_ms();
         let id = self.with(|inner| {
             inner.next_session += 1;
@@ -261,7 +266,7 @@ impl Live {
     }
 
     /// Up to `max` agents that believe others than these, and were not asked in their session to renew; now they are.
-    pub fn ask_to_renew(&self, authorities: &[String], max: usize) -> Vec<ToSession> {
+    pub fn ask_to_renew(&self, authorities: &[String], max: usize) -> Vec<SessionSender> {
         self.with(|inner| {
             let behind = inner.contacts.values_mut().filter(|contact| {
                 !contact.is_to_renew
@@ -316,11 +321,11 @@ impl Live {
     }
 
     /// How long ago a node was heard; `None` if never since this process leads.
-    pub fn silence(&self, node: &NodeName) -> Option<Heard> {
+    pub fn silence(&self, node: &NodeName) -> Option<NodeSilence> {
         let now_ms = self.age_ms();
         self.with(|inner| {
             let contact = inner.contacts.get(node)?;
-            Some(Heard {
+            Some(NodeSilence {
                 silent_ms: now_ms.saturating_sub(contact.heard_ms),
                 reset_ms: contact.reset_ms.map(|at| now_ms.saturating_sub(at)),
             })
@@ -377,7 +382,7 @@ impl Live {
 
     /// What a device has done of late for the worker that has it, the oldest first.
     pub fn trend(&self, node: &NodeName, device: &str) -> Vec<DeviceSample> {
-        let of = |contact: &Contact| contact.trends.of(device);
+        let of = |contact: &AgentConnection| contact.trends.of(device);
         self.with(|inner| inner.contacts.get(node).map(of).unwrap_or_default())
     }
 
@@ -518,7 +523,7 @@ mod tests {
     #[test]
     fn f28_a_report_that_was_overtaken_erases_no_result() {
         use runyard_proto::agent::{Phase, Result};
-        let live = Live::new();
+        let live = LeaderSoftState::new();
         let key = WorkerKey::parse(&ProjectName::default_project(), "a-1/b.1:0").expect("a key");
         let result = Some(Result { succeeded: true, ..Result::default() });
         let at = |phase: Phase, result| WorkerReport {
@@ -535,21 +540,21 @@ mod tests {
 
     #[tokio::test]
     async fn f12_who_needs_a_node_waits_for_it_while_a_leader_is_new() {
-        let (live, node) = (Live::by(|| 0), "n1".parse().expect("a name"));
+        let (live, node) = (LeaderSoftState::by(|| 0), "n1".parse().expect("a name"));
         let comes = async {
             live.notify();
             tokio::task::yield_now().await;
-            live.open_session(&node, mpsc::channel(1).0, Abilities::default())
+            live.open_session(&node, mpsc::channel(1).0, AgentCapabilities::default())
         };
         let (met, id) = tokio::join!(biased; live.wait_for_session(&node), comes);
         assert_eq!(met.expect("it has come").id, id);
-        let late = Live::by(|| RECONNECT_TIMEOUT_MS);
+        let late = LeaderSoftState::by(|| RECONNECT_TIMEOUT_MS);
         assert!(late.wait_for_session(&node).await.is_none(), "it would have come by now");
     }
 
     #[test]
     fn reports_of_revisions_that_are_over_are_forgotten() {
-        let live = Live::new();
+        let live = LeaderSoftState::new();
         let node: NodeName = "n1".parse().expect("a name");
         let key = |number| {
             let deployment: DeploymentName = "digits".parse().expect("a name");

@@ -8,7 +8,7 @@ use runyard_state::{Command, State, StepUpgrade, UpgradeStep};
 use runyard_support::shortened;
 use runyard_types::{DurationMs, NodeName};
 
-use crate::soft_state::Live;
+use crate::soft_state::LeaderSoftState;
 
 /// How long an agent may take to fetch a program, beside what it has to work as that. Its link may be slow.
 const FETCH_TIMEOUT_MS: u64 = 30 * 60_000;
@@ -16,7 +16,7 @@ const FETCH_TIMEOUT_MS: u64 = 30 * 60_000;
 const HEALTHY_TIMEOUT_MS: u64 = 10 * 60_000;
 
 /// What is to be noted of the upgrade that is under way.
-pub(crate) fn advance(live: &Live, state: &State, now: DurationMs) -> Vec<Command> {
+pub(crate) fn advance(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
     let Some(upgrade) = state.upgrade.as_deref() else { return Vec::new() };
     let mut steps: Vec<(&NodeName, UpgradeStep)> = upgrade
         .nodes
@@ -40,7 +40,7 @@ pub(crate) fn advance(live: &Live, state: &State, now: DurationMs) -> Vec<Comman
 
 /// Whether the agent has said what came of its order.
 fn asked(
-    live: &Live,
+    live: &LeaderSoftState,
     upgrade: &Upgrade,
     state: &State,
     name: &NodeName,
@@ -110,7 +110,7 @@ const RECONNECT_TIMEOUT_MS: u64 = 15_000;
 
 /// The next batch. Who can't be asked now is passed over, and left as it is when nobody else remains.
 fn next<'a>(
-    live: &Live,
+    live: &LeaderSoftState,
     state: &'a State,
     upgrade: &'a Upgrade,
 ) -> Vec<(&'a NodeName, UpgradeStep)> {

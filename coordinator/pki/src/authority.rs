@@ -7,17 +7,17 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use runyard_datadir::directory;
-use runyard_encryption::SealingKey;
+use runyard_encryption::EncryptionKey;
 use runyard_state::{State, entity};
 use runyard_transport::TlsIdentity;
 use runyard_transport::ca::{Ca, CaError};
 use rustls::pki_types::CertificateDer;
 
-use crate::error::AuthorityError;
+use crate::error::CaSetError;
 
 /// Whose certificates are good.
 #[derive(Debug)]
-pub struct Authorities {
+pub struct CaSet {
     /// The state's; 0 for the one that lies beside the log.
     pub revision: u64,
     /// What coordinators show is from this one.
@@ -28,7 +28,7 @@ pub struct Authorities {
     pub last: Option<Ca>,
 }
 
-impl Authorities {
+impl CaSet {
     pub fn alone(shown: Ca) -> Self {
         Self { revision: 0, shown, next: None, last: None }
     }
@@ -38,8 +38,8 @@ impl Authorities {
         dir: &Path,
         first: Ca,
         group: &str,
-        key: &SealingKey,
-    ) -> Result<Self, AuthorityError> {
+        key: &EncryptionKey,
+    ) -> Result<Self, CaSetError> {
         match directory::load_authorities(dir)? {
             Some(known) => Self::open(&known, group, key),
             None => Ok(Self::alone(first)),
@@ -53,8 +53,8 @@ impl Authorities {
         state: &State,
         dir: &Path,
         group: &str,
-        key: &SealingKey,
-    ) -> Result<Option<Self>, AuthorityError> {
+        key: &EncryptionKey,
+    ) -> Result<Option<Self>, CaSetError> {
         let Some(known) = self.newer_of(state) else { return Ok(None) };
         let newer = Self::open(known, group, key)?;
         directory::save_authorities(dir, known)?;
@@ -69,11 +69,11 @@ impl Authorities {
     pub(crate) fn open(
         known: &entity::CaBundle,
         group: &str,
-        key: &SealingKey,
-    ) -> Result<Self, AuthorityError> {
+        key: &EncryptionKey,
+    ) -> Result<Self, CaSetError> {
         let open = |one: &entity::StoredCa| {
-            let opened = key.open(group, &one.key.0).ok_or(AuthorityError::Sealed)?;
-            Ca::from_pem(&one.certificates, &opened).map_err(|_| AuthorityError::Sealed)
+            let opened = key.open(group, &one.key.0).ok_or(CaSetError::Sealed)?;
+            Ca::from_pem(&one.certificates, &opened).map_err(|_| CaSetError::Sealed)
         };
         Ok(Self {
             revision: known.revision,

@@ -4,7 +4,7 @@ use runyard_datadir::error::InitError;
 
 /// This coordinator can't go by the group's authorities.
 #[derive(Debug, thiserror::Error)]
-pub enum AuthorityError {
+pub enum CaSetError {
     #[error(
         "the key of the group's certificate authority does not open with the `sealing.key` of this coordinator; copy that of another one, or put another coordinator in its place"
     )]

@@ -7,7 +7,7 @@ use runyard_proto::v1::EndingCertificate;
 use runyard_support::wall_ms;
 use tokio_util::sync::CancellationToken;
 
-use crate::identity::Group;
+use crate::identity::ClusterIdentity;
 
 const HOUR_MS: u64 = 3_600_000;
 pub const DAY_MS: u64 = 24 * HOUR_MS;
@@ -17,7 +17,7 @@ const AUTHORITY_MS: u64 = 30 * DAY_MS;
 const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// Those of the authority and of this coordinator.
-pub fn of_group(group: &Group, now_ms: u64) -> Vec<EndingCertificate> {
+pub fn of_group(group: &ClusterIdentity, now_ms: u64) -> Vec<EndingCertificate> {
     let authority = group.authorities().newest().first_end();
     let authority = authority.filter(|(_, end)| *end < now_ms + AUTHORITY_MS);
     let authority = authority.map(|(name, until_ms)| EndingCertificate {
@@ -53,7 +53,7 @@ pub fn describe(ending: &EndingCertificate, now_ms: u64) -> String {
 }
 
 /// Says it once a day, until the server stops.
-pub async fn warn_daily(group: Arc<Group>, stop: CancellationToken) {
+pub async fn warn_daily(group: Arc<ClusterIdentity>, stop: CancellationToken) {
     loop {
         let now_ms = wall_ms();
         for ending in of_group(&group, now_ms) {

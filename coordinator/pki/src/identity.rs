@@ -4,18 +4,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use runyard_encryption::SealingKey;
+use runyard_encryption::EncryptionKey;
 use runyard_state::State;
 use runyard_state::entity::{self, Ciphertext, Peer};
 use runyard_support::error_chain;
 use runyard_transport::ca::Ca;
 
-use crate::authority::Authorities;
-use crate::error::AuthorityError;
-use crate::keyring::Sealer;
-use crate::own_certificates::Own;
+use crate::authority::CaSet;
+use crate::error::CaSetError;
+use crate::keyring::EncryptionKeyStore;
+use crate::own_certificates::LocalCertificates;
 
-impl Group {
+impl ClusterIdentity {
     /// Returns the id and the generation of the cluster, which together identify one history of events.
     pub fn id_and_generation(&self) -> (String, u64) {
         (self.id.clone(), self.generation)
@@ -38,24 +38,24 @@ impl Group {
     }
 
     /// The authorities of now.
-    pub fn authorities(&self) -> Arc<Authorities> {
+    pub fn authorities(&self) -> Arc<CaSet> {
         self.authorities.load_full()
     }
 
     /// Those of a state, which may be newer than what this coordinator goes by.
-    pub fn authorities_of(&self, state: &State) -> Result<Arc<Authorities>, AuthorityError> {
+    pub fn authorities_of(&self, state: &State) -> Result<Arc<CaSet>, CaSetError> {
         let held = self.authorities();
         match held.newer_of(state) {
             Some(known) => {
                 let key = self.sealing_key_of(state)?;
-                Authorities::open(known, &self.id, &key).map(Arc::new)
+                CaSet::open(known, &self.id, &key).map(Arc::new)
             }
             None => Ok(held),
         }
     }
 
     /// The sealing key that a state goes by.
-    pub fn sealing_key_of(&self, state: &State) -> Result<Arc<SealingKey>, AuthorityError> {
+    pub fn sealing_key_of(&self, state: &State) -> Result<Arc<EncryptionKey>, CaSetError> {
         self.sealer.key_of(&self.id, state)
     }
 
@@ -71,11 +71,11 @@ impl Group {
 
 /// Who this coordinator is.
 #[derive(Debug)]
-pub struct Group {
+pub struct ClusterIdentity {
     /// Whose certificates are good; see [`authorities`](Self::authorities).
-    pub authorities: ArcSwap<Authorities>,
+    pub authorities: ArcSwap<CaSet>,
     /// What seals, and opens backups; see [`sealing_key_of`](Self::sealing_key_of).
-    pub sealer: Sealer,
+    pub sealer: EncryptionKeyStore,
     pub id: String,
     pub peer: u64,
     pub generation: u64,
@@ -86,5 +86,5 @@ pub struct Group {
     pub program: PathBuf,
     pub started_ms: u64,
     /// Those that it has made for itself.
-    pub certificates: Own,
+    pub certificates: LocalCertificates,
 }

@@ -4,33 +4,33 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_datadir::directory;
-use runyard_encryption::SealingKey;
+use runyard_encryption::EncryptionKey;
 use runyard_state::State;
 
-use crate::error::AuthorityError;
+use crate::error::CaSetError;
 
 /// The key, and the number of the state's that it was last held against.
 #[derive(Debug)]
-pub struct Sealer {
-    held: Mutex<(u64, Arc<SealingKey>)>,
+pub struct EncryptionKeyStore {
+    held: Mutex<(u64, Arc<EncryptionKey>)>,
     /// The coordinator's directory.
     dir: PathBuf,
 }
 
-impl Sealer {
+impl EncryptionKeyStore {
     /// With the key that was in `dir`.
-    pub fn new(key: SealingKey, dir: PathBuf) -> Self {
+    pub fn new(key: EncryptionKey, dir: PathBuf) -> Self {
         Self { held: Mutex::new((0, key.into())), dir }
     }
 
     /// The one that a state goes by, or a newer one. It is kept before it is used: whatever else is kept may be sealed with it.
-    pub fn key_of(&self, group: &str, state: &State) -> Result<Arc<SealingKey>, AuthorityError> {
+    pub fn key_of(&self, group: &str, state: &State) -> Result<Arc<EncryptionKey>, CaSetError> {
         // It is written within the lock, which happens once for each key: else an older one could come last.
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let (number, key) = &mut *held;
         if let Some(keys) = state.sealing.as_deref().filter(|keys| keys.number > *number) {
             let handed_on = keys.handed_on.iter().map(|one| one.0.as_slice());
-            let newest = key.follow(group, handed_on).ok_or(AuthorityError::OtherKey)?;
+            let newest = key.follow(group, handed_on).ok_or(CaSetError::OtherKey)?;
             if newest != **key {
                 directory::save_sealing_key(&self.dir, &newest)?;
                 *key = newest.into();
@@ -51,7 +51,7 @@ mod tests {
     fn a_coordinator_that_was_away_comes_to_the_key_of_now_and_keeps_it() {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = || folder.path().to_owned();
-        let first = SealingKey::generate().expect("random bytes");
+        let first = EncryptionKey::generate().expect("random bytes");
         let (second, to_second) = first.replaced("group").expect("made");
         let (third, to_third) = second.replaced("group").expect("made");
         let state = |number, handed_on: &[&Vec<u8>]| {
@@ -60,20 +60,20 @@ mod tests {
             state.sealing = Some(EncryptionKeyChain { number, handed_on }.into());
             state
         };
-        let sealer = Sealer::new(first.clone(), dir());
+        let sealer = EncryptionKeyStore::new(first.clone(), dir());
         let key_of = |state: &State| sealer.key_of("group", state);
         assert_eq!(*key_of(&State::default()).expect("its own"), first);
         let now = state(2, &[&to_second, &to_third]);
         assert_eq!(*key_of(&now).expect("it is led there"), third);
         let kept = fs_err::read_to_string(folder.path().join("sealing.key")).expect("kept");
-        assert_eq!(SealingKey::parse(&kept).as_ref(), Some(&third));
+        assert_eq!(EncryptionKey::parse(&kept).as_ref(), Some(&third));
         // As whoever reads an older view has it.
         assert_eq!(*key_of(&state(1, &[&to_second])).expect("it has a newer one"), third);
 
         // After a restore nothing leads there any more, and nothing has to.
-        let restored = Sealer::new(third.clone(), dir());
+        let restored = EncryptionKeyStore::new(third.clone(), dir());
         assert_eq!(*restored.key_of("group", &state(2, &[])).expect("its own"), third);
-        let late = Sealer::new(first, dir()).key_of("group", &state(2, &[&to_third]));
-        assert!(matches!(late, Err(AuthorityError::OtherKey)), "{late:?}");
+        let late = EncryptionKeyStore::new(first, dir()).key_of("group", &state(2, &[&to_third]));
+        assert!(matches!(late, Err(CaSetError::OtherKey)), "{late:?}");
     }
 }

@@ -18,18 +18,18 @@ pub const PEERS: &str = "peers";
 
 /// The certificates that this coordinator has made for itself.
 #[derive(Debug, Default)]
-pub struct Own(watch::Sender<Known>);
+pub struct LocalCertificates(watch::Sender<LocalCertificatesState>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct LocalCertificatesState {
     /// How often somebody has asked for new ones.
     asked: u64,
-    held: BTreeMap<&'static str, Held>,
+    held: BTreeMap<&'static str, CertificateStatus>,
 }
 
 /// What is known of a certificate.
 #[derive(Debug, Clone, Default)]
-pub struct Held {
+pub struct CertificateStatus {
     pub until_ms: u64,
     /// Of its key, as those of the authorities that follow.
     pub fingerprint: String,
@@ -43,9 +43,9 @@ pub struct Held {
     pub answers: u64,
 }
 
-impl Own {
+impl LocalCertificates {
     /// Notes until when the certificate of this kind holds, and what its renewal came to.
-    pub fn note(&self, kind: &'static str, held: Held) {
+    pub fn note(&self, kind: &'static str, held: CertificateStatus) {
         self.0.send_modify(|known| drop(known.held.insert(kind, held)));
     }
 
@@ -67,7 +67,8 @@ impl Own {
         let mut known = self.0.subscribe();
         self.0.send_modify(|known| known.asked += 1);
         let asked = self.0.borrow().asked;
-        let is_made = |known: &Known| known.held.values().all(|held| held.answers >= asked);
+        let is_made =
+            |known: &LocalCertificatesState| known.held.values().all(|held| held.answers >= asked);
         let made = timeout(RENEWAL_TIMEOUT, known.wait_for(is_made)).await;
         let Ok(Ok(known)) = made else {
             return Err(format!("it was not done within {RENEWAL_TIMEOUT:?}; try again"));
@@ -78,7 +79,7 @@ impl Own {
         }
     }
 
-    pub fn all(&self) -> BTreeMap<&'static str, Held> {
+    pub fn all(&self) -> BTreeMap<&'static str, CertificateStatus> {
         self.0.borrow().held.clone()
     }
 
@@ -90,7 +91,7 @@ impl Own {
         for others in authorities {
             everywhere.retain(|pin| others.contains(pin));
         }
-        let shown = |(kind, held): (&'static str, Held)| Certificate {
+        let shown = |(kind, held): (&'static str, CertificateStatus)| Certificate {
             kind: if kind == PEERS { "peer" } else { "coordinator" }.into(),
             fingerprint: held.fingerprint,
             until_ms: held.until_ms,

@@ -5,25 +5,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 use runyard_state::State;
 use runyard_state::entity::{Run, Task};
 
-use crate::state_machine::View;
+use crate::state_machine::StateView;
 
 /// A finished run with its tasks, and replicas. Whoever asks for them need not know that the state may have let them go.
 #[derive(Debug)]
-pub struct Past {
+pub struct ArchivedRunOverlay {
     run: Option<(Arc<Run>, Vec<Arc<Task>>)>,
     /// With all attempts that left, from the first one on.
     replicas: Vec<Task>,
     /// The newest view that it was put into.
-    made: Mutex<Option<Arc<View>>>,
+    made: Mutex<Option<Arc<StateView>>>,
 }
 
-impl Past {
+impl ArchivedRunOverlay {
     pub fn new(run: Option<(Arc<Run>, Vec<Arc<Task>>)>, replicas: Vec<Task>) -> Self {
         Self { run, replicas, made: Mutex::default() }
     }
 
     /// The view, with what it lacks.
-    pub(crate) fn on(&self, view: Arc<View>) -> Arc<View> {
+    pub(crate) fn on(&self, view: Arc<StateView>) -> Arc<StateView> {
         let run = self.run.as_ref();
         let run = run.filter(|(run, _)| view.state.run(&run.project, &run.name).is_none());
         if run.is_none() && self.replicas.is_empty() {
@@ -45,7 +45,7 @@ impl Past {
                 state.tasks.insert_mut(past.key.clone(), Arc::new(whole));
             }
         }
-        Arc::clone(made.insert(Arc::new(View { index: view.index, state: Arc::new(state) })))
+        Arc::clone(made.insert(Arc::new(StateView { index: view.index, state: Arc::new(state) })))
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// One record.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Part {
+pub enum ArchiveRecord {
     /// Its tasks follow, each by itself.
     Run(Arc<Run>),
     Task(Arc<Task>),
@@ -18,7 +18,7 @@ pub enum Part {
     Replica(Arc<Task>),
 }
 
-impl Part {
+impl ArchiveRecord {
     /// The run that it belongs to, if it does to one.
     pub fn run(&self) -> Option<&RunName> {
         match self {
@@ -31,7 +31,7 @@ impl Part {
 
 /// Parts that are durable.
 #[derive(Debug)]
-pub struct Written {
+pub struct ArchiveWriteResult {
     /// The list of segments that names them now.
     pub manifest: Digest,
     /// The log's end.

@@ -19,7 +19,7 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// One who waits for the answers to his commands.
 #[derive(Debug)]
-pub(crate) struct Caller {
+pub(crate) struct QueuedProposal {
     /// Each by itself, as [`encode`] has it.
     pub(crate) commands: Vec<Vec<u8>>,
     /// Whether they share no entry: a peer must be able to stop right behind them.
@@ -27,7 +27,7 @@ pub(crate) struct Caller {
     pub(crate) answer: oneshot::Sender<Result<Vec<ApplyResult>, ProposeError>>,
 }
 
-impl Caller {
+impl QueuedProposal {
     fn bytes(&self) -> usize {
         self.commands.iter().map(Vec::len).sum()
     }
@@ -35,23 +35,23 @@ impl Caller {
 
 /// Who waits for the next entry.
 #[derive(Debug, Default)]
-pub(crate) struct Gather(Mutex<Queue>);
+pub(crate) struct ProposalBatcher(Mutex<ProposalQueue>);
 
 #[derive(Debug, Default)]
-struct Queue {
-    waiting: VecDeque<Caller>,
+struct ProposalQueue {
+    waiting: VecDeque<QueuedProposal>,
     bytes: usize,
     under_way: usize,
 }
 
-impl Gather {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+impl ProposalBatcher {
+    fn queue(&self) -> MutexGuard<'_, ProposalQueue> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Lets a caller wait. Whether one more entry may be under way: then somebody has to call [`next`](Self::next) until
     /// there is none.
-    pub(crate) fn add(&self, caller: Caller) -> Result<bool, ProposeError> {
+    pub(crate) fn add(&self, caller: QueuedProposal) -> Result<bool, ProposeError> {
         let (mut queue, bytes) = (self.queue(), caller.bytes());
         let is_full = queue.waiting.len() >= WAITING_MAX || queue.bytes + bytes > WAITING_BYTES_MAX;
         if is_full && !queue.waiting.is_empty() {
@@ -66,11 +66,12 @@ impl Gather {
 
     /// Those whose commands make the next entry, in order and of `bytes_max` at most. With none, one entry less is under
     /// way.
-    pub(crate) fn next(&self, bytes_max: usize) -> Vec<Caller> {
+    pub(crate) fn next(&self, bytes_max: usize) -> Vec<QueuedProposal> {
         let (mut queue, mut next, mut left) = (self.queue(), Vec::new(), bytes_max);
         while let Some(caller) = queue.waiting.pop_front() {
             let bytes = caller.bytes();
-            let goes_apart = |last: &Caller| last.is_alone || caller.is_alone || bytes > left;
+            let goes_apart =
+                |last: &QueuedProposal| last.is_alone || caller.is_alone || bytes > left;
             if next.last().is_some_and(goes_apart) {
                 queue.waiting.push_front(caller);
                 break;
@@ -98,7 +99,7 @@ impl Gather {
 }
 
 /// The entry that has all their commands.
-pub(crate) fn entry(min_version: u32, at: EntryTimestamp, callers: &[Caller]) -> Vec<u8> {
+pub(crate) fn entry(min_version: u32, at: EntryTimestamp, callers: &[QueuedProposal]) -> Vec<u8> {
     let mut bytes = encode(&Entry { min_version, at, commands: Vec::new() });
     let commands = || callers.iter().flat_map(|caller| &caller.commands);
     // It stays in memory for as long as a member lacks it.
@@ -112,7 +113,7 @@ pub(crate) fn entry(min_version: u32, at: EntryTimestamp, callers: &[Caller]) ->
 }
 
 /// Gives each caller what is his.
-pub(crate) fn answer(callers: Vec<Caller>, result: Result<Vec<ApplyResult>, ProposeError>) {
+pub(crate) fn answer(callers: Vec<QueuedProposal>, result: Result<Vec<ApplyResult>, ProposeError>) {
     match result {
         Ok(applied) => {
             let mut applied = applied.into_iter();
@@ -143,15 +144,15 @@ mod tests {
         Command::RevokeToken(RevokeToken { id: id.into(), principal: "ann".into() })
     }
 
-    fn caller(ids: &[&str]) -> (Caller, Answer) {
+    fn caller(ids: &[&str]) -> (QueuedProposal, Answer) {
         let (answer, receive) = oneshot::channel();
         let commands = ids.iter().map(|id| encode(&command(id))).collect();
-        (Caller { commands, is_alone: false, answer }, receive)
+        (QueuedProposal { commands, is_alone: false, answer }, receive)
     }
 
     #[test]
     fn commands_that_come_meanwhile_share_the_next_entry_in_order() {
-        let gather = Gather::default();
+        let gather = ProposalBatcher::default();
         let mut answers = Vec::new();
         let add = |answers: &mut Vec<Answer>, ids: &[&str]| {
             let (caller, answer) = caller(ids);
@@ -188,12 +189,12 @@ mod tests {
 
     #[test]
     fn what_peers_may_have_to_stop_behind_has_an_entry_of_its_own() {
-        let gather = Gather::default();
+        let gather = ProposalBatcher::default();
         let mut answers = Vec::new();
         for is_alone in [false, true, false, false] {
             let (caller, answer) = caller(&["a"]);
             answers.push(answer);
-            gather.add(Caller { is_alone, ..caller }).expect("there is room");
+            gather.add(QueuedProposal { is_alone, ..caller }).expect("there is room");
         }
         let lengths = [(); 4].map(|()| gather.next(1_000).len());
         assert_eq!(lengths, [1, 1, 2, 0]);
@@ -201,7 +202,7 @@ mod tests {
 
     #[test]
     fn an_entry_has_no_more_than_it_can_hold_and_what_waits_is_bounded() {
-        let gather = Gather::default();
+        let gather = ProposalBatcher::default();
         let large = "x".repeat(600);
         let mut answers = Vec::new();
         for _ in 0..WAITING_MAX {

@@ -16,7 +16,7 @@ const FORGET_MS: i64 = 30_000;
 
 /// Both clocks of this peer at one moment.
 #[derive(Debug, Clone, Copy)]
-pub struct Now {
+pub struct ClockReading {
     /// Since this peer started.
     pub steady_ms: i64,
     pub wall_ms: i64,
@@ -24,15 +24,15 @@ pub struct Now {
 
 /// What is heard of the others' clocks.
 #[derive(Debug)]
-pub struct Clocks {
+pub struct ClockSkewDetector {
     started: Instant,
-    heard: Mutex<BTreeMap<u64, Heard>>,
+    heard: Mutex<BTreeMap<u64, PeerClockSample>>,
 }
 
 /// What a wall clock showed when this peer's steady clock was at zero. So a jump of this peer's own wall clock is seen at
 /// once, and not only with the next message.
 #[derive(Debug, Clone, Copy)]
-struct Heard {
+struct PeerClockSample {
     began_ms: i64,
     zero_ms: i64,
     /// The same of the time before; without it too little was heard.
@@ -42,36 +42,37 @@ struct Heard {
     spoke_ms: i64,
 }
 
-impl Heard {
+impl PeerClockSample {
     /// How far that clock is ahead of this peer's.
-    fn ahead(&self, now: Now) -> Option<i64> {
+    fn ahead(&self, now: ClockReading) -> Option<i64> {
         let is_fresh = now.steady_ms - self.began_ms < FORGET_MS;
         let zero_ms = self.zero_ms.max(self.before?);
         is_fresh.then_some(zero_ms + now.steady_ms - now.wall_ms)
     }
 }
 
-impl Clocks {
+impl ClockSkewDetector {
     pub(crate) fn new() -> Self {
         Self { started: Instant::now(), heard: Mutex::default() }
     }
 
-    pub fn now(&self) -> Now {
+    pub fn now(&self) -> ClockReading {
         let steady_ms = self.started.elapsed().as_millis() as i64;
-        Now { steady_ms, wall_ms: runyard_support::wall_ms() as i64 }
+        ClockReading { steady_ms, wall_ms: runyard_support::wall_ms() as i64 }
     }
 
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, Heard>> {
+    fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, PeerClockSample>> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A peer's clock showed `wall_ms`, as itself says or, if not `is_direct`, the leader. Whether there is news to judge.
-    pub fn note(&self, peer: u64, wall_ms: u64, is_direct: bool, now: Now) -> bool {
+    pub fn note(&self, peer: u64, wall_ms: u64, is_direct: bool, now: ClockReading) -> bool {
         // A program of before does not say.
         let Some(wall_ms) = i64::try_from(wall_ms).ok().filter(|ms| *ms > 0) else { return false };
         let zero_ms = wall_ms.saturating_sub(now.steady_ms);
         let spoke_ms = now.steady_ms;
-        let new = Heard { began_ms: spoke_ms, zero_ms, before: None, is_direct, spoke_ms };
+        let new =
+            PeerClockSample { began_ms: spoke_ms, zero_ms, before: None, is_direct, spoke_ms };
         let mut all = self.heard();
         let heard = all.entry(peer).or_insert(new);
         heard.spoke_ms = spoke_ms;
@@ -86,19 +87,19 @@ impl Clocks {
             return false;
         }
         let before = (age_ms < FORGET_MS).then_some(heard.zero_ms);
-        *heard = Heard { before, ..new };
+        *heard = PeerClockSample { before, ..new };
         true
     }
 
     /// For how long a peer was not heard, as far as this one knows, which started no longer ago. Half a minute may be missing:
     /// so long a leader goes on to tell of a clock.
-    pub fn silence_ms(&self, peer: u64, now: Now) -> u64 {
+    pub fn silence_ms(&self, peer: u64, now: ClockReading) -> u64 {
         let spoke_ms = self.heard().get(&peer).map(|heard| heard.spoke_ms);
         (now.steady_ms - spoke_ms.unwrap_or_default()).unsigned_abs()
     }
 
     /// What the clocks show that this peer hears itself.
-    pub fn direct(&self, now: Now) -> Vec<(u64, u64)> {
+    pub fn direct(&self, now: ClockReading) -> Vec<(u64, u64)> {
         let all = self.heard();
         let direct = all.iter().filter(|(_, heard)| heard.is_direct);
         direct
@@ -108,7 +109,7 @@ impl Clocks {
     }
 
     /// How far this peer's clock is ahead of the others', if it is wrong: most of the group say so.
-    pub fn wrong(&self, voters: &[u64], now: Now) -> Option<i64> {
+    pub fn wrong(&self, voters: &[u64], now: ClockReading) -> Option<i64> {
         let all = self.heard();
         let others = voters.iter().filter_map(|peer| all.get(peer)?.ahead(now));
         let mut others: Vec<i64> = others.collect();
@@ -119,7 +120,7 @@ impl Clocks {
     }
 
     /// How far each clock of the group is ahead of the median of the others, this peer's included.
-    pub fn offsets(&self, own: u64, now: Now) -> BTreeMap<u64, i64> {
+    pub fn offsets(&self, own: u64, now: ClockReading) -> BTreeMap<u64, i64> {
         let all = self.heard();
         let others = all.iter().filter_map(|(peer, heard)| Some((*peer, heard.ahead(now)?)));
         let ahead: BTreeMap<u64, i64> = others.chain([(own, 0)]).collect();
@@ -164,12 +165,12 @@ mod tests {
     const HOUR: i64 = 3_600_000;
     const START: i64 = 1_700_000_000_000;
 
-    fn at(steady_ms: i64, jump: i64) -> Now {
-        Now { steady_ms, wall_ms: START + steady_ms + jump }
+    fn at(steady_ms: i64, jump: i64) -> ClockReading {
+        ClockReading { steady_ms, wall_ms: START + steady_ms + jump }
     }
 
     /// What one hears for ten seconds in which the others' clocks are so far ahead of the true time.
-    fn hear(clocks: &Clocks, from: i64, others: &[(u64, i64)]) {
+    fn hear(clocks: &ClockSkewDetector, from: i64, others: &[(u64, i64)]) {
         for ms in (from..from + 10_000).step_by(100) {
             for (peer, ahead) in others {
                 clocks.note(*peer, (START + ms + ahead) as u64, true, at(ms + 3, 0));
@@ -193,7 +194,7 @@ mod tests {
             (5, vec![(2, HOUR), (3, HOUR), (4, 0), (5, 0)], false),
             (5, vec![(2, HOUR), (3, HOUR), (4, HOUR), (5, 0)], true),
         ] {
-            let clocks = Clocks::new();
+            let clocks = ClockSkewDetector::new();
             hear(&clocks, 0, &others);
             let voters: Vec<u64> = (1..=voters).collect();
             let said = clocks.wrong(&voters, at(10_000, 0));
@@ -203,7 +204,7 @@ mod tests {
 
     #[test]
     fn f21_a_jump_of_the_own_clock_is_seen_before_anything_is_heard() {
-        let clocks = Clocks::new();
+        let clocks = ClockSkewDetector::new();
         hear(&clocks, 0, &[(2, 0), (3, 0)]);
         let year = 365 * 24 * HOUR;
         for jump in [HOUR, -HOUR, 10 * year, -10 * year] {
@@ -217,7 +218,7 @@ mod tests {
 
     #[test]
     fn f21_what_was_long_under_way_or_stood_still_makes_no_clock_wrong() {
-        let clocks = Clocks::new();
+        let clocks = ClockSkewDetector::new();
         hear(&clocks, 0, &[(2, 0), (3, 0)]);
         // Stopped for eight seconds; then it reads what has waited.
         for peer in [2, 3] {
@@ -234,7 +235,7 @@ mod tests {
 
     #[test]
     fn f21_what_the_leader_says_of_others_counts_where_they_do_not_speak_themselves() {
-        let clocks = Clocks::new();
+        let clocks = ClockSkewDetector::new();
         for ms in (0..10_000).step_by(100) {
             clocks.note(2, (START + ms + HOUR) as u64, true, at(ms, 0));
             clocks.note(3, (START + ms + HOUR) as u64, false, at(ms, 0));

@@ -13,12 +13,12 @@ use runyard_telemetry::Histogram;
 use runyard_types::{DurationMs, TimestampMs, encode};
 use tokio::sync::{oneshot, watch};
 
-use crate::archive_overlay::Past;
-use crate::batcher::{self, Caller, Gather};
-use crate::clock_skew::{self, Clocks};
+use crate::archive_overlay::ArchivedRunOverlay;
+use crate::batcher::{self, ProposalBatcher, QueuedProposal};
+use crate::clock_skew::{self, ClockSkewDetector};
 use crate::disk_reserve;
-use crate::state_machine::consistency_check::Marks;
-use crate::state_machine::{Published, View};
+use crate::state_machine::consistency_check::ConsistencySnapshots;
+use crate::state_machine::{PublishedState, StateView};
 
 /// The largest entry, in bytes.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
@@ -31,12 +31,12 @@ const GATHERED_BYTES_MAX: usize = 128 << 10;
 const SCARCE_BYTES_MAX: usize = 16 << 10;
 
 /// Cuts commands into entries that the log takes; each is encoded by itself.
-fn entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, Denied> {
+fn entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, ProposalError> {
     let (mut entries, mut left) = (Vec::new(), 0);
     for command in commands.iter().map(encode) {
         let bytes = command.len();
         if bytes > COMMANDS_BYTES_MAX {
-            return Err(Denied::TooLarge { bytes });
+            return Err(ProposalError::TooLarge { bytes });
         }
         if bytes > left || entries.is_empty() {
             entries.push(Vec::new());
@@ -52,7 +52,7 @@ fn entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, Denied> {
 
 /// Why a command was not carried out.
 #[derive(Debug, thiserror::Error)]
-pub enum Denied {
+pub enum ProposalError {
     #[error(transparent)]
     Refused(#[from] CommandError),
     #[error("the change takes {bytes} bytes, over the limit of {ENTRY_BYTES_MAX}; split it up")]
@@ -79,29 +79,29 @@ pub enum Denied {
 }
 
 /// The consensus of this coordinator.
-pub type Consensus = RaftHandle<Vec<ApplyResult>>;
+pub type ConsensusHandle = RaftHandle<Vec<ApplyResult>>;
 
 /// The replicated state: views, proposals, watches.
 #[derive(Clone)]
-pub struct Truth {
-    consensus: Arc<Consensus>,
-    published: Arc<Published>,
+pub struct ReplicatedState {
+    consensus: Arc<ConsensusHandle>,
+    published: Arc<PublishedState>,
     /// Who waits to propose.
-    gather: Arc<Gather>,
+    gather: Arc<ProposalBatcher>,
     /// Whether reads are answered from here, however old that is.
     is_stale: bool,
     /// A run that its views have, though the state may have let it go.
-    past: Option<Arc<Past>>,
+    past: Option<Arc<ArchivedRunOverlay>>,
 }
 
-impl std::fmt::Debug for Truth {
+impl std::fmt::Debug for ReplicatedState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Truth").finish_non_exhaustive()
+        f.debug_struct("ReplicatedState").finish_non_exhaustive()
     }
 }
 
-impl Truth {
-    pub fn new(consensus: Consensus, published: Arc<Published>) -> Self {
+impl ReplicatedState {
+    pub fn new(consensus: ConsensusHandle, published: Arc<PublishedState>) -> Self {
         Self {
             consensus: Arc::new(consensus),
             published,
@@ -124,7 +124,7 @@ impl Truth {
     }
 
     /// The same with a run in its views that the state may have let go.
-    pub fn with(&self, past: Past) -> Self {
+    pub fn with(&self, past: ArchivedRunOverlay) -> Self {
         Self { past: Some(Arc::new(past)), ..self.clone() }
     }
 
@@ -146,24 +146,24 @@ impl Truth {
         self.published.took().clone()
     }
 
-    pub fn consensus(&self) -> &Arc<Consensus> {
+    pub fn consensus(&self) -> &Arc<ConsensusHandle> {
         &self.consensus
     }
 
     /// The newest view of this peer; it may lag behind what others were told.
-    pub fn local_view(&self) -> Arc<View> {
+    pub fn local_view(&self) -> Arc<StateView> {
         let view = self.published.view();
         self.past.as_ref().map_or_else(|| Arc::clone(&view), |past| past.on(Arc::clone(&view)))
     }
 
     /// A view that has every write acknowledged before this call, unless a [stale](Self::stale) one was wanted.
-    pub async fn linearizable_view(&self) -> Result<Arc<View>, Denied> {
+    pub async fn linearizable_view(&self) -> Result<Arc<StateView>, ProposalError> {
         if self.is_stale {
             return Ok(self.local_view());
         }
         let (send, receive) = oneshot::channel();
         self.consensus.read_index(Box::new(move |result| drop(send.send(result))));
-        receive.await.map_err(|_| Denied::Stopping)?.map_err(Denied::Read)?;
+        receive.await.map_err(|_| ProposalError::Stopping)?.map_err(ProposalError::Read)?;
         Ok(self.local_view())
     }
 
@@ -178,7 +178,10 @@ impl Truth {
     /// Proposes commands in order, in as few entries as take them; each is answered by itself. The answers
     /// come after the entries are durable, committed and applied. With a command that is too large by itself,
     /// none is proposed.
-    pub async fn propose_all(&self, commands: Vec<Command>) -> Result<Vec<ApplyResult>, Denied> {
+    pub async fn propose_all(
+        &self,
+        commands: Vec<Command>,
+    ) -> Result<Vec<ApplyResult>, ProposalError> {
         let mut answers = Vec::new();
         let ends_only = commands.iter().all(disk_reserve::may_use);
         // Of what follows it, an older program would make something else.
@@ -191,16 +194,16 @@ impl Truth {
     }
 
     /// Whether this peer takes changes now, or at least such as only end something.
-    fn may_propose(&self, ends_only: bool) -> Result<(), Denied> {
+    fn may_propose(&self, ends_only: bool) -> Result<(), ProposalError> {
         let status = self.consensus.status();
         // Time is the leader's: nothing is stamped before it has begun to count.
         if status.role != RaftRole::Leader {
-            return Err(Denied::Propose(ProposeError::NotLeader { hint: status.leader }));
+            return Err(ProposalError::Propose(ProposeError::NotLeader { hint: status.leader }));
         }
         let clocks = self.clocks();
         if let Some(off_ms) = clocks.wrong(&status.members.voters, clocks.now()) {
             self.consensus.hand_over();
-            return Err(Denied::WrongClock { off_ms });
+            return Err(ProposalError::WrongClock { off_ms });
         }
         // What is proposed at the same moment may still go in: the reserve has room for that.
         if status.disk != DiskState::Ready && !ends_only {
@@ -214,13 +217,13 @@ impl Truth {
         &self,
         commands: Vec<Vec<u8>>,
         is_alone: bool,
-    ) -> Result<Vec<ApplyResult>, Denied> {
+    ) -> Result<Vec<ApplyResult>, ProposalError> {
         let (answer, receive) = oneshot::channel();
-        let caller = Caller { commands, is_alone, answer };
-        if self.gather.add(caller).map_err(Denied::Propose)? {
+        let caller = QueuedProposal { commands, is_alone, answer };
+        if self.gather.add(caller).map_err(ProposalError::Propose)? {
             self.clone().propose_gathered();
         }
-        receive.await.map_err(|_| Denied::Stopping)?.map_err(|error| self.denied(error))
+        receive.await.map_err(|_| ProposalError::Stopping)?.map_err(|error| self.denied(error))
     }
 
     /// Proposes what waits in one entry, and once that is answered, what came meanwhile. Whoever answers goes on with it:
@@ -250,10 +253,10 @@ impl Truth {
         self.consensus.propose(entry, Box::new(done));
     }
 
-    fn denied(&self, error: ProposeError) -> Denied {
+    fn denied(&self, error: ProposeError) -> ProposalError {
         match error {
             ProposeError::DiskFull => self.no_room(false),
-            error => Denied::Propose(error),
+            error => ProposalError::Propose(error),
         }
     }
 
@@ -263,8 +266,8 @@ impl Truth {
         receive.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Has all peers copy their state at one entry, and takes this one's. [`Marks::take`] gives the others theirs.
-    pub async fn snapshot_at_marker(&self) -> Result<Option<Arc<View>>, Denied> {
+    /// Has all peers copy their state at one entry, and takes this one's. [`ConsistencySnapshots::take`] gives the others theirs.
+    pub async fn snapshot_at_marker(&self) -> Result<Option<Arc<StateView>>, ProposalError> {
         // No time passes with it: a program that does not know it would not count that.
         let entry = Entry {
             min_version: self.local_view().state.version,
@@ -275,7 +278,7 @@ impl Truth {
         Ok(self.marked_snapshots().take_newest())
     }
 
-    pub fn marked_snapshots(&self) -> &Marks {
+    pub fn marked_snapshots(&self) -> &ConsistencySnapshots {
         &self.published.marks
     }
 
@@ -286,7 +289,7 @@ impl Truth {
     }
 
     /// What is heard of the other peers' clocks.
-    pub fn clocks(&self) -> &Arc<Clocks> {
+    pub fn clocks(&self) -> &Arc<ClockSkewDetector> {
         &self.published.clocks
     }
 
@@ -296,14 +299,14 @@ impl Truth {
         clocks.wrong(&members.voters, clocks.now())
     }
 
-    fn no_room(&self, reserve: bool) -> Denied {
-        Denied::NoRoom { dir: self.consensus.dir().to_owned(), reserve }
+    fn no_room(&self, reserve: bool) -> ProposalError {
+        ProposalError::NoRoom { dir: self.consensus.dir().to_owned(), reserve }
     }
 
     /// Proposes one command.
-    pub async fn propose(&self, command: Command) -> Result<CommandReply, Denied> {
+    pub async fn propose(&self, command: Command) -> Result<CommandReply, ProposalError> {
         let applied = self.propose_all(vec![command]).await?;
-        let Some(applied) = applied.into_iter().next() else { return Err(Denied::Stopping) };
+        let Some(applied) = applied.into_iter().next() else { return Err(ProposalError::Stopping) };
         Ok(applied.outcome?)
     }
 
@@ -345,11 +348,11 @@ mod tests {
         assert_eq!(cut.concat(), sizes.map(|bytes| encode(&command(bytes))));
         for commands in cut {
             let at = EntryTimestamp { wall: TimestampMs(u64::MAX), delta: DurationMs(u64::MAX) };
-            let caller = Caller { commands, is_alone: false, answer: oneshot::channel().0 };
+            let caller = QueuedProposal { commands, is_alone: false, answer: oneshot::channel().0 };
             let entry = batcher::entry(u32::MAX, at, &[caller]);
             assert!(entry.len() <= ENTRY_BYTES_MAX, "{}", entry.len());
         }
         let all = entries(&[command(1), command(ENTRY_BYTES_MAX)]);
-        assert!(matches!(all, Err(Denied::TooLarge { .. })), "nothing is proposed");
+        assert!(matches!(all, Err(ProposalError::TooLarge { .. })), "nothing is proposed");
     }
 }

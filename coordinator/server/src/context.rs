@@ -1,6 +1,6 @@
 //! The full set of a coordinator's handles.
 //!
-//! Only `api`, `web` and `startup` use [`Core`]. Every other part takes the handles it needs, or a small context of its own,
+//! Only `api`, `web` and `startup` use [`ServerContext`]. Every other part takes the handles it needs, or a small context of its own,
 //! which the methods here derive.
 
 use std::sync::Arc;
@@ -9,66 +9,66 @@ use runyard_blobs::LocalStore;
 use runyard_history::context::HistoryContext;
 use runyard_history::lookup;
 use runyard_history::read_model::store::ReadModel;
-use runyard_leader::soft_state::Live;
-use runyard_pki::identity::Group;
+use runyard_leader::soft_state::LeaderSoftState;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::{CacheReport, CheckReport};
 use runyard_proto::v1::LogPart;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use tonic::Status;
 
-use crate::admission::Load;
-use crate::admission::disks::Disks;
-use crate::agents::callbacks::Tickets;
-use crate::agents::connectivity::Neighbours;
+use crate::admission::AdmissionControl;
+use crate::admission::disks::DiskMonitor;
+use crate::agents::callbacks::PendingCallbacks;
+use crate::agents::connectivity::ConnectivityMonitor;
 use crate::agents::context::{LogReaderContext, SessionContext};
-use crate::agents::exec_tunnel::Arrival;
-use crate::agents::input_lookup::Surveys;
-use crate::audit::Audit;
+use crate::agents::exec_tunnel::AgentStream;
+use crate::agents::input_lookup::FingerprintLookups;
+use crate::audit::AuditLog;
 use crate::auth::context::AuthContext;
-use crate::auth::failure_limiter::Guesses;
-use crate::cluster::blob_migration::Moving;
+use crate::auth::failure_limiter::AuthFailureLimiter;
+use crate::cluster::blob_migration::BlobMigration;
 use crate::cluster::context::ClusterContext;
-use crate::cluster::raft_transport::Links;
+use crate::cluster::raft_transport::PeerTransport;
 use crate::controllers::context::ControllerContext;
-use crate::metrics::counters::Tally;
+use crate::metrics::counters::EventCounters;
 
 /// Handles to everything; cloned freely.
 #[derive(Debug, Clone)]
-pub(crate) struct Core {
-    pub(crate) replicated: Truth,
-    pub(crate) live: Arc<Live>,
+pub(crate) struct ServerContext {
+    pub(crate) replicated: ReplicatedState,
+    pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
     /// Readers of logs whose end an agent has.
-    pub(crate) tails: Arc<Tickets<LogPart>>,
+    pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
     /// Who waits for what an agent finds on its host.
-    pub(crate) checkups: Arc<Tickets<CheckReport>>,
+    pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
     /// Who waits for what an agent keeps.
-    pub(crate) caches: Arc<Tickets<CacheReport>>,
+    pub(crate) caches: Arc<PendingCallbacks<CacheReport>>,
     /// Users who wait for an agent to let them into a worker.
-    pub(crate) exec_tunnels: Arc<Tickets<Arrival>>,
+    pub(crate) exec_tunnels: Arc<PendingCallbacks<AgentStream>>,
     /// What mounts hold.
-    pub(crate) surveys: Arc<Surveys>,
+    pub(crate) surveys: Arc<FingerprintLookups>,
     /// Whether nodes reach each other.
-    pub(crate) connectivity: Arc<Neighbours>,
+    pub(crate) connectivity: Arc<ConnectivityMonitor>,
     pub(crate) read_model: Arc<ReadModel>,
-    pub(crate) group: Arc<Group>,
+    pub(crate) group: Arc<ClusterIdentity>,
     /// Who asked this coordinator for what.
-    pub(crate) audit: Arc<Audit>,
+    pub(crate) audit: Arc<AuditLog>,
     /// The way to the other coordinators, where there may be any.
-    pub(crate) links: Option<Links>,
+    pub(crate) links: Option<PeerTransport>,
     /// What it takes on at once.
-    pub(crate) admission: Arc<Load>,
+    pub(crate) admission: Arc<AdmissionControl>,
     /// What its disks have left.
-    pub(crate) disks: Arc<Disks>,
+    pub(crate) disks: Arc<DiskMonitor>,
     /// Wrong tokens that it was shown.
-    pub(crate) auth_failures: Arc<Guesses>,
+    pub(crate) auth_failures: Arc<AuthFailureLimiter>,
     /// What has happened since it began.
-    pub(crate) counters: Arc<Tally>,
+    pub(crate) counters: Arc<EventCounters>,
     /// The way of its blobs to a folder that others share.
-    pub(crate) blob_migration: Arc<Moving>,
+    pub(crate) blob_migration: Arc<BlobMigration>,
 }
 
-impl Core {
+impl ServerContext {
     /// Returns the subset of handles that makes up a [`HistoryContext`].
     pub(crate) fn history_context(&self) -> HistoryContext {
         HistoryContext {
@@ -160,7 +160,7 @@ impl Core {
     }
 }
 
-impl Core {
+impl ServerContext {
     /// Returns a copy whose views of the state also hold the archived run or replicas that `target` names.
     pub(crate) async fn with_archived(&self, project: &str, target: &str) -> Result<Self, Status> {
         let replicated = lookup::load_archived(&self.history_context(), project, target).await?;

@@ -3,7 +3,7 @@
 use runyard_blobs::StoreError;
 use runyard_blobs::segment::ManifestChainError;
 use runyard_consensus::{ProposeError, ReadError};
-use runyard_replication::Denied;
+use runyard_replication::ProposalError;
 use runyard_state::CommandError;
 use runyard_support::error_chain;
 use runyard_transport::retry::busy;
@@ -12,14 +12,14 @@ use tonic::Status;
 const BUSY: &str = "the coordinator's log has too much to do at the moment; try again in a moment";
 
 /// What a caller is told about a change that was not made.
-pub(crate) fn status(denied: Denied) -> Status {
+pub(crate) fn status(denied: ProposalError) -> Status {
     match denied {
-        Denied::Refused(refusal) => refused(&refusal),
-        Denied::TooLarge { .. } => Status::invalid_argument(denied.to_string()),
-        Denied::NoRoom { .. } => Status::resource_exhausted(denied.to_string()),
-        Denied::Propose(ProposeError::Busy) => busy(BUSY),
-        Denied::Read(ReadError::Busy) => busy(BUSY),
-        Denied::Propose(error) => {
+        ProposalError::Refused(refusal) => refused(&refusal),
+        ProposalError::TooLarge { .. } => Status::invalid_argument(denied.to_string()),
+        ProposalError::NoRoom { .. } => Status::resource_exhausted(denied.to_string()),
+        ProposalError::Propose(ProposeError::Busy) => busy(BUSY),
+        ProposalError::Read(ReadError::Busy) => busy(BUSY),
+        ProposalError::Propose(error) => {
             let text = format!("cannot propose a change now: {error}");
             if matches!(error, ProposeError::TooLarge { .. }) {
                 Status::invalid_argument(text)
@@ -27,11 +27,11 @@ pub(crate) fn status(denied: Denied) -> Status {
                 Status::unavailable(text)
             }
         }
-        Denied::Read(error) => {
+        ProposalError::Read(error) => {
             Status::unavailable(format!("cannot read the latest state now: {error}"))
         }
-        Denied::WrongClock { .. } => Status::unavailable(denied.to_string()),
-        Denied::Stopping => Status::unavailable("the coordinator is stopping; try again"),
+        ProposalError::WrongClock { .. } => Status::unavailable(denied.to_string()),
+        ProposalError::Stopping => Status::unavailable("the coordinator is stopping; try again"),
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
 
     use runyard_consensus::sim::SimDisk;
     use runyard_consensus::{BootstrapConfig, ClusterId, DiskState, PeerId, RaftConfig};
-    use runyard_replication::{Machine, Published, Truth};
+    use runyard_replication::{PublishedState, RaftStateMachine, ReplicatedState};
     use runyard_state::entity::TokenKind;
     use runyard_state::{Command, CreateToken, RevokeToken};
     use runyard_types::Digest;
@@ -109,7 +109,7 @@ mod tests {
         Command::RevokeToken(RevokeToken { id, principal })
     }
 
-    async fn until(replicated: &Truth, disk: DiskState) {
+    async fn until(replicated: &ReplicatedState, disk: DiskState) {
         let end = tokio::time::Instant::now() + TIMEOUT;
         while replicated.status().disk != disk {
             assert!(tokio::time::Instant::now() < end, "never {disk:?}: {:?}", replicated.status());
@@ -125,17 +125,17 @@ mod tests {
         let founding =
             BootstrapConfig { group, peer, generation: 1, voters: vec![peer], segment_bytes };
         runyard_consensus::init(&dir, &disk, &founding).expect("founded");
-        let published = Published::new();
+        let published = PublishedState::new();
         let config = RaftConfig {
             segment_bytes,
             max_entry_bytes: 16 << 10,
             ..RaftConfig::new(dir, group, peer)
         };
-        let machine = Machine::new(Arc::clone(&published));
+        let machine = RaftStateMachine::new(Arc::clone(&published));
         let handle = runyard_consensus::start(config, Arc::new(disk.clone()), machine);
         let handle = handle.expect("started");
         assert!(handle.wait_ready(TIMEOUT));
-        let replicated = Truth::new(handle, published);
+        let replicated = ReplicatedState::new(handle, published);
         let made = async {
             while disk.bytes("/data/raft/reserve.log".as_ref()).is_err() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -155,7 +155,7 @@ mod tests {
                 until(&replicated, DiskState::Reserve).await;
             }
         };
-        assert!(matches!(denied, Denied::NoRoom { reserve: true, .. }), "{denied:?}");
+        assert!(matches!(denied, ProposalError::NoRoom { reserve: true, .. }), "{denied:?}");
         let status = super::status(denied);
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         for part in ["/data/raft", "only what ends work", "free some there"] {
@@ -167,12 +167,12 @@ mod tests {
         let denied = loop {
             match replicated.propose(revoke(ended)).await {
                 Ok(_) => ended += 1,
-                Err(Denied::Refused(_)) if ended < 10_000 => ended += 1,
+                Err(ProposalError::Refused(_)) if ended < 10_000 => ended += 1,
                 Err(denied) => break denied,
             }
         };
         assert!(ended > 10, "{ended} ends went into the reserve");
-        assert!(matches!(denied, Denied::NoRoom { reserve: false, .. }), "{denied:?}");
+        assert!(matches!(denied, ProposalError::NoRoom { reserve: false, .. }), "{denied:?}");
         let status = super::status(denied);
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         assert!(status.message().contains("only read"), "{}", status.message());

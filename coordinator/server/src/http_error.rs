@@ -13,15 +13,15 @@ pub(crate) const API_VERSION: &str = "runyard.v1";
 
 /// A refusal, shown as JSON.
 #[derive(Debug)]
-pub(crate) struct Refused(pub(crate) Status);
+pub(crate) struct ApiError(pub(crate) Status);
 
-impl From<Status> for Refused {
+impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
         Self(status)
     }
 }
 
-impl IntoResponse for Refused {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let (code, word) = http_code(self.0.code());
         let mut response = error(code, word, self.0.message());
@@ -66,5 +66,5 @@ fn http_code(code: Code) -> (StatusCode, &'static str) {
 
 /// What a caller is told who is refused.
 pub(crate) fn refuse(status: Status) -> Response {
-    Refused(status).into_response()
+    ApiError(status).into_response()
 }

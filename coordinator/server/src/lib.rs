@@ -37,19 +37,20 @@ mod testing;
 mod web;
 
 pub use build_info::COMMIT;
-pub use cluster::certificate_renewal::RenewError;
-pub use cluster::join::{EnterError, Entered, join as enter};
-pub use cluster::versions::KeepError;
+pub use cluster::certificate_renewal::CertRenewalError;
+pub use cluster::join::{JoinClusterError, JoinedCluster, join as enter};
+pub use cluster::versions::PreUpgradeBackupError;
 pub use config::ServerConfig;
 pub use controllers::gate::child_process::gate_child_main;
 pub use runyard_backup::{
-    Authority, BackupError, FoundBlobs, Listed, Recovered, Recovery, Restored, StoreSummary,
-    Summary, Verified, backups_of, check_whole, inspect, list, recover, restore, verify,
+    BackupError, BackupSummary, BlobCheckReport, ClusterRecovery, ListedBackup, RecoveryReport,
+    RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, backups_of, check_whole, inspect, list,
+    recover, restore, verify,
 };
 pub use runyard_datadir::error::InitError;
-pub use runyard_datadir::init::{GivenAuthority, Initialised, init, init_under};
-pub use runyard_datadir::shared_blob_dir::SharedError;
+pub use runyard_datadir::init::{ExternalCa, InitReport, init, init_under};
+pub use runyard_datadir::shared_blob_dir::SharedBlobDirError;
 pub use runyard_leader::node_timeouts::{NodeTimeoutError, NodeTimeouts};
-pub use runyard_pki::error::AuthorityError;
+pub use runyard_pki::error::CaSetError;
 pub use runyard_support::VERSION;
-pub use startup::{Ended, ServerError, Started, start};
+pub use startup::{RunningServer, ServerError, ShutdownReason, start};

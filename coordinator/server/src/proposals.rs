@@ -1,6 +1,6 @@
 //! Proposes commands idempotently, so that a client can repeat a request whose response was lost.
 
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_state::{Command, CommandReply, IdempotentCommand};
 use runyard_transport::RequestKey;
 use tonic::Status;
@@ -10,7 +10,7 @@ use crate::grpc_status::{refused, status};
 /// Makes the one change that a call is for. Where the call has a `key`, that is made once, however often it comes: who asks
 /// again gets the first answer.
 pub(crate) async fn propose_idempotent(
-    replicated: &Truth,
+    replicated: &ReplicatedState,
     key: Option<RequestKey>,
     command: Command,
 ) -> Result<CommandReply, Status> {
@@ -19,7 +19,7 @@ pub(crate) async fn propose_idempotent(
 
 /// The same as what is proposed for it. What an older program could not read is refused while one has to follow.
 pub(crate) fn with_key(
-    replicated: &Truth,
+    replicated: &ReplicatedState,
     key: Option<RequestKey>,
     command: Command,
 ) -> Result<Command, Status> {
@@ -33,7 +33,7 @@ pub(crate) fn with_key(
 
 /// Whether the change was made when the call came before: what it names may be gone since.
 pub(crate) async fn already_applied(
-    replicated: &Truth,
+    replicated: &ReplicatedState,
     key: Option<RequestKey>,
 ) -> Result<bool, Status> {
     let Some(key) = key else { return Ok(false) };

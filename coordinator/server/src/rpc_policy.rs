@@ -16,16 +16,16 @@ pub(crate) fn gives_back(call: &str) -> bool {
 
 /// A row.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Rule {
+pub(crate) struct RpcPolicy {
     /// The path, as gRPC calls it, or as the router of HTTP has it.
     pub(crate) call: &'static str,
-    pub(crate) whom: Whom,
+    pub(crate) whom: CallerKind,
     /// What it needs instead where a field is set.
-    pub(crate) also: Option<Also>,
+    pub(crate) also: Option<ConditionalRole>,
     /// The number of the field that says what the call is about; 0 if none does.
     pub(crate) subject_field: u32,
     /// What else of the message the audit has.
-    pub(crate) audit_fields: &'static [Tell],
+    pub(crate) audit_fields: &'static [AuditField],
     /// Whether the audit notes each such call, and not only one that is refused.
     pub(crate) is_audited: bool,
     /// Whether it ends or gives back something, or says how things are: there is memory for it when there is none for anything new.
@@ -70,7 +70,7 @@ pub(crate) enum TrafficClass {
 
 /// A field that is noted, by its number, and the word for it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Tell {
+pub(crate) enum AuditField {
     Text(u32, &'static str),
     Number(u32, &'static str),
     Flag(u32, &'static str),
@@ -80,7 +80,7 @@ pub(crate) enum Tell {
 
 /// For whom a call is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Whom {
+pub(crate) enum CallerKind {
     Everybody,
     /// Whoever has a join token; the service looks at it.
     Newcomers,
@@ -88,22 +88,22 @@ pub(crate) enum Whom {
     Agents,
     /// Other coordinators, on a port of their own.
     Peers,
-    Users(Need),
+    Users(RequiredRole),
     /// Agents may do it, too, where they have work.
-    UsersAndAgents(Need),
+    UsersAndAgents(RequiredRole),
 }
 
 /// What a user needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Need {
+pub(crate) struct RequiredRole {
     /// `None`: a good token.
     pub(crate) role: Option<Role>,
-    pub(crate) scope: Scope,
+    pub(crate) scope: RoleScope,
 }
 
 /// Where the role must hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub(crate) enum RoleScope {
     /// In the project that the first field names, or `?project=`.
     Project,
     /// The same by the field of that number; where it is empty, in all projects.
@@ -115,16 +115,16 @@ pub(crate) enum Scope {
 
 /// A field that makes a call a greater one.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Also {
+pub(crate) struct ConditionalRole {
     pub(crate) field: u32,
     /// For the docs.
     #[cfg_attr(not(test), expect(dead_code, reason = "a test prints the docs"))]
     pub(crate) words: &'static str,
-    pub(crate) need: Need,
+    pub(crate) need: RequiredRole,
 }
 
-impl Rule {
-    const fn new(call: &'static str, whom: Whom) -> Self {
+impl RpcPolicy {
+    const fn new(call: &'static str, whom: CallerKind) -> Self {
         Self {
             call,
             whom,
@@ -168,78 +168,79 @@ impl Rule {
     const fn traffic(self, traffic: TrafficClass) -> Self {
         Self { traffic, ..self }
     }
-    const fn audit_fields(self, audit_fields: &'static [Tell]) -> Self {
+    const fn audit_fields(self, audit_fields: &'static [AuditField]) -> Self {
         Self { audit_fields, ..self }
     }
-    const fn with(self, field: u32, words: &'static str, role: Role, scope: Scope) -> Self {
-        let need = Need { role: Some(role), scope };
-        Self { also: Some(Also { field, words, need }), ..self }
+    const fn with(self, field: u32, words: &'static str, role: Role, scope: RoleScope) -> Self {
+        let need = RequiredRole { role: Some(role), scope };
+        Self { also: Some(ConditionalRole { field, words, need }), ..self }
     }
 }
 
-const fn users(call: &'static str, role: Role, scope: Scope) -> Rule {
-    Rule::new(call, Whom::Users(Need { role: Some(role), scope }))
+const fn users(call: &'static str, role: Role, scope: RoleScope) -> RpcPolicy {
+    RpcPolicy::new(call, CallerKind::Users(RequiredRole { role: Some(role), scope }))
 }
 
-const fn blobs(call: &'static str, role: Role) -> Rule {
-    let need = Need { role: Some(role), scope: Scope::Project };
-    Rule::new(call, Whom::UsersAndAgents(need)).traffic(Bulk)
+const fn blobs(call: &'static str, role: Role) -> RpcPolicy {
+    let need = RequiredRole { role: Some(role), scope: RoleScope::Project };
+    RpcPolicy::new(call, CallerKind::UsersAndAgents(need)).traffic(Bulk)
 }
 
 /// With a good token, whatever it opens.
-const ANY_USER: Whom = Whom::Users(Need { role: None, scope: Scope::Somewhere });
+const ANY_USER: CallerKind =
+    CallerKind::Users(RequiredRole { role: None, scope: RoleScope::Somewhere });
 
 /// gRPC.
-pub(crate) const CALLS: &[Rule] = &[
+pub(crate) const CALLS: &[RpcPolicy] = &[
     // The run has its name from the service.
-    users("/runyard.v1.Runs/Submit", Submitter, Scope::Project).audited(),
-    users("/runyard.v1.Runs/Plan", Viewer, Scope::Project),
-    users("/runyard.v1.Runs/Get", Viewer, Scope::Project).stale_read(),
-    users("/runyard.v1.Runs/List", Viewer, Scope::Project).follower_read(),
-    users("/runyard.v1.Runs/Cancel", Submitter, Scope::Project)
+    users("/runyard.v1.Runs/Submit", Submitter, RoleScope::Project).audited(),
+    users("/runyard.v1.Runs/Plan", Viewer, RoleScope::Project),
+    users("/runyard.v1.Runs/Get", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Runs/List", Viewer, RoleScope::Project).follower_read(),
+    users("/runyard.v1.Runs/Cancel", Submitter, RoleScope::Project)
         .giving_back()
         .subject_field(2)
         .audited()
-        .audit_fields(&[Tell::Text(3, "reason")]),
-    users("/runyard.v1.Runs/Retry", Submitter, Scope::Project)
+        .audit_fields(&[AuditField::Text(3, "reason")]),
+    users("/runyard.v1.Runs/Retry", Submitter, RoleScope::Project)
         .subject_field(2)
         .audited()
-        .audit_fields(&[Tell::Text(3, "stage")]),
-    users("/runyard.v1.Runs/Delete", Operator, Scope::Project).subject_field(2).audited(),
-    users("/runyard.v1.Runs/Why", Viewer, Scope::Project).follower_read(),
-    users("/runyard.v1.Runs/Lineage", Viewer, Scope::Project).stale_read(),
-    users("/runyard.v1.Runs/Events", Viewer, Scope::Project).follower_read().traffic(Stream),
-    users("/runyard.v1.Runs/Logs", Viewer, Scope::Project)
+        .audit_fields(&[AuditField::Text(3, "stage")]),
+    users("/runyard.v1.Runs/Delete", Operator, RoleScope::Project).subject_field(2).audited(),
+    users("/runyard.v1.Runs/Why", Viewer, RoleScope::Project).follower_read(),
+    users("/runyard.v1.Runs/Lineage", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Runs/Events", Viewer, RoleScope::Project).follower_read().traffic(Stream),
+    users("/runyard.v1.Runs/Logs", Viewer, RoleScope::Project)
         .stale_read()
         .traffic(Stream)
         .subject_field(2)
-        .with(10, "of agents (`system`)", Operator, Scope::All),
-    users("/runyard.v1.Runs/Metrics", Viewer, Scope::Project).stale_read(),
-    users("/runyard.v1.Models/ListModels", Viewer, Scope::Project).stale_read(),
-    users("/runyard.v1.Models/GetModel", Viewer, Scope::Project).stale_read(),
-    users("/runyard.v1.Models/SetAlias", Operator, Scope::Project)
+        .with(10, "of agents (`system`)", Operator, RoleScope::All),
+    users("/runyard.v1.Runs/Metrics", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Models/ListModels", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Models/GetModel", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Models/SetAlias", Operator, RoleScope::Project)
         .subject_field(2)
         .audited()
-        .with(6, "past its gate (`override_reason`)", Admin, Scope::Project)
+        .with(6, "past its gate (`override_reason`)", Admin, RoleScope::Project)
         .audit_fields(&[
-            Tell::Text(3, "alias"),
-            Tell::Number(4, "version"),
-            Tell::Flag(5, "remove"),
-            Tell::Text(6, "override_reason"),
+            AuditField::Text(3, "alias"),
+            AuditField::Number(4, "version"),
+            AuditField::Flag(5, "remove"),
+            AuditField::Text(6, "override_reason"),
         ]),
-    users("/runyard.v1.Models/GetGate", Viewer, Scope::Project).stale_read(),
-    users("/runyard.v1.Models/DecideGate", Operator, Scope::Project)
+    users("/runyard.v1.Models/GetGate", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Models/DecideGate", Operator, RoleScope::Project)
         .subject_field(2)
         .audited()
-        .audit_fields(&[Tell::Either(3, "approve", "reject"), Tell::Text(4, "reason")]),
-    users("/runyard.v1.Models/ListDeployments", Viewer, Scope::Project).stale_read(),
-    users("/runyard.v1.Models/GetDeployment", Viewer, Scope::Project).stale_read(),
-    users("/runyard.v1.Models/Rollback", Operator, Scope::Project)
+        .audit_fields(&[AuditField::Either(3, "approve", "reject"), AuditField::Text(4, "reason")]),
+    users("/runyard.v1.Models/ListDeployments", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Models/GetDeployment", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Models/Rollback", Operator, RoleScope::Project)
         .giving_back()
         .subject_field(2)
         .audited()
-        .audit_fields(&[Tell::Number(3, "to_revision"), Tell::Text(4, "reason")]),
-    users("/runyard.v1.Models/RemoveDeployment", Operator, Scope::Project)
+        .audit_fields(&[AuditField::Number(3, "to_revision"), AuditField::Text(4, "reason")]),
+    users("/runyard.v1.Models/RemoveDeployment", Operator, RoleScope::Project)
         .giving_back()
         .subject_field(2)
         .audited(),
@@ -250,196 +251,204 @@ pub(crate) const CALLS: &[Rule] = &[
     blobs("/runyard.v1.Blobs/UploadPack", Submitter).long(),
     blobs("/runyard.v1.Blobs/PutChunks", Submitter),
     // Whose the worker is, the service judges.
-    users("/runyard.v1.Workers/Open", Submitter, Scope::Project)
+    users("/runyard.v1.Workers/Open", Submitter, RoleScope::Project)
         .traffic(Stream)
         .subject_field(2)
         .audited()
         .long(),
-    Rule::new("/runyard.v1.Fleet/Status", ANY_USER).stale_read().for_recovery().giving_back(),
-    users("/runyard.v1.Fleet/ListNodes", Viewer, Scope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/GetNode", Viewer, Scope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/CheckNode", Operator, Scope::All).subject_field(1),
-    users("/runyard.v1.Fleet/NodeCache", Operator, Scope::All)
+    RpcPolicy::new("/runyard.v1.Fleet/Status", ANY_USER).stale_read().for_recovery().giving_back(),
+    users("/runyard.v1.Fleet/ListNodes", Viewer, RoleScope::Somewhere).stale_read(),
+    users("/runyard.v1.Fleet/GetNode", Viewer, RoleScope::Somewhere).stale_read(),
+    users("/runyard.v1.Fleet/CheckNode", Operator, RoleScope::All).subject_field(1),
+    users("/runyard.v1.Fleet/NodeCache", Operator, RoleScope::All)
         .subject_field(1)
         .audited()
-        .audit_fields(&[Tell::Either(2, "prune", "look")]),
-    users("/runyard.v1.Fleet/UpgradeNodes", Admin, Scope::All)
-        .subject_field(1)
-        .audited()
-        .audit_fields(&[
-            Tell::Number(5, "max_unavailable"),
-            Tell::Number(6, "max_unavailable_percent"),
-            Tell::Number(7, "settle_ms"),
-        ]),
-    users("/runyard.v1.Fleet/GetUpgrade", Viewer, Scope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/SteerUpgrade", Admin, Scope::All)
-        .giving_back()
-        .subject_field(1)
-        .audited()
-        .audit_fields(&[Tell::Text(2, "reason")]),
-    users("/runyard.v1.Fleet/ListCertificates", Viewer, Scope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/RotateAuthority", Admin, Scope::All)
-        .audited()
-        .audit_fields(&[Tell::Flag(1, "finish"), Tell::Flag(2, "force")]),
-    users("/runyard.v1.Fleet/RotateCertificate", Admin, Scope::All)
-        .subject_field(1)
-        .audited()
-        .audit_fields(&[Tell::Text(2, "peer")]),
-    users("/runyard.v1.Fleet/SetEligibility", Operator, Scope::All)
-        .subject_field(1)
-        .audited()
-        .audit_fields(&[Tell::Text(2, "eligibility"), Tell::Text(3, "reason")]),
-    users("/runyard.v1.Fleet/TaintNode", Operator, Scope::All)
-        .subject_field(1)
-        .audited()
-        .audit_fields(&[Tell::Text(2, "add"), Tell::Text(3, "remove")]),
-    users("/runyard.v1.Fleet/LabelNode", Operator, Scope::All)
-        .subject_field(1)
-        .audited()
-        .audit_fields(&[Tell::Text(2, "add"), Tell::Text(3, "remove")]),
-    users("/runyard.v1.Fleet/ListMaintenance", Viewer, Scope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/PlanMaintenance", Operator, Scope::All)
+        .audit_fields(&[AuditField::Either(2, "prune", "look")]),
+    users("/runyard.v1.Fleet/UpgradeNodes", Admin, RoleScope::All)
         .subject_field(1)
         .audited()
         .audit_fields(&[
-            Tell::Text(2, "label"),
-            Tell::Number(3, "from_ms"),
-            Tell::Number(4, "lasts_ms"),
-            Tell::Text(6, "reason"),
+            AuditField::Number(5, "max_unavailable"),
+            AuditField::Number(6, "max_unavailable_percent"),
+            AuditField::Number(7, "settle_ms"),
         ]),
-    users("/runyard.v1.Fleet/CancelMaintenance", Operator, Scope::All)
-        .audited()
-        .audit_fields(&[Tell::Number(1, "number")]),
-    users("/runyard.v1.Fleet/RemoveNode", Operator, Scope::All)
+    users("/runyard.v1.Fleet/GetUpgrade", Viewer, RoleScope::Somewhere).stale_read(),
+    users("/runyard.v1.Fleet/SteerUpgrade", Admin, RoleScope::All)
         .giving_back()
         .subject_field(1)
         .audited()
-        .audit_fields(&[Tell::Flag(2, "force")]),
-    users("/runyard.v1.Fleet/StopOrphan", Operator, Scope::All)
+        .audit_fields(&[AuditField::Text(2, "reason")]),
+    users("/runyard.v1.Fleet/ListCertificates", Viewer, RoleScope::Somewhere).stale_read(),
+    users("/runyard.v1.Fleet/RotateAuthority", Admin, RoleScope::All)
+        .audited()
+        .audit_fields(&[AuditField::Flag(1, "finish"), AuditField::Flag(2, "force")]),
+    users("/runyard.v1.Fleet/RotateCertificate", Admin, RoleScope::All)
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[AuditField::Text(2, "peer")]),
+    users("/runyard.v1.Fleet/SetEligibility", Operator, RoleScope::All)
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[AuditField::Text(2, "eligibility"), AuditField::Text(3, "reason")]),
+    users("/runyard.v1.Fleet/TaintNode", Operator, RoleScope::All)
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[AuditField::Text(2, "add"), AuditField::Text(3, "remove")]),
+    users("/runyard.v1.Fleet/LabelNode", Operator, RoleScope::All)
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[AuditField::Text(2, "add"), AuditField::Text(3, "remove")]),
+    users("/runyard.v1.Fleet/ListMaintenance", Viewer, RoleScope::Somewhere).stale_read(),
+    users("/runyard.v1.Fleet/PlanMaintenance", Operator, RoleScope::All)
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[
+            AuditField::Text(2, "label"),
+            AuditField::Number(3, "from_ms"),
+            AuditField::Number(4, "lasts_ms"),
+            AuditField::Text(6, "reason"),
+        ]),
+    users("/runyard.v1.Fleet/CancelMaintenance", Operator, RoleScope::All)
+        .audited()
+        .audit_fields(&[AuditField::Number(1, "number")]),
+    users("/runyard.v1.Fleet/RemoveNode", Operator, RoleScope::All)
+        .giving_back()
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[AuditField::Flag(2, "force")]),
+    users("/runyard.v1.Fleet/StopOrphan", Operator, RoleScope::All)
         .giving_back()
         .subject_field(2)
         .audited()
-        .audit_fields(&[Tell::Text(1, "node"), Tell::Text(3, "reason")]),
-    users("/runyard.v1.Fleet/CreateToken", Admin, Scope::ProjectOrAll(4))
+        .audit_fields(&[AuditField::Text(1, "node"), AuditField::Text(3, "reason")]),
+    users("/runyard.v1.Fleet/CreateToken", Admin, RoleScope::ProjectOrAll(4))
         .subject_field(2)
         .audited()
-        .audit_fields(&[Tell::Text(1, "kind"), Tell::Text(5, "role"), Tell::Number(3, "ttl_ms")]),
-    users("/runyard.v1.Fleet/ListTokens", Admin, Scope::ProjectOrAll(1)).follower_read(),
-    users("/runyard.v1.Fleet/RevokeToken", Admin, Scope::ProjectOrAll(2))
+        .audit_fields(&[
+            AuditField::Text(1, "kind"),
+            AuditField::Text(5, "role"),
+            AuditField::Number(3, "ttl_ms"),
+        ]),
+    users("/runyard.v1.Fleet/ListTokens", Admin, RoleScope::ProjectOrAll(1)).follower_read(),
+    users("/runyard.v1.Fleet/RevokeToken", Admin, RoleScope::ProjectOrAll(2))
         .giving_back()
         .subject_field(1)
         .audited(),
-    users("/runyard.v1.Fleet/ListUsers", Admin, Scope::ProjectOrAll(1)).stale_read(),
-    users("/runyard.v1.Fleet/SetUser", Admin, Scope::ProjectOrAll(1))
+    users("/runyard.v1.Fleet/ListUsers", Admin, RoleScope::ProjectOrAll(1)).stale_read(),
+    users("/runyard.v1.Fleet/SetUser", Admin, RoleScope::ProjectOrAll(1))
         .subject_field(2)
         .audited()
-        .audit_fields(&[Tell::Text(3, "role"), Tell::Flag(4, "disabled")]),
-    users("/runyard.v1.Fleet/RemoveUser", Admin, Scope::All)
+        .audit_fields(&[AuditField::Text(3, "role"), AuditField::Flag(4, "disabled")]),
+    users("/runyard.v1.Fleet/RemoveUser", Admin, RoleScope::All)
         .giving_back()
         .subject_field(1)
         .audited(),
-    users("/runyard.v1.Fleet/ListSecrets", Submitter, Scope::Project).stale_read(),
-    users("/runyard.v1.Fleet/SetSecret", Admin, Scope::Project).subject_field(2).audited(),
-    users("/runyard.v1.Fleet/RemoveSecret", Admin, Scope::Project)
+    users("/runyard.v1.Fleet/ListSecrets", Submitter, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Fleet/SetSecret", Admin, RoleScope::Project).subject_field(2).audited(),
+    users("/runyard.v1.Fleet/RemoveSecret", Admin, RoleScope::Project)
         .giving_back()
         .subject_field(2)
         .audited(),
-    users("/runyard.v1.Fleet/RotateSealingKey", Admin, Scope::All).audited(),
-    users("/runyard.v1.Fleet/ListQuotas", Viewer, Scope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/SetQuota", Admin, Scope::All).subject_field(1).audited().audit_fields(
-        &[
-            Tell::Number(2, "runs"),
-            Tell::Number(3, "tasks"),
-            Tell::Flag(4, "unlimited_runs"),
-            Tell::Flag(5, "unlimited_tasks"),
-            Tell::Number(6, "stored_bytes"),
-            Tell::Flag(7, "unlimited_stored"),
-            Tell::Number(8, "gpus"),
-            Tell::Flag(9, "unlimited_gpus"),
-        ],
-    ),
+    users("/runyard.v1.Fleet/RotateSealingKey", Admin, RoleScope::All).audited(),
+    users("/runyard.v1.Fleet/ListQuotas", Viewer, RoleScope::Somewhere).stale_read(),
+    users("/runyard.v1.Fleet/SetQuota", Admin, RoleScope::All)
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[
+            AuditField::Number(2, "runs"),
+            AuditField::Number(3, "tasks"),
+            AuditField::Flag(4, "unlimited_runs"),
+            AuditField::Flag(5, "unlimited_tasks"),
+            AuditField::Number(6, "stored_bytes"),
+            AuditField::Flag(7, "unlimited_stored"),
+            AuditField::Number(8, "gpus"),
+            AuditField::Flag(9, "unlimited_gpus"),
+        ]),
     // Each coordinator has its own audit log.
-    users("/runyard.v1.Fleet/Audit", Admin, Scope::All).follower_read().audited(),
-    users("/runyard.v1.Fleet/Backup", Admin, Scope::All).follower_read().for_recovery().audited(),
-    users("/runyard.v1.Fleet/MoveBlobs", Admin, Scope::All).subject_field(1).audited(),
-    users("/runyard.v1.Fleet/AddPeer", Admin, Scope::All)
+    users("/runyard.v1.Fleet/Audit", Admin, RoleScope::All).follower_read().audited(),
+    users("/runyard.v1.Fleet/Backup", Admin, RoleScope::All)
+        .follower_read()
+        .for_recovery()
+        .audited(),
+    users("/runyard.v1.Fleet/MoveBlobs", Admin, RoleScope::All).subject_field(1).audited(),
+    users("/runyard.v1.Fleet/AddPeer", Admin, RoleScope::All)
         .subject_field(1)
         .audited()
-        .audit_fields(&[Tell::Flag(2, "two")]),
-    users("/runyard.v1.Fleet/ReplacePeer", Admin, Scope::All)
+        .audit_fields(&[AuditField::Flag(2, "two")]),
+    users("/runyard.v1.Fleet/ReplacePeer", Admin, RoleScope::All)
         .subject_field(1)
         .audited()
-        .audit_fields(&[Tell::Text(2, "host")]),
-    users("/runyard.v1.Fleet/ListBackups", Admin, Scope::All).stale_read().for_recovery(),
-    users("/runyard.v1.Fleet/ScheduleBackups", Admin, Scope::All).audited().audit_fields(&[
-        Tell::Number(1, "every_ms"),
-        Tell::Number(2, "keep"),
-        Tell::Flag(3, "off"),
+        .audit_fields(&[AuditField::Text(2, "host")]),
+    users("/runyard.v1.Fleet/ListBackups", Admin, RoleScope::All).stale_read().for_recovery(),
+    users("/runyard.v1.Fleet/ScheduleBackups", Admin, RoleScope::All).audited().audit_fields(&[
+        AuditField::Number(1, "every_ms"),
+        AuditField::Number(2, "keep"),
+        AuditField::Flag(3, "off"),
     ]),
-    users("/runyard.v1.Fleet/RemovePeer", Admin, Scope::All)
+    users("/runyard.v1.Fleet/RemovePeer", Admin, RoleScope::All)
         .giving_back()
         .subject_field(1)
         .audited()
-        .audit_fields(&[Tell::Flag(2, "two")]),
-    users("/runyard.v1.Fleet/TransferLeader", Admin, Scope::All)
+        .audit_fields(&[AuditField::Flag(2, "two")]),
+    users("/runyard.v1.Fleet/TransferLeader", Admin, RoleScope::All)
         .giving_back()
         .subject_field(1)
         .audited()
-        .audit_fields(&[Tell::Text(2, "to")]),
-    users("/runyard.v1.Fleet/Finalize", Admin, Scope::All)
+        .audit_fields(&[AuditField::Text(2, "to")]),
+    users("/runyard.v1.Fleet/Finalize", Admin, RoleScope::All)
         .audited()
-        .audit_fields(&[Tell::Text(1, "oldest_agent")]),
-    Rule::new("/runyard.agent.v1.Enrol/Join", Whom::Newcomers).audited(),
-    Rule::new("/runyard.agent.v1.Agent/Session", Whom::Agents).traffic(Control),
-    Rule::new("/runyard.agent.v1.Agent/Heartbeat", Whom::Agents).traffic(Control),
-    Rule::new("/runyard.agent.v1.Agent/Seal", Whom::Agents),
-    Rule::new("/runyard.agent.v1.Agent/Tail", Whom::Agents).traffic(Stream),
-    Rule::new("/runyard.agent.v1.Agent/Checked", Whom::Agents),
-    Rule::new("/runyard.agent.v1.Agent/Measure", Whom::Agents),
-    Rule::new("/runyard.agent.v1.Agent/Cached", Whom::Agents),
-    Rule::new("/runyard.agent.v1.Agent/Surveyed", Whom::Agents),
-    Rule::new("/runyard.agent.v1.Agent/Enter", Whom::Agents).traffic(Stream),
-    Rule::new("/runyard.agent.v1.Agent/Renew", Whom::Agents),
+        .audit_fields(&[AuditField::Text(1, "oldest_agent")]),
+    RpcPolicy::new("/runyard.agent.v1.Enrol/Join", CallerKind::Newcomers).audited(),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Session", CallerKind::Agents).traffic(Control),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Heartbeat", CallerKind::Agents).traffic(Control),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Seal", CallerKind::Agents),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Tail", CallerKind::Agents).traffic(Stream),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Checked", CallerKind::Agents),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Measure", CallerKind::Agents),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Cached", CallerKind::Agents),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Surveyed", CallerKind::Agents),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Enter", CallerKind::Agents).traffic(Stream),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Renew", CallerKind::Agents),
     // Noted by the service, which knows for what worker they were.
-    Rule::new("/runyard.agent.v1.Agent/Secrets", Whom::Agents),
-    Rule::new("/runyard.peer.v1.Group/Enter", Whom::Newcomers).audited(),
-    Rule::new("/runyard.peer.v1.Peer/Deliver", Whom::Peers),
-    Rule::new("/runyard.peer.v1.Peer/Snapshot", Whom::Peers),
-    Rule::new("/runyard.peer.v1.Peer/Announce", Whom::Peers),
-    Rule::new("/runyard.peer.v1.Peer/Reach", Whom::Peers),
-    Rule::new("/runyard.peer.v1.Peer/Digest", Whom::Peers),
-    Rule::new("/runyard.peer.v1.Peer/Renew", Whom::Peers),
-    Rule::new("/runyard.peer.v1.Peer/Certificates", Whom::Peers),
-    Rule::new("/runyard.peer.v1.Peer/Audit", Whom::Peers),
+    RpcPolicy::new("/runyard.agent.v1.Agent/Secrets", CallerKind::Agents),
+    RpcPolicy::new("/runyard.peer.v1.Group/Enter", CallerKind::Newcomers).audited(),
+    RpcPolicy::new("/runyard.peer.v1.Peer/Deliver", CallerKind::Peers),
+    RpcPolicy::new("/runyard.peer.v1.Peer/Snapshot", CallerKind::Peers),
+    RpcPolicy::new("/runyard.peer.v1.Peer/Announce", CallerKind::Peers),
+    RpcPolicy::new("/runyard.peer.v1.Peer/Reach", CallerKind::Peers),
+    RpcPolicy::new("/runyard.peer.v1.Peer/Digest", CallerKind::Peers),
+    RpcPolicy::new("/runyard.peer.v1.Peer/Renew", CallerKind::Peers),
+    RpcPolicy::new("/runyard.peer.v1.Peer/Certificates", CallerKind::Peers),
+    RpcPolicy::new("/runyard.peer.v1.Peer/Audit", CallerKind::Peers),
 ];
 
 /// HTTP.
-pub(crate) const ROUTES: &[Rule] = &[
-    Rule::new("/healthz", Whom::Everybody),
-    Rule::new("/readyz", Whom::Everybody),
-    Rule::new("/", Whom::Everybody),
-    Rule::new("/page.js", Whom::Everybody),
-    Rule::new("/page.css", Whom::Everybody),
-    Rule::new("/icon.svg", Whom::Everybody),
-    Rule::new("/login", Whom::Everybody).audited(),
-    Rule::new("/logout", Whom::Everybody),
-    users("/metrics", Viewer, Scope::All).giving_back(),
-    Rule::new("/api/v1/status", ANY_USER),
-    users("/api/v1/runs", Viewer, Scope::Project),
-    users("/api/v1/runs/{run}", Viewer, Scope::Project),
-    users("/api/v1/nodes", Viewer, Scope::Somewhere),
-    users("/api/v1/nodes/{node}", Viewer, Scope::Somewhere),
-    users("/api/v1/models", Viewer, Scope::Project),
-    users("/api/v1/models/{model}", Viewer, Scope::Project),
-    users("/api/v1/deployments", Viewer, Scope::Project),
-    users("/api/v1/deployments/{deployment}", Viewer, Scope::Project),
-    users("/api/v1/events", Viewer, Scope::Project),
-    users("/api/v1/events/stream", Viewer, Scope::Project).traffic(Stream),
-    users("/api/v1/logs/{*target}", Viewer, Scope::Project).traffic(Stream),
+pub(crate) const ROUTES: &[RpcPolicy] = &[
+    RpcPolicy::new("/healthz", CallerKind::Everybody),
+    RpcPolicy::new("/readyz", CallerKind::Everybody),
+    RpcPolicy::new("/", CallerKind::Everybody),
+    RpcPolicy::new("/page.js", CallerKind::Everybody),
+    RpcPolicy::new("/page.css", CallerKind::Everybody),
+    RpcPolicy::new("/icon.svg", CallerKind::Everybody),
+    RpcPolicy::new("/login", CallerKind::Everybody).audited(),
+    RpcPolicy::new("/logout", CallerKind::Everybody),
+    users("/metrics", Viewer, RoleScope::All).giving_back(),
+    RpcPolicy::new("/api/v1/status", ANY_USER),
+    users("/api/v1/runs", Viewer, RoleScope::Project),
+    users("/api/v1/runs/{run}", Viewer, RoleScope::Project),
+    users("/api/v1/nodes", Viewer, RoleScope::Somewhere),
+    users("/api/v1/nodes/{node}", Viewer, RoleScope::Somewhere),
+    users("/api/v1/models", Viewer, RoleScope::Project),
+    users("/api/v1/models/{model}", Viewer, RoleScope::Project),
+    users("/api/v1/deployments", Viewer, RoleScope::Project),
+    users("/api/v1/deployments/{deployment}", Viewer, RoleScope::Project),
+    users("/api/v1/events", Viewer, RoleScope::Project),
+    users("/api/v1/events/stream", Viewer, RoleScope::Project).traffic(Stream),
+    users("/api/v1/logs/{*target}", Viewer, RoleScope::Project).traffic(Stream),
 ];
 
 /// The rule of a call or route.
-pub(crate) fn find(rules: &'static [Rule], call: &str) -> Option<&'static Rule> {
+pub(crate) fn find(rules: &'static [RpcPolicy], call: &str) -> Option<&'static RpcPolicy> {
     rules.iter().find(|rule| rule.call == call)
 }
 
@@ -447,7 +456,7 @@ pub(crate) fn find(rules: &'static [Rule], call: &str) -> Option<&'static Rule> 
 ///
 /// A route that ends in `{*name}` matches every path below it. Routes with other parameters are not matched, so they
 /// must keep the default consistency and traffic class.
-pub(crate) fn for_path(path: &str) -> Option<&'static Rule> {
+pub(crate) fn for_path(path: &str) -> Option<&'static RpcPolicy> {
     find(CALLS, path).or_else(|| {
         ROUTES.iter().find(|rule| match rule.call.split_once("{*") {
             Some((prefix, _)) => path.starts_with(prefix),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use runyard_blobs::LocalStore;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskResult, TaskState};
 use runyard_types::{AttemptKey, Digest, ProjectName, TaskKey, decode, encode};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// What is kept under a content key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Cached {
+pub(crate) struct StageCacheEntry {
     pub(crate) version: u32,
     /// The attempt that did the work.
     pub(crate) attempt: String,
@@ -20,9 +20,13 @@ pub(crate) struct Cached {
 }
 
 /// An earlier result that is still whole in the store.
-pub(crate) fn find(store: &LocalStore, project: &ProjectName, key: &Digest) -> Option<Cached> {
+pub(crate) fn find(
+    store: &LocalStore,
+    project: &ProjectName,
+    key: &Digest,
+) -> Option<StageCacheEntry> {
     let bytes = store.ac_get(project, key)?;
-    let cached: Cached = decode("a cached result", &bytes).ok()?;
+    let cached: StageCacheEntry = decode("a cached result", &bytes).ok()?;
     let whole = cached
         .result
         .outputs
@@ -32,7 +36,11 @@ pub(crate) fn find(store: &LocalStore, project: &ProjectName, key: &Digest) -> O
 }
 
 /// Remembers what attempts left that succeeded and whose stage may be cached.
-pub(crate) async fn remember(replicated: &Truth, store: &Arc<LocalStore>, attempts: &[AttemptKey]) {
+pub(crate) async fn remember(
+    replicated: &ReplicatedState,
+    store: &Arc<LocalStore>,
+    attempts: &[AttemptKey],
+) {
     let view = replicated.local_view();
     let left: Vec<_> = attempts.iter().filter_map(|attempt| left(&view.state, attempt)).collect();
     drop(view);
@@ -52,13 +60,13 @@ pub(crate) async fn remember(replicated: &Truth, store: &Arc<LocalStore>, attemp
 }
 
 /// What an attempt left, and under which key it is found again.
-fn left(state: &State, attempt: &AttemptKey) -> Option<(ProjectName, Digest, Cached)> {
+fn left(state: &State, attempt: &AttemptKey) -> Option<(ProjectName, Digest, StageCacheEntry)> {
     let (task, ended) = state.attempt(attempt)?;
     let key = task.content_key?;
     if task.state != TaskState::Succeeded || !may_cache(state, task) {
         return None;
     }
-    let cached = Cached {
+    let cached = StageCacheEntry {
         version: 1,
         attempt: attempt.to_string(),
         at_ms: ended.ended_at.map_or(0, |at| at.0),

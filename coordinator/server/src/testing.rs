@@ -10,16 +10,18 @@ use axum::http::{Request, Response};
 use http_body_util::BodyExt as _;
 use runyard_blobs::LocalStore;
 use runyard_consensus::{BootstrapConfig, ClusterId, OsDisk, PeerId, RaftConfig};
-use runyard_encryption::SealingKey;
+use runyard_encryption::EncryptionKey;
 use runyard_history::archive::write::append;
 use runyard_history::read_model::store::ReadModel;
-use runyard_leader::soft_state::Live;
-use runyard_pki::authority::Authorities;
-use runyard_pki::identity::Group;
-use runyard_pki::keyring::Sealer;
+use runyard_leader::soft_state::LeaderSoftState;
+use runyard_pki::authority::CaSet;
+use runyard_pki::identity::ClusterIdentity;
+use runyard_pki::keyring::EncryptionKeyStore;
 use runyard_proto::v1;
 use runyard_proto::v1::runs_server::Runs as _;
-use runyard_replication::{Machine, Part, Published, Truth, encode_state};
+use runyard_replication::{
+    ArchiveRecord, PublishedState, RaftStateMachine, ReplicatedState, encode_state,
+};
 use runyard_state::entity::{Archive, Role, TokenKind};
 use runyard_state::{ArchiveRuns, Command, CreateToken, RevokeToken, State};
 use runyard_transport::ca::Ca;
@@ -28,12 +30,12 @@ use runyard_types::{ProjectName, RunName};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
-use crate::admission::Load;
+use crate::admission::AdmissionControl;
 use crate::api::runs::RunsService;
-use crate::audit::Audit;
-use crate::auth::authorization::{Pass, Place};
-use crate::cluster::blob_migration::Moving;
-use crate::context::Core;
+use crate::audit::AuditLog;
+use crate::auth::authorization::{AuthzContext, AuthzScope};
+use crate::cluster::blob_migration::BlobMigration;
+use crate::context::ServerContext;
 use crate::web;
 
 /// The address by which the tests' group goes.
@@ -43,14 +45,14 @@ pub(crate) const PIPELINE: &str =
     "version: 1\nname: digits\nstages:\n  train:\n    run: echo train\n";
 
 #[derive(Debug)]
-pub(crate) struct Stage {
-    pub(crate) ctx: Core,
+pub(crate) struct TestServer {
+    pub(crate) ctx: ServerContext,
     pub(crate) token: String,
     token_id: String,
     _dir: tempfile::TempDir,
 }
 
-impl Stage {
+impl TestServer {
     pub(crate) async fn new() -> Self {
         Self::with(coordinator(vec![PeerId(1)]).await).await
     }
@@ -60,7 +62,7 @@ impl Stage {
         Self::with(coordinator_in(dir, vec![PeerId(1)], Some(state)).await).await
     }
 
-    async fn with((ctx, dir): (Core, tempfile::TempDir)) -> Self {
+    async fn with((ctx, dir): (ServerContext, tempfile::TempDir)) -> Self {
         let token = UserToken::generate();
         let stage =
             Self { ctx, token: token.expose(), token_id: token.id.as_str().to_owned(), _dir: dir };
@@ -90,7 +92,7 @@ impl Stage {
     }
 
     /// Puts runs of the default project into its empty archive, as these parts, written at `at_ms`.
-    pub(crate) async fn archive(&self, runs: &[RunName], parts: Vec<Part>, at_ms: u64) {
+    pub(crate) async fn archive(&self, runs: &[RunName], parts: Vec<ArchiveRecord>, at_ms: u64) {
         let project = ProjectName::default_project();
         let written = append(&self.ctx.store, &project, &Archive::default(), parts, at_ms);
         let written = written.expect("written");
@@ -123,8 +125,12 @@ impl Stage {
     }
 
     /// With what the token is let in to read.
-    pub(crate) fn pass(&self) -> Pass {
-        Pass { token: self.token_id.clone(), role: Some(Role::Viewer), place: Place::All }
+    pub(crate) fn pass(&self) -> AuthzContext {
+        AuthzContext {
+            token: self.token_id.clone(),
+            role: Some(Role::Viewer),
+            place: AuthzScope::All,
+        }
     }
 
     pub(crate) async fn revoke(&self) {
@@ -161,16 +167,16 @@ impl Stage {
     }
 
     /// Asks with the token, as `curl` would.
-    pub(crate) async fn get(&self, path: &str) -> Answered {
+    pub(crate) async fn get(&self, path: &str) -> TestResponse {
         let request = Request::get(path)
             .header("host", HOST)
             .header("authorization", format!("Bearer {}", self.token));
-        Answered::of(self.send(request.body(Body::empty()).expect("a request")).await).await
+        TestResponse::of(self.send(request.body(Body::empty()).expect("a request")).await).await
     }
 }
 
 /// The coordinator 1 of these, which never have a leader if there are others; and its folder.
-pub(crate) async fn coordinator(voters: Vec<PeerId>) -> (Core, tempfile::TempDir) {
+pub(crate) async fn coordinator(voters: Vec<PeerId>) -> (ServerContext, tempfile::TempDir) {
     coordinator_in(tempfile::tempdir().expect("a folder"), voters, None).await
 }
 
@@ -178,7 +184,7 @@ async fn coordinator_in(
     dir: tempfile::TempDir,
     voters: Vec<PeerId>,
     state: Option<State>,
-) -> (Core, tempfile::TempDir) {
+) -> (ServerContext, tempfile::TempDir) {
     let raft: PathBuf = dir.path().join("raft");
     let (group, peer) = (ClusterId(7), PeerId(1));
     let founding = BootstrapConfig { group, peer, generation: 1, voters, segment_bytes: 1 << 20 };
@@ -187,8 +193,8 @@ async fn coordinator_in(
         Some(state) => runyard_consensus::init_from_snapshot(&raft, &OsDisk, &founding, &state),
     };
     made.expect("a group");
-    let published = Published::new();
-    let machine = Machine::new(Arc::clone(&published));
+    let published = PublishedState::new();
+    let machine = RaftStateMachine::new(Arc::clone(&published));
     let handle = tokio::task::spawn_blocking(move || {
         let handle =
             runyard_consensus::start(RaftConfig::new(raft, group, peer), Arc::new(OsDisk), machine)
@@ -196,10 +202,10 @@ async fn coordinator_in(
         assert!(handle.wait_ready(Duration::from_secs(30)), "it is ready");
         handle
     });
-    let replicated = Truth::new(handle.await.expect("no panic"), published);
-    let ctx = Core {
+    let replicated = ReplicatedState::new(handle.await.expect("no panic"), published);
+    let ctx = ServerContext {
         replicated,
-        live: Arc::new(Live::new()),
+        live: Arc::new(LeaderSoftState::new()),
         store: Arc::new(LocalStore::open(dir.path().join("blobs")).expect("a store")),
         tails: Arc::default(),
         checkups: Arc::default(),
@@ -208,12 +214,12 @@ async fn coordinator_in(
         surveys: Arc::default(),
         connectivity: Arc::default(),
         read_model: Arc::new(ReadModel::open(&dir.path().join("read-model"))),
-        group: Arc::new(Group {
-            authorities: ArcSwap::from_pointee(Authorities::alone(
+        group: Arc::new(ClusterIdentity {
+            authorities: ArcSwap::from_pointee(CaSet::alone(
                 Ca::create("test", SystemTime::now()).expect("a CA"),
             )),
-            sealer: Sealer::new(
-                SealingKey::generate().expect("random bytes"),
+            sealer: EncryptionKeyStore::new(
+                EncryptionKey::generate().expect("random bytes"),
                 dir.path().to_owned(),
             ),
             id: "test".to_owned(),
@@ -225,12 +231,12 @@ async fn coordinator_in(
             started_ms: 1,
             certificates: Default::default(),
         }),
-        audit: Arc::new(Audit::open(dir.path().join("audit")).expect("a thread")),
-        admission: Arc::new(Load::within(u64::MAX)),
+        audit: Arc::new(AuditLog::open(dir.path().join("audit")).expect("a thread")),
+        admission: Arc::new(AdmissionControl::within(u64::MAX)),
         disks: Arc::default(),
         auth_failures: Arc::default(),
         counters: Arc::default(),
-        blob_migration: Arc::new(Moving::new(
+        blob_migration: Arc::new(BlobMigration::new(
             dir.path().to_owned(),
             "127.0.0.1:0".parse().expect("an address"),
             CancellationToken::new(),
@@ -242,13 +248,13 @@ async fn coordinator_in(
 
 /// An answer that was read to its end.
 #[derive(Debug)]
-pub(crate) struct Answered {
+pub(crate) struct TestResponse {
     pub(crate) status: u16,
     pub(crate) headers: axum::http::HeaderMap,
     pub(crate) text: String,
 }
 
-impl Answered {
+impl TestResponse {
     pub(crate) async fn of(response: Response<Body>) -> Self {
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.expect("a body").to_bytes();

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use runyard_blobs::StoreError;
 use runyard_consensus::FatalError;
 use runyard_leader as leader;
-use runyard_leader::{Abilities, Live, Pushed, TakenIn};
+use runyard_leader::{AgentCapabilities, IngestedReports, LeaderSoftState, PushState};
 use runyard_proto::agent::{Hello, Report, SealRequest, WorkerReport};
 use runyard_state::entity::Node;
 use runyard_state::{Command, SealChannel, SealSegment, State};
@@ -33,7 +33,7 @@ pub(crate) struct Leader {
     pub(crate) term: u64,
     /// When the last entry was proposed.
     pub(crate) last_entry: u64,
-    pub(crate) live: Live,
+    pub(crate) live: LeaderSoftState,
     since: u64,
     /// What `live` goes by: the time since then.
     age: Arc<AtomicU64>,
@@ -49,7 +49,7 @@ struct Session {
     /// As the agent counts, and as the leader does.
     number: u64,
     id: u64,
-    pushed: Pushed,
+    pushed: PushState,
     /// When all is sent again.
     again: u64,
     /// The index of the state of which its set was last made.
@@ -66,7 +66,7 @@ impl Leader {
         Self {
             term,
             last_entry: now,
-            live: Live::by(move || clock.load(Ordering::Relaxed)),
+            live: LeaderSoftState::by(move || clock.load(Ordering::Relaxed)),
             since: now,
             age,
             sessions: BTreeMap::new(),
@@ -81,8 +81,8 @@ impl Leader {
     }
 }
 
-impl leader::Leader for Leader {
-    fn live(&self) -> &Live {
+impl leader::LeaderContext for Leader {
+    fn live(&self) -> &LeaderSoftState {
         &self.live
     }
 
@@ -188,7 +188,7 @@ impl Server {
             return Ok(());
         }
         // What is sent goes over the simulated network.
-        let id = leader.live.open_session(&node, mpsc::channel(1).0, Abilities::default());
+        let id = leader.live.open_session(&node, mpsc::channel(1).0, AgentCapabilities::default());
         let known = |report: &WorkerReport| {
             WorkerKey::parse(&ProjectName::default_project(), &report.key).ok()
         };
@@ -196,7 +196,7 @@ impl Server {
         let session = Session {
             number,
             id,
-            pushed: Pushed::default(),
+            pushed: PushState::default(),
             again: now + AGAIN_MS,
             made_at: None,
             lost: leader::missing(&view.state, &node, &has),
@@ -302,7 +302,7 @@ impl Server {
     ) -> Result<(), FatalError> {
         let view = self.view();
         let Some(leader) = &self.leader else { return Ok(()) };
-        let TakenIn { commands, finished, .. } =
+        let IngestedReports { commands, finished, .. } =
             leader::ingest_reports(leader, &view, node, reports);
         self.propose(turn, commands, After::Report { node: node.clone(), finished })
     }
@@ -327,7 +327,7 @@ impl Server {
         for (name, session) in &mut leader.sessions {
             if now >= session.again {
                 session.again = now + AGAIN_MS;
-                (session.pushed, session.made_at) = (Pushed::default(), None);
+                (session.pushed, session.made_at) = (PushState::default(), None);
             }
             if session.made_at.replace(view.index) == Some(view.index) && serves(&view.state, name)
             {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use runyard_consensus::FatalError;
 use runyard_leader as leader;
-use runyard_leader::{Kept, Outlook};
+use runyard_leader::{RetentionPolicy, TaskReadiness};
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
-use runyard_replication::Written;
+use runyard_replication::ArchiveWriteResult;
 use runyard_state::entity::{GateVerdict, Run, Task, TaskState};
 use runyard_state::{ArchiveRuns, Command, DecideGate, Deploy, Resolution, ResolveTasks, State};
 use runyard_types::{Cause, Digest, DurationMs, TaskKey};
@@ -17,7 +17,7 @@ use crate::random::Random;
 use crate::server::{After, Server, Turn};
 
 /// What stays in the state: as much as comes together in minutes.
-const KEPT: Kept = Kept { tasks: 20, tasks_batch: 10, events_batch: 300 };
+const KEPT: RetentionPolicy = RetentionPolicy { tasks: 20, tasks_batch: 10, events_batch: 300 };
 
 impl Server {
     /// One round of the reconcilers.
@@ -97,7 +97,7 @@ impl Server {
         leader.is_archiving = true;
         let (manifest, end) = (Digest::of(&leaving.begins().to_le_bytes()), leaving.begins() + 1);
         let replicas = vec![leaving.begins(); view.state.tasks.size()];
-        turn.out.segment = Some(leaving.command(Written { manifest, end, replicas }));
+        turn.out.segment = Some(leaving.command(ArchiveWriteResult { manifest, end, replicas }));
     }
 
     /// The segment is written.
@@ -137,8 +137,8 @@ fn resolution(
     task: &Task,
 ) -> Result<Resolution, (Cause, String)> {
     let inputs = match leader::outlook(state, run, stage, task)? {
-        Outlook::Is(resolution) => return Ok(resolution),
-        Outlook::Runs(inputs) => inputs,
+        TaskReadiness::Is(resolution) => return Ok(resolution),
+        TaskReadiness::Runs(inputs) => inputs,
     };
     let env = leader::variables(state, run, stage, task)?;
     Ok(Resolution::Queue { content_key: None, inputs, env, reason: String::new() })

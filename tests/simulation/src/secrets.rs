@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_consensus::sim::SimDisk;
-use runyard_encryption::{Nonce, SealingKey};
+use runyard_encryption::{EncryptionKey, Nonce};
 use runyard_leader as leader;
 use runyard_pipeline::SecretName;
-use runyard_replication::View;
+use runyard_replication::StateView;
 use runyard_state::entity::{Role, WorkerPhase};
 use runyard_state::{ApplyResult, Command, State};
 use runyard_types::{NodeName, Parent, ProjectName, WorkerKey, encode};
@@ -23,8 +23,8 @@ const MARK: &str = "~~~~~~~~";
 type Values = BTreeMap<String, Vec<u8>>;
 
 /// The group's sealing key. It is never replaced here.
-fn key() -> SealingKey {
-    SealingKey::parse(&"5e".repeat(32)).expect("these are 64 hexadecimal digits")
+fn key() -> EncryptionKey {
+    EncryptionKey::parse(&"5e".repeat(32)).expect("these are 64 hexadecimal digits")
 }
 
 /// Each admin knows one value, and sets no other: so it is known what a command has sealed without opening it.
@@ -91,14 +91,14 @@ impl Setting {
 /// What a leader has answered a node that asked for the secrets of a worker.
 #[derive(Debug)]
 pub(crate) struct Given {
-    view: Arc<View>,
+    view: Arc<StateView>,
     node: NodeName,
     worker: WorkerKey,
     answer: Result<Values, String>,
 }
 
 impl Given {
-    pub(crate) fn new(view: Arc<View>, node: NodeName, worker: WorkerKey) -> Self {
+    pub(crate) fn new(view: Arc<StateView>, node: NodeName, worker: WorkerKey) -> Self {
         let answer = match leader::secrets_for(&view.state, &node, &worker, || Ok(key().into())) {
             Ok(secrets) => {
                 Ok(secrets.into_iter().map(|one| (one.name, one.value.to_vec())).collect())

@@ -12,7 +12,7 @@ use runyard_consensus::{
 };
 use runyard_leader::releases;
 use runyard_proto::agent::Hello;
-use runyard_replication::View;
+use runyard_replication::StateView;
 use runyard_state::{
     ApplyResult, ArchiveRuns, Command, CommandReply, Deploy, Entry, EntryTimestamp, SetPeer, State,
 };
@@ -64,7 +64,7 @@ pub(crate) struct Out {
     /// It leads, and its disk takes so long that another is to.
     pub(crate) hands_over: bool,
     /// Revisions that it has asked for, each with what it saw then.
-    pub(crate) deploys: Vec<(Arc<View>, Deploy)>,
+    pub(crate) deploys: Vec<(Arc<StateView>, Deploy)>,
     /// What nodes were answered that asked for secrets.
     pub(crate) given: Vec<Given>,
 }
@@ -116,7 +116,7 @@ pub(crate) struct Server {
     /// The term in which it last asked whether it may begin.
     asked: u64,
     pub(crate) leader: Option<Leader>,
-    view: Arc<View>,
+    view: Arc<StateView>,
     /// Since when something waits for its disk.
     writes_since: Option<u64>,
 }
@@ -196,7 +196,7 @@ impl Server {
             questions: BTreeMap::new(),
             asked: 0,
             leader: None,
-            view: Arc::new(View { index: u64::MAX, state: Arc::default() }),
+            view: Arc::new(StateView { index: u64::MAX, state: Arc::default() }),
             writes_since: None,
         })
     }
@@ -206,10 +206,10 @@ impl Server {
     }
 
     /// The state as its leader's loops see it.
-    pub(crate) fn view(&mut self) -> Arc<View> {
+    pub(crate) fn view(&mut self) -> Arc<StateView> {
         if self.view.index != self.index() {
             let state = Arc::new(self.state().clone());
-            self.view = Arc::new(View { index: self.index(), state });
+            self.view = Arc::new(StateView { index: self.index(), state });
         }
         Arc::clone(&self.view)
     }

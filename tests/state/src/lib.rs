@@ -21,12 +21,12 @@ use runyard_types::{
 const START_MS: u64 = 1_767_225_600_000;
 
 #[derive(Debug, Default)]
-pub struct Env {
+pub struct StateFixture {
     pub state: State,
     index: u64,
 }
 
-impl Env {
+impl StateFixture {
     pub fn new() -> Self {
         Self::default()
     }
@@ -274,7 +274,7 @@ pub fn task(key: &str) -> TaskKey {
 }
 
 /// A model `digits` with one version, and a deployment of it that grows by commands.
-impl Env {
+impl StateFixture {
     pub fn model(&mut self) {
         let name: runyard_types::ModelName = "digits".parse().expect("a name");
         let version = ModelVersion {

@@ -9,7 +9,7 @@ use runyard_client::Env;
 use runyard_errors::{Error, Exit, Kind, Result};
 use runyard_output::{bytes, count, time};
 use runyard_proto::v1::ScheduleBackupsRequest;
-use runyard_server::{Authority, BackupError, InitError, Summary, Verified};
+use runyard_server::{BackupError, BackupSummary, InitError, RestoreCa, VerifiedBackup};
 use runyard_types::DurationMs;
 use serde_json::{Value, json};
 
@@ -117,10 +117,10 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             let dir = dir.resolve()?;
             let given = given.authority();
             let authority = match key.as_deref() {
-                Some(key) if !new_authority && given.is_none() => Authority::Sealed(key),
-                key => Authority::New { key, given: given.as_ref() },
+                Some(key) if !new_authority && given.is_none() => RestoreCa::Sealed(key),
+                key => RestoreCa::New { key, given: given.as_ref() },
             };
-            let (is_sealed, is_open) = (matches!(authority, Authority::Sealed(_)), key.is_some());
+            let (is_sealed, is_open) = (matches!(authority, RestoreCa::Sealed(_)), key.is_some());
             let restored = runyard_server::restore(&file, &dir, authority).map_err(explain)?;
             let (made, summary) = (&restored.made, &restored.summary);
             let shown = dir.display();
@@ -207,7 +207,7 @@ fn unknown(pin: &str, is_open: bool) -> String {
 }
 
 /// Prints what a backup is, with `more` for programs.
-fn show(summary: &Summary, more: Value, env: &Env) -> Result<()> {
+fn show(summary: &BackupSummary, more: Value, env: &Env) -> Result<()> {
     if env.printer.structured() {
         let mut value = json!(summary);
         if let (Some(fields), Value::Object(more)) = (value.as_object_mut(), more) {
@@ -218,8 +218,8 @@ fn show(summary: &Summary, more: Value, env: &Env) -> Result<()> {
     env.printer.data(text(summary).as_bytes())
 }
 
-fn text(summary: &Summary) -> String {
-    let Summary { store, .. } = summary;
+fn text(summary: &BackupSummary) -> String {
+    let BackupSummary { store, .. } = summary;
     let place = if store.shared { "shared by the group" } else { "the coordinator's own" };
     let lines = [
         ("group", format!("{}, generation {}", summary.group, summary.generation)),
@@ -247,7 +247,7 @@ fn text(summary: &Summary) -> String {
 }
 
 /// Prints how a backup did; exit code 1 if blobs are missing.
-fn verdict(verified: &Verified, env: &Env) -> Result<Exit> {
+fn verdict(verified: &VerifiedBackup, env: &Env) -> Result<Exit> {
     let missing = verified.blobs.as_ref().map_or(0, |blobs| blobs.missing);
     if env.printer.structured() {
         env.printer.answer(&json!(verified))?;

@@ -14,7 +14,7 @@ use runyard_client::{Client, Env, retry};
 use runyard_errors::{Error, Exit, Result};
 use runyard_output::{age, time};
 use runyard_proto::v1;
-use runyard_server::Recovered;
+use runyard_server::RecoveryReport;
 use serde_json::json;
 
 use crate::commands::host::server::Dir;
@@ -264,8 +264,8 @@ fn recover(dir: &Path, env: &Env) -> Result<Exit> {
 }
 
 /// What is known here, and what therefore may be lost.
-fn losses(found: &Recovered, now_ms: u64) -> String {
-    let Recovered { committed, last_index, newest_ms, .. } = found;
+fn losses(found: &RecoveryReport, now_ms: u64) -> String {
+    let RecoveryReport { committed, last_index, newest_ms, .. } = found;
     let others: String =
         found.others.iter().map(|(id, address)| format!("  {id}  {address}\n")).collect();
     format!(

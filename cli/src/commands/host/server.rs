@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use runyard_client::Env;
 use runyard_errors::{Context as _, Error, Exit, Kind, Result};
 use runyard_server::{
-    Ended, EnterError, GivenAuthority, InitError, NodeTimeouts, ServerConfig, ServerError, Started,
+    ExternalCa, InitError, JoinClusterError, NodeTimeouts, RunningServer, ServerConfig,
+    ServerError, ShutdownReason,
 };
 use runyard_types::{ByteSize, DurationMs};
 
@@ -70,10 +71,8 @@ impl Given {
         self.ca_cert.is_some()
     }
 
-    pub(crate) fn authority(self) -> Option<GivenAuthority> {
-        self.ca_cert
-            .zip(self.ca_key)
-            .map(|(certificates, key)| GivenAuthority { certificates, key })
+    pub(crate) fn authority(self) -> Option<ExternalCa> {
+        self.ca_cert.zip(self.ca_key).map(|(certificates, key)| ExternalCa { certificates, key })
     }
 }
 
@@ -142,7 +141,7 @@ pub(super) fn state_dir(what: &str) -> Result<PathBuf> {
         })
 }
 
-fn init(dir: &Path, given: Option<&GivenAuthority>, env: &Env) -> Result<Exit> {
+fn init(dir: &Path, given: Option<&ExternalCa>, env: &Env) -> Result<Exit> {
     let made = runyard_server::init_under(dir, given).map_err(|error| explain(error.into()))?;
     let dir = dir.display();
     if env.printer.structured() {
@@ -228,8 +227,8 @@ async fn serve(args: Serve, env: &Env) -> Result<Exit> {
     // Whoever looks for it finds no server that has gone.
     let _ = fs_err::remove_file(address_file(&dir));
     match ended? {
-        Ended::BeginsAnew => Err(exec_binary(&next)),
-        Ended::Stopped => Ok(Exit::OK),
+        ShutdownReason::BeginsAnew => Err(exec_binary(&next)),
+        ShutdownReason::Stopped => Ok(Exit::OK),
     }
 }
 
@@ -238,7 +237,7 @@ pub(super) fn address_file(dir: &Path) -> PathBuf {
     dir.join("address.json")
 }
 
-fn announce(dir: &Path, started: &Started) -> Result<()> {
+fn announce(dir: &Path, started: &RunningServer) -> Result<()> {
     let path = address_file(dir);
     let aside = path.with_extension("new");
     let text = serde_json::json!({
@@ -278,15 +277,17 @@ fn own_hosts(listen: SocketAddr) -> Vec<String> {
 }
 
 /// What to do about a coordinator that is not let in.
-fn refused(error: EnterError) -> Error {
+fn refused(error: JoinClusterError) -> Error {
     let (kind, help) = match error {
-        EnterError::Init(error) => return explain(error.into()),
-        EnterError::Dial(error) => return error.into(),
-        EnterError::Refused(_) => (
+        JoinClusterError::Init(error) => return explain(error.into()),
+        JoinClusterError::Dial(error) => return error.into(),
+        JoinClusterError::Refused(_) => (
             Kind::Auth,
             "a token is good once and for a short time; make a new one with `runyard cluster add`",
         ),
-        EnterError::Alone => (Kind::Conflict, "nothing was changed, and the token is good still"),
+        JoinClusterError::Alone => {
+            (Kind::Conflict, "nothing was changed, and the token is good still")
+        }
     };
     Error::new(kind, error.to_string()).help(help)
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The newest segments. It reads as the manifest of a log does, so that whoever checks a store understands it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Chapter {
+pub(super) struct ArchiveManifest {
     pub(super) segments: Vec<SegmentRef>,
     /// The list of those before.
     pub(super) before: Option<Digest>,

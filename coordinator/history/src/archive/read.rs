@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_blobs::LocalStore;
 use runyard_blobs::segment::{Segment, SegmentRecord, SegmentRef, newest_first, segments_from};
-use runyard_replication::Part;
+use runyard_replication::ArchiveRecord;
 use runyard_state::Event;
 use runyard_state::entity::{Archive, Run, Task};
 use runyard_types::{ProjectName, RunName, decode};
@@ -38,8 +38,8 @@ fn gather(
 ) -> Result<bool, ArchiveError> {
     for record in segment.records_from(offset) {
         match (part(&record?)?, &mut *found) {
-            (Some(Part::Run(run)), None) => *found = Some((run, Vec::new())),
-            (Some(Part::Task(task)), Some((_, tasks))) => tasks.push(task),
+            (Some(ArchiveRecord::Run(run)), None) => *found = Some((run, Vec::new())),
+            (Some(ArchiveRecord::Task(task)), Some((_, tasks))) => tasks.push(task),
             _ => return Ok(true),
         }
     }
@@ -47,7 +47,7 @@ fn gather(
 }
 
 /// What a record has; `None` where it was deleted.
-pub(super) fn part(record: &SegmentRecord) -> Result<Option<Part>, ArchiveError> {
+pub(super) fn part(record: &SegmentRecord) -> Result<Option<ArchiveRecord>, ArchiveError> {
     match record.data.is_empty() {
         true => Ok(None),
         false => Ok(Some(decode("a part of the archive", &record.data)?)),
@@ -76,7 +76,7 @@ pub(crate) fn events_of(
     }
     let mut found = Vec::new();
     each_in(store, project, archive, from..offset + 1, |_, part| {
-        if let Part::Event(event) = part
+        if let ArchiveRecord::Event(event) = part
             && event.kind.run() == Some(run)
         {
             found.push(Event::clone(&event));
@@ -92,7 +92,7 @@ pub(super) fn each_in<E: From<ArchiveError>>(
     project: &ProjectName,
     archive: &Archive,
     span: Range<u64>,
-    mut visit: impl FnMut(u64, Part) -> Result<(), E>,
+    mut visit: impl FnMut(u64, ArchiveRecord) -> Result<(), E>,
 ) -> Result<(), E> {
     let from = span.start;
     for segment in segments_in(store, project, archive, span)? {
@@ -119,7 +119,7 @@ pub(crate) fn each_of<E: From<ArchiveError>>(
     project: &ProjectName,
     segment: &SegmentRef,
     from: u64,
-    mut visit: impl FnMut(u64, Part) -> Result<(), E>,
+    mut visit: impl FnMut(u64, ArchiveRecord) -> Result<(), E>,
 ) -> Result<(), E> {
     let bytes = store.get_blob(project, &segment.digest).map_err(ArchiveError::from)?;
     let opened = Segment::open(bytes).map_err(ArchiveError::from)?;

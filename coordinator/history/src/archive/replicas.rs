@@ -5,7 +5,7 @@ use std::sync::Arc;
 use runyard_blobs::LocalStore;
 use runyard_blobs::segment::Segment;
 use runyard_pipeline::{Stage, StageKind};
-use runyard_replication::Part;
+use runyard_replication::ArchiveRecord;
 use runyard_state::State;
 use runyard_state::entity::{Archive, Run, Task};
 use runyard_types::{DeploymentName, ProjectName};
@@ -87,7 +87,7 @@ fn one(
     let opened = Segment::open(store.get_blob(project, &segment.digest)?)?;
     let record = opened.records_from(offset).next().ok_or_else(missing)??;
     match part(&record)? {
-        Some(Part::Replica(task)) => Ok(Arc::unwrap_or_clone(task)),
+        Some(ArchiveRecord::Replica(task)) => Ok(Arc::unwrap_or_clone(task)),
         _ => Err(missing()),
     }
 }

@@ -6,7 +6,7 @@ use runyard_blobs::segment::{Segment, SegmentRef, SegmentWriter};
 use runyard_state::entity::{Archive, DeletedRuns};
 use runyard_types::{Digest, ProjectName, RunName, encode};
 
-use super::format::{ArchiveError, Chapter};
+use super::format::{ArchiveError, ArchiveManifest};
 use super::read::{CLOCKS_MS, part};
 use super::write::{chapter, settle};
 
@@ -28,11 +28,11 @@ pub fn rewrite(
         chapters.push(chapter);
     }
     let mut before = chapters.last().and_then(|oldest| oldest.before);
-    for Chapter { mut segments, .. } in chapters.into_iter().rev() {
+    for ArchiveManifest { mut segments, .. } in chapters.into_iter().rev() {
         for segment in segments.iter_mut().filter(|segment| may_have(segment)) {
             without(store, project, segment, &is_gone)?;
         }
-        before = Some(store.put_blob(project, encode(&Chapter { segments, before }))?);
+        before = Some(store.put_blob(project, encode(&ArchiveManifest { segments, before }))?);
     }
     settle(store, project);
     Ok(before)

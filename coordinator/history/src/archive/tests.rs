@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use runyard_blobs::LocalStore;
-use runyard_replication::{Part, Written};
+use runyard_replication::{ArchiveRecord, ArchiveWriteResult};
 use runyard_state::entity::{Archive, DeletedRuns, Run, Task};
-use runyard_test_state::Env;
+use runyard_test_state::StateFixture;
 use runyard_types::{Outcome, ProjectName, RunName, TimestampMs};
 
 use super::format::ArchiveError;
@@ -17,7 +17,7 @@ const PIPELINE: &str = "version: 1\nname: grid\nstages:\n  sweep: { run: 'true',
 
 /// Finished runs with their tasks.
 fn past(runs: u64) -> Vec<(Arc<Run>, Vec<Arc<Task>>)> {
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     for number in 1..=runs {
         env.submit(PIPELINE);
@@ -32,9 +32,9 @@ fn past(runs: u64) -> Vec<(Arc<Run>, Vec<Arc<Task>>)> {
     runs.map(|run| (Arc::clone(&run), env.state.tasks_of(&run).cloned().collect())).collect()
 }
 
-fn parts((run, tasks): &(Arc<Run>, Vec<Arc<Task>>)) -> Vec<Part> {
-    let tasks = tasks.iter().map(|task| Part::Task(Arc::clone(task)));
-    std::iter::once(Part::Run(Arc::clone(run))).chain(tasks).collect()
+fn parts((run, tasks): &(Arc<Run>, Vec<Arc<Task>>)) -> Vec<ArchiveRecord> {
+    let tasks = tasks.iter().map(|task| ArchiveRecord::Task(Arc::clone(task)));
+    std::iter::once(ArchiveRecord::Run(Arc::clone(run))).chain(tasks).collect()
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn what_was_appended_is_read_back_over_many_segments_and_from_any_part_on() {
     let mut ends = Vec::new();
     // More than one list takes.
     for number in 0..600 {
-        let Written { manifest, end, .. } =
+        let ArchiveWriteResult { manifest, end, .. } =
             append(&store, &project, &archive, parts(&past[number % 3]), 7).expect("written");
         (archive.manifest, archive.end) = (Some(manifest), end);
         ends.push(end);
@@ -57,7 +57,7 @@ fn what_was_appended_is_read_back_over_many_segments_and_from_any_part_on() {
         let mut count = 0;
         each_in(&store, &project, &archive, from..u64::MAX, |place, part| {
             count += 1;
-            if let Part::Run(run) = part {
+            if let ArchiveRecord::Run(run) = part {
                 assert_eq!(run, past[(skipped + places.len()) % 3].0);
                 places.push(place);
             }
@@ -94,12 +94,12 @@ fn a_run_that_no_blob_could_hold_is_written_and_read_over_several() {
 
     let archive = Archive::default();
     let all = past.iter().flat_map(parts);
-    let Written { manifest, end, .. } =
+    let ArchiveWriteResult { manifest, end, .. } =
         append(&store, &project, &archive, all, 7).expect("written");
     let archive = Archive { manifest: Some(manifest), end, ..archive };
     let mut places = Vec::new();
     each_in(&store, &project, &archive, 0..u64::MAX, |place, part| {
-        if matches!(part, Part::Run(_)) {
+        if matches!(part, ArchiveRecord::Run(_)) {
             places.push(place);
         }
         Ok::<_, ArchiveError>(())

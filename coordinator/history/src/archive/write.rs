@@ -2,11 +2,11 @@
 
 use runyard_blobs::LocalStore;
 use runyard_blobs::segment::{SegmentRecord, SegmentRef, SegmentWriter};
-use runyard_replication::{Part, Written};
+use runyard_replication::{ArchiveRecord, ArchiveWriteResult};
 use runyard_state::entity::Archive;
 use runyard_types::{Digest, ProjectName, decode, encode};
 
-use super::format::{ArchiveError, Chapter};
+use super::format::{ArchiveError, ArchiveManifest};
 
 /// Segments in one list. Each new one writes the list anew.
 const SEGMENTS_MAX: usize = 256;
@@ -20,14 +20,14 @@ pub fn append(
     store: &LocalStore,
     project: &ProjectName,
     archive: &Archive,
-    parts: impl IntoIterator<Item = Part>,
+    parts: impl IntoIterator<Item = ArchiveRecord>,
     at_ms: u64,
-) -> Result<Written, ArchiveError> {
+) -> Result<ArchiveWriteResult, ArchiveError> {
     let chapter = match archive.manifest {
         Some(newest) => chapter(store, project, &newest)?,
-        None => Chapter::default(),
+        None => ArchiveManifest::default(),
     };
-    let mut log = Log { store, project, at_ms, chapter, stored: archive.manifest };
+    let mut log = ArchiveWriter { store, project, at_ms, chapter, stored: archive.manifest };
     let mut writer = SegmentWriter::new(archive.end)?;
     let (mut from, mut bytes) = (archive.end, 0);
     let mut replicas = Vec::new();
@@ -40,7 +40,7 @@ pub fn append(
         }
         bytes += data.len();
         let offset = writer.end();
-        if matches!(part, Part::Replica(_)) {
+        if matches!(part, ArchiveRecord::Replica(_)) {
             replicas.push(offset);
         }
         writer.push(&SegmentRecord {
@@ -55,7 +55,7 @@ pub fn append(
     log.seal(from, writer)?;
     let manifest = store.put_blob(project, encode(&log.chapter))?;
     settle(store, project);
-    Ok(Written { manifest, end, replicas })
+    Ok(ArchiveWriteResult { manifest, end, replicas })
 }
 
 /// Lets the other coordinators read the archive as it is now: they list its runs, too, and answer for them where nobody leads.
@@ -68,16 +68,16 @@ pub(super) fn settle(store: &LocalStore, project: &ProjectName) {
 }
 
 /// The newest list, as it grows.
-struct Log<'a> {
+struct ArchiveWriter<'a> {
     store: &'a LocalStore,
     project: &'a ProjectName,
     at_ms: u64,
-    chapter: Chapter,
+    chapter: ArchiveManifest,
     /// The blob that has the list as it is.
     stored: Option<Digest>,
 }
 
-impl Log<'_> {
+impl ArchiveWriter<'_> {
     fn seal(&mut self, from: u64, writer: SegmentWriter) -> Result<(), ArchiveError> {
         let (to, lines) = (writer.end(), writer.lines());
         let digest = self.store.put_blob(self.project, writer.finish()?)?;
@@ -86,7 +86,7 @@ impl Log<'_> {
                 Some(stored) => stored,
                 None => self.store.put_blob(self.project, encode(&self.chapter))?,
             };
-            self.chapter = Chapter { segments: Vec::new(), before: Some(full) };
+            self.chapter = ArchiveManifest { segments: Vec::new(), before: Some(full) };
         }
         self.chapter.segments.push(SegmentRef { from, to, digest, lines, last_at_ms: self.at_ms });
         self.stored = None;
@@ -98,6 +98,6 @@ pub(super) fn chapter(
     store: &LocalStore,
     project: &ProjectName,
     digest: &Digest,
-) -> Result<Chapter, ArchiveError> {
+) -> Result<ArchiveManifest, ArchiveError> {
     Ok(decode("a list of the archive's segments", &store.get_blob(project, digest)?)?)
 }

@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use runyard_blobs::LocalStore;
 use runyard_blobs::segment::SegmentRef;
-use runyard_replication::Part;
+use runyard_replication::ArchiveRecord;
 use runyard_state::State;
 use runyard_state::entity::Archive;
 use runyard_types::ProjectName;
 
 use super::error::ReadModelError;
 use super::keys;
-use super::progress::Meta;
+use super::progress::ReadModelMeta;
 use super::row::RunRow;
-use super::write::{BATCH, Batch};
+use super::write::{BATCH, ReadModelBatch};
 use crate::archive::format::ArchiveError;
 use crate::archive::read::{each_of, segments_in};
 
@@ -23,7 +23,7 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What of the archives is damaged or lost. All else is taken in without it.
 #[derive(Debug, Default)]
-pub(super) struct Gaps {
+pub(super) struct ArchiveGaps {
     segments: Vec<(ProjectName, SegmentRef)>,
     /// Up to where the archives with such segments were read all the same. The rows' own place stays before the first of
     /// them, for the next start.
@@ -34,15 +34,15 @@ pub(super) struct Gaps {
 }
 
 /// The read model as it takes in what the archives have and it has not: all of them, where it is built anew.
-pub(super) struct Past<'a> {
+pub(super) struct ArchiveImporter<'a> {
     pub(super) db: &'a sled::Db,
-    pub(super) meta: &'a mut Meta,
-    pub(super) gaps: &'a mut Gaps,
+    pub(super) meta: &'a mut ReadModelMeta,
+    pub(super) gaps: &'a mut ArchiveGaps,
     pub(crate) state: &'a State,
     pub(crate) store: &'a LocalStore,
 }
 
-impl Past<'_> {
+impl ArchiveImporter<'_> {
     /// Goes on with the others where one archive, or a part of it, can't be read, and tells of the first of them.
     pub(super) fn take(mut self) -> Result<(), ReadModelError> {
         let mut first = None;
@@ -122,24 +122,29 @@ impl Past<'_> {
         to: Option<u64>,
     ) -> Result<(), ReadModelError> {
         let Self { db, meta, state, store, .. } = self;
-        let mut batch = Batch::new(db, meta.clone());
+        let mut batch = ReadModelBatch::new(db, meta.clone());
         let mut parts = 0;
         each_of(store, project, segment, from, |offset, part| {
             if parts == BATCH {
-                let full = std::mem::replace(&mut batch, Batch::new(db, Meta::default()));
+                let full = std::mem::replace(
+                    &mut batch,
+                    ReadModelBatch::new(db, ReadModelMeta::default()),
+                );
                 **meta = full.write()?;
                 (batch.meta, parts) = (meta.clone(), 0);
             }
             parts += 1;
             match part {
                 // One that was deleted is there until the archive is written anew.
-                Part::Run(run) if state.is_archived(project, &run.name) => {
+                ArchiveRecord::Run(run) if state.is_archived(project, &run.name) => {
                     let key = keys::run(project, run.created_at.0, run.uid);
                     batch.forget_events(project, &run.name);
                     batch.run(project, &RunRow::of_archived(&run, offset), key)
                 }
-                Part::Run(_) | Part::Task(_) | Part::Replica(_) => Ok(()),
-                Part::Event(event) => batch.event(state, &event),
+                ArchiveRecord::Run(_) | ArchiveRecord::Task(_) | ArchiveRecord::Replica(_) => {
+                    Ok(())
+                }
+                ArchiveRecord::Event(event) => batch.event(state, &event),
             }
         })?;
         if let Some(to) = to {
@@ -150,7 +155,7 @@ impl Past<'_> {
     }
 }
 
-impl Gaps {
+impl ArchiveGaps {
     fn add(&mut self, project: &ProjectName, segment: SegmentRef) {
         let reached = self.reached.entry(project.clone()).or_default();
         *reached = segment.to.max(*reached);

@@ -23,13 +23,13 @@ const END: EventNumber = (u64::MAX, u32::MAX);
 
 /// The pages that a batch changes.
 #[derive(Debug)]
-pub(super) struct Pages<'a> {
+pub(super) struct EventPages<'a> {
     db: &'a sled::Db,
-    open: BTreeMap<Vec<u8>, Page>,
+    open: BTreeMap<Vec<u8>, EventPage>,
 }
 
 #[derive(Debug)]
-struct Page {
+struct EventPage {
     project: Option<ProjectName>,
     events: Vec<Arc<Event>>,
     /// The key of the next page.
@@ -39,7 +39,7 @@ struct Page {
     is_changed: bool,
 }
 
-impl<'a> Pages<'a> {
+impl<'a> EventPages<'a> {
     pub(super) fn new(db: &'a sled::Db) -> Self {
         Self { db, open: BTreeMap::new() }
     }
@@ -58,7 +58,7 @@ impl<'a> Pages<'a> {
             }
             page.until.clone_from(&key);
         }
-        let page = Page {
+        let page = EventPage {
             project: event.project.clone(),
             events: vec![Arc::clone(event)],
             until: self.next(&prefix, &key)?,
@@ -76,7 +76,7 @@ impl<'a> Pages<'a> {
         runs: &BTreeSet<RunName>,
     ) -> Result<(), ReadModelError> {
         let prefix = keys::events(Some(project));
-        let signs: BTreeSet<Sign> = runs.iter().map(|run| sign(&run.to_string())).collect();
+        let signs: BTreeSet<SubjectHash> = runs.iter().map(|run| sign(&run.to_string())).collect();
         for row in self.db.scan_prefix(keys::subjects(Some(project))) {
             let (key, subjects) = row?;
             if !has(&subjects, |sign| signs.contains(sign)) {
@@ -93,7 +93,11 @@ impl<'a> Pages<'a> {
     }
 
     /// The page that has an event, or would have it; `None` before the first one.
-    fn page_of(&mut self, prefix: &[u8], key: &[u8]) -> Result<Option<&mut Page>, ReadModelError> {
+    fn page_of(
+        &mut self,
+        prefix: &[u8],
+        key: &[u8],
+    ) -> Result<Option<&mut EventPage>, ReadModelError> {
         let before = (Bound::Included(prefix), Bound::Included(key));
         let open = self.open.range::<[u8], _>(before).next_back();
         let first = match open.filter(|(_, page)| key < page.until.as_slice()) {
@@ -113,11 +117,11 @@ impl<'a> Pages<'a> {
         Ok(self.open.get_mut(&first))
     }
 
-    fn load(&self, prefix: &[u8], key: &[u8], bytes: &[u8]) -> Result<Page, ReadModelError> {
+    fn load(&self, prefix: &[u8], key: &[u8], bytes: &[u8]) -> Result<EventPage, ReadModelError> {
         let events = events(bytes)?;
         let project = events.first().and_then(|event| event.project.clone());
         let until = self.next(prefix, key)?;
-        Ok(Page { project, events, until, is_stored: true, is_changed: false })
+        Ok(EventPage { project, events, until, is_stored: true, is_changed: false })
     }
 
     /// The key of the first page behind `key`.
@@ -203,10 +207,10 @@ fn events(row: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
 }
 
 /// What stands for a subject and all its parts.
-type Sign = [u8; 4];
+type SubjectHash = [u8; 4];
 
 /// That two subjects may have the same costs whoever looks for one a page that he reads in vain.
-fn sign(subject: &str) -> Sign {
+fn sign(subject: &str) -> SubjectHash {
     crc32c::crc32c(head(subject).as_bytes()).to_be_bytes()
 }
 
@@ -220,7 +224,7 @@ fn signs(events: &[Arc<Event>]) -> Vec<u8> {
     signs.into_iter().flatten().collect()
 }
 
-fn has(signs: &[u8], is_wanted: impl Fn(&Sign) -> bool) -> bool {
+fn has(signs: &[u8], is_wanted: impl Fn(&SubjectHash) -> bool) -> bool {
     signs.as_chunks().0.iter().any(is_wanted)
 }
 
@@ -286,13 +290,13 @@ mod tests {
         let db = store::open(folder.path()).expect("it opens");
         let (mut held, mut counted) = (BTreeMap::new(), 0);
         // 1,009 is a prime: each number once, then some again.
-        let mut commit = |pages: Pages| {
+        let mut commit = |pages: EventPages| {
             let mut rows = sled::Batch::default();
             counted += pages.write(&mut rows).expect("it reads");
             db.apply_batch(rows).expect("it is written");
         };
         for step in 0..30_u64 {
-            let mut pages = Pages::new(&db);
+            let mut pages = EventPages::new(&db);
             for n in step * 50..step * 50 + 50 {
                 let event = event(n * 389 % 1_009);
                 pages.insert(&event).expect("it reads");
@@ -302,7 +306,7 @@ mod tests {
             if step % 9 == 8 {
                 let project = ProjectName::new("a").expect("a name");
                 let run: RunName = "digits-3".parse().expect("a name");
-                let mut pages = Pages::new(&db);
+                let mut pages = EventPages::new(&db);
                 pages.forget(&project, &[run.clone()].into()).expect("it reads");
                 commit(pages);
                 held.retain(|_, event| {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// Written with every batch, so that it never says more than is there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Meta {
+pub(super) struct ReadModelMeta {
     /// The group and generation whose events these are.
     pub(crate) source: (String, u64),
     /// The first event that is not here.

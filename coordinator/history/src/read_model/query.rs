@@ -8,7 +8,7 @@ use runyard_types::{ProjectName, Uid, decode};
 use super::error::ReadModelError;
 use super::event_pages;
 use super::keys::{self, META};
-use super::progress::Meta;
+use super::progress::ReadModelMeta;
 use super::row::RunRow;
 use crate::event_filter::is_about;
 
@@ -17,7 +17,7 @@ const SCANNED_MAX: usize = 100_000;
 
 /// Events in order.
 #[derive(Debug, PartialEq)]
-pub struct Events {
+pub struct EventQueryResult {
     pub items: Vec<Event>,
     /// Where to go on; it may be behind items that were passed over.
     pub next: EventNumber,
@@ -33,7 +33,7 @@ pub struct RunQuery {
     pub limit: usize,
 }
 
-pub(super) fn meta(db: &sled::Db) -> Result<Meta, ReadModelError> {
+pub(super) fn meta(db: &sled::Db) -> Result<ReadModelMeta, ReadModelError> {
     let bytes = db.get(META)?.ok_or(ReadModelError::NotReady)?;
     Ok(decode("the place of the read model", &bytes)?)
 }
@@ -45,7 +45,7 @@ pub(super) fn events(
     subject: &str,
     from: EventNumber,
     limit: usize,
-) -> Result<Events, ReadModelError> {
+) -> Result<EventQueryResult, ReadModelError> {
     let meta = meta(db)?;
     if from != (0, 0) && from <= meta.floor {
         return Err(ReadModelError::Compacted { floor: meta.floor });
@@ -69,7 +69,7 @@ pub(super) fn events(
     items.sort_unstable_by_key(|event| event.number);
     next = items.get(limit).map_or(next, |event| next.min(event.number));
     let items = items.into_iter().take_while(|event| event.number < next);
-    Ok(Events { items: items.map(Arc::unwrap_or_clone).collect(), next })
+    Ok(EventQueryResult { items: items.map(Arc::unwrap_or_clone).collect(), next })
 }
 
 /// Runs of a project, the newest first, and the name to go on `before` if there are more.

@@ -17,12 +17,12 @@ pub struct RunRow {
     pub state: String,
     pub created_ms: u64,
     /// Of one that left the state.
-    pub(super) archived: Option<Archived>,
+    pub(super) archived: Option<ArchivedRunSummary>,
 }
 
 /// What lists show of an archived run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Archived {
+pub(super) struct ArchivedRunSummary {
     /// Where it begins in the archive's log.
     pub(super) offset: u64,
     /// A `runyard.v1.Run` without its tasks.
@@ -44,7 +44,7 @@ impl RunRow {
     pub(super) fn of_archived(run: &Run, offset: u64) -> Self {
         // A finished run costs what its stages say: no task is looked at.
         let summary = run_summary::run_summary(&State::default(), run).encode_to_vec();
-        Self { archived: Some(Archived { offset, summary }), ..Self::of(run) }
+        Self { archived: Some(ArchivedRunSummary { offset, summary }), ..Self::of(run) }
     }
 
     /// What lists show of a run that left the state.

@@ -14,11 +14,11 @@ use runyard_support::{error_chain, wall_ms};
 use runyard_types::{ProjectName, Uid};
 use tokio::sync::Notify;
 
-use super::archives::{Gaps, Past};
+use super::archives::{ArchiveGaps, ArchiveImporter};
 use super::error::ReadModelError;
 use super::keys::{EVENTS, LAYOUT, META, NAMES, RUNS, SUBJECTS};
-use super::progress::Meta;
-use super::query::{self, Events, RunQuery};
+use super::progress::ReadModelMeta;
+use super::query::{self, EventQueryResult, RunQuery};
 use super::row::RunRow;
 use super::write;
 
@@ -39,7 +39,7 @@ const LOCK_TRIES: u32 = 100;
 #[derive(Debug)]
 pub struct ReadModel {
     dir: PathBuf,
-    writer: Mutex<Writer>,
+    writer: Mutex<ReadModelWriter>,
     /// Set while the rows are known to be whole and were once up to date. Questions hold it while they read,
     /// so that the files are never moved under them.
     readers: RwLock<Option<sled::Db>>,
@@ -52,13 +52,13 @@ pub struct ReadModel {
 }
 
 #[derive(Debug, Default)]
-struct Writer {
+struct ReadModelWriter {
     db: Option<sled::Db>,
     /// `None` until the rows were checked.
-    meta: Option<Meta>,
+    meta: Option<ReadModelMeta>,
     /// Up to which entry.
     flushed: u64,
-    gaps: Gaps,
+    gaps: ArchiveGaps,
 }
 
 impl ReadModel {
@@ -99,7 +99,7 @@ impl ReadModel {
                 self.is_full.store(false, Ordering::Relaxed);
                 // sled takes nothing more once it could not write, whatever room there is: the files are opened anew.
                 *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
-                *writer = Writer::default();
+                *writer = ReadModelWriter::default();
             }
             if writer.db.is_none() {
                 // The last attempt to open new files failed, for want of room perhaps.
@@ -111,7 +111,7 @@ impl ReadModel {
                 let mut meta = match writer.meta.take() {
                     Some(meta) => meta,
                     None => {
-                        writer.gaps = Gaps::default();
+                        writer.gaps = ArchiveGaps::default();
                         check(&db, source)?
                     }
                 };
@@ -119,12 +119,16 @@ impl ReadModel {
                     tracing::warn!("the read model has more than ever happened, and is rebuilt");
                     *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
                     db.clear()?;
-                    (meta, writer.gaps) =
-                        (Meta { source: source.clone(), ..Meta::default() }, Gaps::default());
+                    (meta, writer.gaps) = (
+                        ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() },
+                        ArchiveGaps::default(),
+                    );
                 }
                 // What is live is found, though the blobs of the archive are out of reach.
                 let gaps = &mut writer.gaps;
-                let past = match (Past { db: &db, meta: &mut meta, gaps, state, store }).take() {
+                let past = match (ArchiveImporter { db: &db, meta: &mut meta, gaps, state, store })
+                    .take()
+                {
                     Err(error) if !matches!(error, ReadModelError::Archive(_)) => {
                         return Err(error);
                     }
@@ -175,7 +179,7 @@ impl ReadModel {
         self.rebuilt_ms.store(wall_ms(), Ordering::Relaxed);
         *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
         self.with(|writer| {
-            *writer = Writer::default();
+            *writer = ReadModelWriter::default();
             let aside = aside(&self.dir);
             tracing::error!(
                 error = error_chain(error), dir = %self.dir.display(), aside = %aside.display(),
@@ -212,7 +216,7 @@ impl ReadModel {
         subject: &str,
         from: EventNumber,
         limit: usize,
-    ) -> Result<Events, ReadModelError> {
+    ) -> Result<EventQueryResult, ReadModelError> {
         self.read(|db| query::events(db, project, subject, from, limit))
     }
 
@@ -285,7 +289,7 @@ impl ReadModel {
         }
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut Writer) -> T) -> T {
+    fn with<T>(&self, f: impl FnOnce(&mut ReadModelWriter) -> T) -> T {
         f(&mut self.writer.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -341,8 +345,8 @@ fn guarded<T>(f: impl FnOnce() -> Result<T, ReadModelError>) -> Result<T, ReadMo
 }
 
 /// Counts all rows against what the last batch said; an empty or outdated one is begun anew.
-fn check(db: &sled::Db, source: &(String, u64)) -> Result<Meta, ReadModelError> {
-    let fresh = Meta { source: source.clone(), ..Meta::default() };
+fn check(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, ReadModelError> {
+    let fresh = ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() };
     let Some(first) = db.first()? else { return Ok(fresh) };
     let damaged = |what: String| Err(ReadModelError::Damaged(what));
     let Some(_) = db.get(META)? else {
@@ -377,7 +381,7 @@ fn check(db: &sled::Db, source: &(String, u64)) -> Result<Meta, ReadModelError> 
 }
 
 /// Whether there are rows of events that the state has yet to see.
-fn is_ahead(meta: &Meta, state: &State) -> bool {
+fn is_ahead(meta: &ReadModelMeta, state: &State) -> bool {
     let newest = state.events.last().map_or(state.events_floor, |(last, _)| *last);
     meta.next > (newest.0, newest.1 + 1)
 }

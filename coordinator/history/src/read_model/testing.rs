@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_blobs::LocalStore;
 use runyard_blobs::segment::SegmentManifest;
-use runyard_replication::Part;
+use runyard_replication::ArchiveRecord;
 use runyard_state::entity::{Archive, GitInfo, TokenKind};
 use runyard_state::{
     ArchiveRuns, CancelRun, Command, CommandReply, CreateToken, EntryTimestamp, IdempotencyKey,
@@ -19,7 +19,7 @@ use crate::archive::write::append;
 
 const PIPELINE: &str = "version: 1\nname: NAME\nstages:\n  train:\n    run: echo train\n";
 
-pub(super) struct World {
+pub(super) struct ReadModelFixture {
     pub(crate) state: State,
     pub(super) index: u64,
     pub(crate) source: (String, u64),
@@ -28,7 +28,7 @@ pub(super) struct World {
     pub(super) _folder: tempfile::TempDir,
 }
 
-impl World {
+impl ReadModelFixture {
     pub(super) fn new() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         Self {
@@ -116,10 +116,10 @@ impl World {
         let over: Vec<_> = state.runs.values().filter(|run| state.may_leave(run)).collect();
         let events = state.events.values().filter(|event| !state.has_archived(event));
         let parts = over.iter().flat_map(|run| {
-            let tasks = state.tasks_of(run).map(|task| Part::Task(task.clone()));
-            std::iter::once(Part::Run((*run).clone())).chain(tasks)
+            let tasks = state.tasks_of(run).map(|task| ArchiveRecord::Task(task.clone()));
+            std::iter::once(ArchiveRecord::Run((*run).clone())).chain(tasks)
         });
-        let parts = parts.chain(events.map(|event| Part::Event(event.clone())));
+        let parts = parts.chain(events.map(|event| ArchiveRecord::Event(event.clone())));
         let archive = state.archives.get(&project).cloned().unwrap_or_default();
         let at_ms = state.clock.wall.0;
         let written = append(&self.store, &project, &archive, parts, at_ms).expect("it is written");

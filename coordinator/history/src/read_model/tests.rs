@@ -6,15 +6,15 @@ use runyard_types::{ProjectName, RunName};
 
 use super::error::ReadModelError;
 use super::keys::EVENTS;
-use super::query::{Events, RunQuery};
+use super::query::{EventQueryResult, RunQuery};
 use super::row::RunRow;
 use super::store::{self, ReadModel};
-use super::testing::World;
+use super::testing::ReadModelFixture;
 use crate::archive::read::{events_of, run_at};
 
-type Answers = (Events, Events, Vec<RunRow>, Vec<RunRow>);
+type QueryResults = (EventQueryResult, EventQueryResult, Vec<RunRow>, Vec<RunRow>);
 
-fn answers(model: &ReadModel, world: &World) -> Answers {
+fn answers(model: &ReadModel, world: &ReadModelFixture) -> QueryResults {
     let all =
         |state: &str| RunQuery { state: state.to_owned(), limit: 1_000, ..RunQuery::default() };
     (
@@ -34,7 +34,7 @@ fn dir() -> (tempfile::TempDir, PathBuf) {
 #[test]
 fn it_says_what_the_state_says_and_more_once_the_state_forgets() {
     let (_keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     let model = ReadModel::open(&dir);
     let not_ready = model.events(&world.project, "", (0, 0), 1);
     assert!(matches!(not_ready, Err(ReadModelError::NotReady)), "{not_ready:?}");
@@ -79,7 +79,7 @@ fn it_says_what_the_state_says_and_more_once_the_state_forgets() {
 #[test]
 fn pages_join_without_gap_or_double() {
     let (_keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     world.history(25);
     let model = ReadModel::open(&dir);
     world.catch_up(&model).expect("it follows");
@@ -119,7 +119,7 @@ fn batches_may_end_between_the_events_of_one_entry() {
     let mut cut = 0;
     for shift in 0..4 {
         let (_keep, dir) = dir();
-        let mut world = World::new();
+        let mut world = ReadModelFixture::new();
         for _ in 0..shift {
             world.token();
         }
@@ -138,7 +138,7 @@ fn batches_may_end_between_the_events_of_one_entry() {
 #[test]
 fn it_goes_on_after_a_restart_and_bridges_what_the_state_forgot() {
     let (_keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     world.history(10);
     let model = ReadModel::open(&dir);
     world.catch_up(&model).expect("it follows");
@@ -171,19 +171,19 @@ fn it_goes_on_after_a_restart_and_bridges_what_the_state_forgot() {
 #[test]
 fn another_groups_history_is_not_mixed_in() {
     let (_keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     world.history(10);
     let model = ReadModel::open(&dir);
     world.catch_up(&model).expect("it follows");
     drop(model);
-    let mut other = World { source: ("group".to_owned(), 2), ..World::new() };
+    let mut other = ReadModelFixture { source: ("group".to_owned(), 2), ..ReadModelFixture::new() };
     other.history(3);
     let model = ReadModel::open(&dir);
     other.catch_up(&model).expect("it follows");
     assert_eq!(answers(&model, &other).2.len(), 3);
     // The same group put back to an older state.
     drop(model);
-    let mut older = World { source: ("group".to_owned(), 2), ..World::new() };
+    let mut older = ReadModelFixture { source: ("group".to_owned(), 2), ..ReadModelFixture::new() };
     older.history(1);
     let model = ReadModel::open(&dir);
     older.catch_up(&model).expect("it follows");
@@ -193,7 +193,7 @@ fn another_groups_history_is_not_mixed_in() {
 #[test]
 fn f10_a_state_that_has_yet_to_hear_of_its_last_entries_costs_no_rows() {
     let (_keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     world.history(10);
     let before = world.state.clone();
     world.history(10);
@@ -238,7 +238,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn f10_flipped_cut_and_deleted_files_are_rebuilt_to_equal_answers() {
     let (keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     world.history(60);
     let model = ReadModel::open(&dir);
     world.catch_up(&model).expect("it follows");
@@ -291,7 +291,7 @@ fn aside_count(dir: &Path) -> usize {
 #[test]
 fn f10_lost_rows_are_seen_and_broken_copies_do_not_pile_up() {
     let (keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     world.history(5);
     let model = ReadModel::open(&dir);
     world.catch_up(&model).expect("it follows");
@@ -321,7 +321,7 @@ fn f10_lost_rows_are_seen_and_broken_copies_do_not_pile_up() {
 #[test]
 fn f8_a_full_disk_is_waited_for_and_not_taken_for_a_broken_one() {
     let (keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     world.history(5);
     let model = ReadModel::open(&dir);
     world.catch_up(&model).expect("it follows");
@@ -345,7 +345,7 @@ fn f8_a_full_disk_is_waited_for_and_not_taken_for_a_broken_one() {
 #[test]
 fn a_lock_that_is_held_a_moment_longer_does_not_cost_the_rows() {
     let (keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     world.history(5);
     let model = ReadModel::open(&dir);
     world.catch_up(&model).expect("it follows");
@@ -364,7 +364,7 @@ fn a_lock_that_is_held_a_moment_longer_does_not_cost_the_rows() {
 #[test]
 fn what_left_the_state_is_found_also_by_a_read_model_that_was_deleted() {
     let (_keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     world.state.limits.events_kept = 5;
     let model = ReadModel::open(&dir);
     let mut archived = Vec::new();
@@ -416,7 +416,7 @@ fn what_left_the_state_is_found_also_by_a_read_model_that_was_deleted() {
 #[test]
 fn what_lies_behind_a_damaged_segment_and_in_other_archives_is_found() {
     let (_keep, dir) = dir();
-    let mut world = World::new();
+    let mut world = ReadModelFixture::new();
     let model = ReadModel::open(&dir);
     let (default, other) = (world.project.clone(), ProjectName::new("zebra").expect("a name"));
     let mut archived = Vec::new();

@@ -7,23 +7,27 @@ use runyard_state::{Event, EventKind, EventNumber, State};
 use runyard_types::{ProjectName, RunName, decode, encode};
 
 use super::error::ReadModelError;
-use super::event_pages::Pages;
+use super::event_pages::EventPages;
 use super::keys::{self, META};
-use super::progress::Meta;
+use super::progress::ReadModelMeta;
 use super::row::RunRow;
 
 /// Events of one batch.
 pub(super) const BATCH: usize = 1_000;
 
 /// Brings `db` nearer to the state by one batch; whether it has arrived.
-pub(super) fn step(db: &sled::Db, meta: &mut Meta, state: &State) -> Result<bool, ReadModelError> {
+pub(super) fn step(
+    db: &sled::Db,
+    meta: &mut ReadModelMeta,
+    state: &State,
+) -> Result<bool, ReadModelError> {
     if is_behind(meta.next, state.events_floor) {
         return bridge(db, meta, state).map(|()| false);
     }
     let found: Vec<_> =
         state.events.range(meta.next..).take(BATCH).map(|(_, event)| event).collect();
     let Some(last) = found.last() else { return Ok(true) };
-    let mut batch = Batch::new(db, meta.clone());
+    let mut batch = ReadModelBatch::new(db, meta.clone());
     let mut runs = BTreeSet::new();
     for event in &found {
         batch.event(state, event)?;
@@ -60,7 +64,7 @@ fn after(number: EventNumber) -> EventNumber {
 }
 
 /// Takes over what the state tells without its lost events: all runs. The place moves with the last row.
-fn bridge(db: &sled::Db, meta: &mut Meta, state: &State) -> Result<(), ReadModelError> {
+fn bridge(db: &sled::Db, meta: &mut ReadModelMeta, state: &State) -> Result<(), ReadModelError> {
     // Those that the state has let go of are in the archive, and so here, but for those that it had to give up.
     let is_lost = state.events_lost != (0, 0) && meta.next <= state.events_lost;
     if is_lost && meta.next > (0, 0) {
@@ -71,14 +75,14 @@ fn bridge(db: &sled::Db, meta: &mut Meta, state: &State) -> Result<(), ReadModel
     }
     let runs: Vec<_> = state.runs.values().collect();
     for some in runs.chunks(BATCH) {
-        let mut batch = Batch::new(db, meta.clone());
+        let mut batch = ReadModelBatch::new(db, meta.clone());
         for run in some {
             let key = keys::run(&run.project, run.created_at.0, run.uid);
             batch.run(&run.project, &RunRow::of(run), key)?;
         }
         *meta = batch.write()?;
     }
-    let mut batch = Batch::new(db, meta.clone());
+    let mut batch = ReadModelBatch::new(db, meta.clone());
     if is_lost {
         batch.meta.floor = state.events_lost;
     }
@@ -87,18 +91,18 @@ fn bridge(db: &sled::Db, meta: &mut Meta, state: &State) -> Result<(), ReadModel
     Ok(())
 }
 
-pub(super) struct Batch<'a> {
+pub(super) struct ReadModelBatch<'a> {
     db: &'a sled::Db,
     rows: sled::Batch,
-    pages: Pages<'a>,
+    pages: EventPages<'a>,
     /// Runs whose events go.
     gone: BTreeMap<ProjectName, BTreeSet<RunName>>,
-    pub(super) meta: Meta,
+    pub(super) meta: ReadModelMeta,
 }
 
-impl<'a> Batch<'a> {
-    pub(super) fn new(db: &'a sled::Db, meta: Meta) -> Self {
-        let (rows, pages) = (sled::Batch::default(), Pages::new(db));
+impl<'a> ReadModelBatch<'a> {
+    pub(super) fn new(db: &'a sled::Db, meta: ReadModelMeta) -> Self {
+        let (rows, pages) = (sled::Batch::default(), EventPages::new(db));
         Self { db, rows, pages, gone: BTreeMap::new(), meta }
     }
 
@@ -176,7 +180,7 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    pub(super) fn write(mut self) -> Result<Meta, ReadModelError> {
+    pub(super) fn write(mut self) -> Result<ReadModelMeta, ReadModelError> {
         for (project, runs) in &self.gone {
             self.pages.forget(project, runs)?;
         }

@@ -12,7 +12,7 @@ use runyard_types::{DeploymentName, DurationMs, Parent, ProjectName, Resources, 
 use super::may_go;
 use crate::scheduling::demands::{demand, demands};
 use crate::scheduling::placement::{cluster, emptied, without};
-use crate::soft_state::Live;
+use crate::soft_state::LeaderSoftState;
 
 /// For so long after it was replaced, a warm revision keeps its room whatever else waits: most bad models show at
 /// once, and until then gateways can go back by themselves. Its own deployment's next revision need not wait for that.
@@ -23,7 +23,7 @@ const PROTECTED: DurationMs = DurationMs(60_000);
 const TIMEOUT: DurationMs = DurationMs(5 * 60_000);
 
 /// The step that gives room to something that waits for it, at `now` on the elapsed clock.
-pub(super) fn make(live: &Live, state: &State, now: DurationMs) -> Option<Command> {
+pub(super) fn make(live: &LeaderSoftState, state: &State, now: DurationMs) -> Option<Command> {
     let queue = demands(state, now, 1).list;
     if queue.is_empty() {
         return None;
@@ -35,7 +35,7 @@ pub(super) fn make(live: &Live, state: &State, now: DurationMs) -> Option<Comman
 
 /// Retires the warm revision, the oldest first, without which something would be placed that waits.
 fn retire(
-    live: &Live,
+    live: &LeaderSoftState,
     state: &State,
     now: DurationMs,
     fleet: &ClusterSnapshot,
@@ -222,13 +222,13 @@ fn step(deployment: &Deployment, revision: u32, to: RevisionStep, reason: String
 #[cfg(test)]
 mod tests {
     use runyard_state::{SetEligibility, SetLiveness};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
 
     use super::*;
 
     /// A node with so many devices, and a first revision that serves on the first of them.
-    fn serving(devices: u32) -> Env {
-        let mut env = Env::new();
+    fn serving(devices: u32) -> StateFixture {
+        let mut env = StateFixture::new();
         env.model();
         env.node("n1", &[]);
         env.devices("n1", devices);
@@ -236,7 +236,7 @@ mod tests {
         env
     }
 
-    fn serve(env: &mut Env, device: &str) -> u32 {
+    fn serve(env: &mut StateFixture, device: &str) -> u32 {
         let number = env.deploy(1, None);
         env.place_on(&format!("digits@{number}/replica[0]"), device);
         env.advance(number, RevisionStep::Serving);
@@ -244,14 +244,14 @@ mod tests {
     }
 
     /// Who is to give room now: the revision, how, and why.
-    fn made(env: &Env) -> Option<(u32, RevisionStep, String)> {
-        match make(&Live::new(), &env.state, env.state.clock.elapsed)? {
+    fn made(env: &StateFixture) -> Option<(u32, RevisionStep, String)> {
+        match make(&LeaderSoftState::new(), &env.state, env.state.clock.elapsed)? {
             Command::AdvanceRevision(step) => Some((step.revision, step.to, step.reason)),
             other => panic!("{other:?}"),
         }
     }
 
-    fn train(env: &mut Env, gpu: u32) {
+    fn train(env: &mut StateFixture, gpu: u32) {
         env.submit(&format!(
             "version: 1\nname: t\nstages: {{ a: {{ run: 'true', resources: {{ gpu: {gpu} }} }} }}\n"
         ));
@@ -328,14 +328,14 @@ mod tests {
     }
 
     /// A node with the device that serves, and one that would have room for the next revision.
-    fn spare() -> Env {
+    fn spare() -> StateFixture {
         let mut env = serving(1);
         env.node("n2", &[]);
         env.devices("n2", 1);
         env
     }
 
-    fn let_take(env: &mut Env, eligibility: Eligibility) {
+    fn let_take(env: &mut StateFixture, eligibility: Eligibility) {
         env.ok(Command::SetEligibility(SetEligibility {
             node: "n2".parse().expect("a name"),
             eligibility,
@@ -344,20 +344,20 @@ mod tests {
         }));
     }
 
-    fn lose(env: &mut Env) {
+    fn lose(env: &mut StateFixture) {
         for liveness in [Liveness::Unreachable, Liveness::Lost] {
             let node = "n2".parse().expect("a name");
             env.ok(Command::SetLiveness(SetLiveness { node, liveness }));
         }
     }
 
-    fn break_device(env: &mut Env) {
+    fn break_device(env: &mut StateFixture) {
         let name: runyard_types::NodeName = "n2".parse().expect("a name");
         let node = env.state.nodes.get_mut(&name).map(Arc::make_mut).expect("it has joined");
         node.devices[0].unhealthy = Some("Xid 79".into());
     }
 
-    fn makes_room(env: &Env) -> bool {
+    fn makes_room(env: &StateFixture) -> bool {
         made(env).is_some_and(|(revision, step, _)| (revision, step) == (2, RevisionStep::MakeRoom))
     }
 
@@ -396,7 +396,7 @@ mod tests {
         let pipeline = runyard_pipeline::parse("runyard.yaml", text).expect("it is right").pipeline;
         let stage = &pipeline.stages[0];
         let runyard_pipeline::StageKind::Deploy(deploy) = &stage.kind else { panic!("{stage:?}") };
-        let told = |env: &Env| {
+        let told = |env: &StateFixture| {
             no_room_for_both(&env.state, &ProjectName::default_project(), stage, deploy)
         };
         let warning = told(&serving(1)).expect("a warning");
@@ -410,6 +410,6 @@ mod tests {
         let mut env = spare();
         lose(&mut env);
         assert!(told(&env).is_some(), "nobody waits for a node that may never come back");
-        assert_eq!(told(&Env::new()), None, "nothing serves yet");
+        assert_eq!(told(&StateFixture::new()), None, "nothing serves yet");
     }
 }

@@ -18,7 +18,7 @@ use runyard_state::{
 use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
 
 use crate::expressions::TaskEnv;
-use crate::soft_state::Live;
+use crate::soft_state::LeaderSoftState;
 use crate::{permissions, stage_spec};
 
 /// How long beyond `ready: within` a revision may take to be placed and prepared.
@@ -32,7 +32,7 @@ pub type ReadText<'a> = &'a dyn Fn(&Run, Digest, &str) -> Result<String, String>
 /// What is due for deployments at `now` on the elapsed clock, each to be proposed by itself; and in how many milliseconds to
 /// look again.
 pub fn deploy(
-    live: &Live,
+    live: &LeaderSoftState,
     state: &State,
     now: DurationMs,
     read: ReadText<'_>,
@@ -209,7 +209,7 @@ fn spec(
 
 /// What is due for a revision at `now` on the elapsed clock, and in how many milliseconds to look again.
 fn judge(
-    live: &Live,
+    live: &LeaderSoftState,
     now: u64,
     state: &State,
     deployment: &Deployment,
@@ -309,7 +309,12 @@ fn judge(
 
 /// Whether no gateway needs a warm revision that its time is over for: each says that the one after it is
 /// well. One that has gone back by itself, and could not say so yet, serves all from this one.
-fn may_go(live: &Live, state: &State, deployment: &Deployment, revision: &Revision) -> bool {
+fn may_go(
+    live: &LeaderSoftState,
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> bool {
     let Some(serving) =
         deployment.serving.filter(|_| deployment.fallback() == Some(revision.number))
     else {

@@ -13,7 +13,7 @@ use runyard_types::{ByteSize, CpuMilli, Digest, DurationMs, NodeName, Resources,
 
 use super::judge;
 use crate::desired_set;
-use crate::soft_state::Live;
+use crate::soft_state::LeaderSoftState;
 
 const KEEP_WARM_MS: u64 = 60_000;
 const LONG_AFTER: u64 = 10 * KEEP_WARM_MS;
@@ -124,13 +124,13 @@ fn gateway() -> NodeName {
 }
 
 /// The only gateway, with an open session.
-fn session() -> Live {
-    let live = Live::new();
+fn session() -> LeaderSoftState {
+    let live = LeaderSoftState::new();
     open(&live);
     live
 }
 
-fn open(live: &Live) {
+fn open(live: &LeaderSoftState) {
     let (send, _) = tokio::sync::mpsc::channel(1);
     live.open_session(&gateway(), send, Default::default());
 }
@@ -139,13 +139,13 @@ fn said(number: u32) -> RevisionReport {
     RevisionReport { revision: number, ready: true, ..RevisionReport::default() }
 }
 
-fn say(live: &Live, deployment: &Deployment, report: RevisionReport) {
+fn say(live: &LeaderSoftState, deployment: &Deployment, report: RevisionReport) {
     let key = (deployment.project.clone(), deployment.name.clone(), report.revision);
     live.set_revision(&gateway(), key, report);
 }
 
 /// What is due for a revision long after the last change.
-fn due(live: &Live, deployment: &Deployment, number: u32) -> Option<Command> {
+fn due(live: &LeaderSoftState, deployment: &Deployment, number: u32) -> Option<Command> {
     let revision = deployment.revision(number).expect("it is there");
     judge(live, LONG_AFTER, &state(deployment), deployment, revision).0
 }

@@ -10,12 +10,12 @@ use runyard_state::{Command, LoseCheckpoint, SaveCheckpoint, State, StopAttempt}
 use runyard_types::{AttemptKey, Cause, Digest, TimestampMs, WorkerKey};
 
 use super::size_limits;
-use crate::context::Leader;
+use crate::context::LeaderContext;
 
 /// Adds what follows for the state from a report on a worker of an attempt that lives. False: there may be more, but the
 /// store can't say now, and the liveness monitor asks again.
 pub(super) fn told(
-    ctx: &impl Leader,
+    ctx: &impl LeaderContext,
     state: &State,
     key: &WorkerKey,
     attempt: &Attempt,
@@ -75,7 +75,7 @@ pub(super) fn told(
 
 /// The same of all other workers of a gang that ends by this one: what they said last may still be on its way.
 pub(super) fn told_by_others(
-    ctx: &impl Leader,
+    ctx: &impl LeaderContext,
     state: &State,
     key: &WorkerKey,
     attempt: &Attempt,
@@ -101,7 +101,11 @@ pub(crate) fn has_news(
 
 /// Whether the store has all that an attempt begins from. Bytes that it finds damaged when an agent asks for them are
 /// missing since. An error: it can't say now.
-fn has_begin(ctx: &impl Leader, state: &State, key: &AttemptKey) -> Result<bool, StoreError> {
+fn has_begin(
+    ctx: &impl LeaderContext,
+    state: &State,
+    key: &AttemptKey,
+) -> Result<bool, StoreError> {
     let begin = state
         .attempt(key)
         .and_then(|(task, attempt)| task.checkpoint(attempt.progress.as_ref()?.from.as_ref()?));
@@ -198,7 +202,7 @@ fn never_whole(attempt: &Attempt, reports: &[WorkerReport]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use runyard_state::STATE_VERSION;
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
 
     use super::*;
 
@@ -210,7 +214,7 @@ mod tests {
         SavedCheckpoint { step: step.into(), root, bytes: 1, saved_ms }
     }
 
-    fn save(env: &mut Env, worker: WorkerKey, one: &SavedCheckpoint) {
+    fn save(env: &mut StateFixture, worker: WorkerKey, one: &SavedCheckpoint) {
         env.ok(Command::SaveCheckpoint(SaveCheckpoint {
             worker,
             step: one.step.clone(),
@@ -221,8 +225,8 @@ mod tests {
     }
 
     /// A gang of two that has its places.
-    fn gang() -> (Env, AttemptKey) {
-        let mut env = Env::new();
+    fn gang() -> (StateFixture, AttemptKey) {
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.node("n2", &[]);
@@ -236,7 +240,7 @@ mod tests {
     fn f43_a_part_of_a_checkpoint_is_news_whoever_was_earlier_and_what_was_let_go_is_none() {
         let (mut env, attempt) = gang();
         let worker = |rank| WorkerKey { attempt: attempt.clone(), rank };
-        let is_news = |env: &Env, rank, saved: &SavedCheckpoint| {
+        let is_news = |env: &StateFixture, rank, saved: &SavedCheckpoint| {
             let (_, attempt) = env.state.attempt(&attempt).expect("it was placed");
             is_news(&env.state, &worker(rank), attempt, saved)
         };
@@ -277,7 +281,7 @@ mod tests {
     fn a_gang_of_which_one_worker_saves_is_told_that_nothing_can_be_gone_on_from() {
         let (mut env, attempt) = gang();
         let mut reports = [WorkerReport::default(), WorkerReport::default()];
-        let said = |env: &Env, reports: &[WorkerReport]| {
+        let said = |env: &StateFixture, reports: &[WorkerReport]| {
             let (_, known) = env.state.attempt(&attempt).expect("it was placed");
             complaint(&env.state, &attempt, known, reports)
         };

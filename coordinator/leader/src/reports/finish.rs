@@ -7,12 +7,12 @@ use runyard_state::entity::{
 use runyard_state::{FinishAttempt, State, StopAttempt};
 use runyard_types::{AttemptKey, Cause, Outcome, WorkerKey};
 
-use super::outputs::{Left, NotTaken, gather};
+use super::outputs::{CollectOutputsError, WorkerOutputs, gather};
 use super::{checkpoints, convert, devices, size_limits};
-use crate::context::Leader;
+use crate::context::LeaderContext;
 
 /// What follows from the end of a worker.
-pub(super) enum Finish {
+pub(super) enum FinishAction {
     Now(Box<FinishAttempt>),
     StopOthers(StopAttempt),
     /// The store cannot say now whether its outputs are whole.
@@ -21,11 +21,11 @@ pub(super) enum Finish {
 
 /// The end of an attempt, once every worker has one; a gang's is the first failing worker's in time.
 pub(super) fn finish(
-    ctx: &impl Leader,
+    ctx: &impl LeaderContext,
     state: &State,
     key: &WorkerKey,
     attempt: &Attempt,
-) -> Option<Finish> {
+) -> Option<FinishAction> {
     let reports: Vec<Option<WorkerReport>> = (0..attempt.workers.len() as u32)
         .map(|rank| ctx.live().worker(&WorkerKey { attempt: key.attempt.clone(), rank }))
         .map(|report| {
@@ -48,7 +48,7 @@ pub(super) fn finish(
         let failed = failed?;
         let reason = failed.result.as_ref().map(|result| result.reason.clone()).unwrap_or_default();
         return attempt.stop.is_none().then(|| {
-            Finish::StopOthers(StopAttempt {
+            FinishAction::StopOthers(StopAttempt {
                 attempt: key.attempt.clone(),
                 cause: Cause::Error,
                 reason: size_limits::reason(&format!("worker {} ended: {reason}", failed.key)),
@@ -76,17 +76,17 @@ pub(super) fn finish(
     if outcome == Outcome::Succeeded {
         match gather(ctx, state, &key.attempt.task, left) {
             Ok(outputs) => result.outputs = outputs,
-            Err(NotTaken::Ends(end)) => outcome = end,
+            Err(CollectOutputsError::Ends(end)) => outcome = end,
             // Nobody waits for them, and its devices are wanted back.
-            Err(NotTaken::Later(_)) if is_cancelled(attempt) => {
+            Err(CollectOutputsError::Later(_)) if is_cancelled(attempt) => {
                 outcome = Outcome::Ended { cause: Cause::Cancelled, reason: String::new() };
             }
-            Err(NotTaken::Later(error)) => {
+            Err(CollectOutputsError::Later(error)) => {
                 tracing::error!(
                     attempt = %key.attempt, error = &error as &dyn std::error::Error,
                     "its outputs cannot be looked up; trying again"
                 );
-                return Some(Finish::Later);
+                return Some(FinishAction::Later);
             }
         }
     }
@@ -104,7 +104,7 @@ pub(super) fn finish(
         reason.clone_from(&stop.reason);
     }
     size_limits::bound(&mut outcome, &mut result);
-    Some(Finish::Now(Box::new(FinishAttempt {
+    Some(FinishAction::Now(Box::new(FinishAttempt {
         attempt: key.attempt.clone(),
         outcome,
         exit: decisive.exit.as_ref().map(|exit| convert::exit(exit, decisive.log_end)),
@@ -127,8 +127,8 @@ fn log_end(report: &WorkerReport, worker: &Worker) -> u64 {
 }
 
 /// The results of all workers in one, and beside it what they left for its outputs.
-fn merge(reports: &[WorkerReport]) -> Result<(TaskResult, Left), String> {
-    let (mut all, mut left) = (TaskResult::default(), Left::new());
+fn merge(reports: &[WorkerReport]) -> Result<(TaskResult, WorkerOutputs), String> {
+    let (mut all, mut left) = (TaskResult::default(), WorkerOutputs::new());
     for (rank, report) in reports.iter().enumerate() {
         let part = convert::task_result(report).map_err(|status| status.message().to_owned())?;
         for (name, output) in part.outputs {
@@ -158,7 +158,7 @@ pub(super) fn is_cancelled(attempt: &Attempt) -> bool {
 
 /// Whether an attempt read of its mounts what its content key says, on each of its nodes. An agent of an earlier
 /// version doesn't tell.
-pub(super) fn mounts_held(ctx: &impl Leader, state: &State, key: &AttemptKey) -> bool {
+pub(super) fn mounts_held(ctx: &impl LeaderContext, state: &State, key: &AttemptKey) -> bool {
     let Some((task, attempt)) = state.attempt(key) else { return false };
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
     if !task.inputs.iter().any(is_mount) {

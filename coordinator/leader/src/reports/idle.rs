@@ -45,14 +45,14 @@ fn rule(state: &State, key: &TaskKey) -> Option<Idle> {
 #[cfg(test)]
 mod tests {
     use runyard_state::STATE_VERSION;
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::AttemptKey;
 
     use super::*;
 
     /// An attempt that runs, of a stage with this rule.
-    fn running(idle: &str) -> (Env, AttemptKey) {
-        let mut env = Env::new();
+    fn running(idle: &str) -> (StateFixture, AttemptKey) {
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.devices("n1", 1);
@@ -69,7 +69,7 @@ mod tests {
         (env, attempt)
     }
 
-    fn after(env: &Env, attempt: &AttemptKey, idle: &str) -> Option<Command> {
+    fn after(env: &StateFixture, attempt: &AttemptKey, idle: &str) -> Option<Command> {
         let report = WorkerReport {
             phase: Phase::Running as i32,
             idle: idle.into(),
@@ -84,8 +84,9 @@ mod tests {
         let (mut env, attempt) = running("warn");
         assert_eq!(after(&env, &attempt, ""), None);
         env.ok(after(&env, &attempt, "GPU 0 was hardly busy").expect("news"));
-        let idle =
-            |env: &Env| env.state.attempt(&attempt).expect("it runs").1.workers[0].idle.clone();
+        let idle = |env: &StateFixture| {
+            env.state.attempt(&attempt).expect("it runs").1.workers[0].idle.clone()
+        };
         assert_eq!(idle(&env).as_deref(), Some("GPU 0 was hardly busy"));
         assert_eq!(after(&env, &attempt, "GPU 0 was hardly busy for longer"), None);
         env.ok(after(&env, &attempt, "").expect("it is over"));

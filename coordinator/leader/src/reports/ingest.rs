@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 
 use runyard_proto::agent::{Phase, RevisionReport, WorkerReport};
-use runyard_replication::View;
+use runyard_replication::StateView;
 use runyard_state::entity::{Attempt, WorkerPhase};
 use runyard_state::{
     CHAIN_MAX, Command, ReportWorkers, SealChannel, SealSegment, State, StopAttempt, WorkerStep,
 };
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, WorkerKey};
 
-use super::finish::{Finish, finish, is_cancelled, mounts_held};
+use super::finish::{FinishAction, finish, is_cancelled, mounts_held};
 use super::{checkpoints, convert, idle, size_limits};
-use crate::context::Leader;
+use crate::context::LeaderContext;
 use crate::session;
-use crate::soft_state::Live;
+use crate::soft_state::LeaderSoftState;
 
 /// Notes what the gateway of a node says of revisions.
-pub fn note_revisions(live: &Live, node: &NodeName, reports: Vec<RevisionReport>) {
+pub fn note_revisions(live: &LeaderSoftState, node: &NodeName, reports: Vec<RevisionReport>) {
     for report in reports {
         if let Some(key) = session::revision_key(&report) {
             live.set_revision(node, key, report);
@@ -27,7 +27,7 @@ pub fn note_revisions(live: &Live, node: &NodeName, reports: Vec<RevisionReport>
 
 /// What follows from what a node tells of its workers.
 #[derive(Debug, Default)]
-pub struct TakenIn {
+pub struct IngestedReports {
     /// To be proposed together.
     pub commands: Vec<Command>,
     /// Attempts that end by them; then their [`releases`] are due.
@@ -38,12 +38,12 @@ pub struct TakenIn {
 
 /// Takes in what `node` tells of its workers.
 pub fn ingest_reports(
-    ctx: &impl Leader,
-    view: &View,
+    ctx: &impl LeaderContext,
+    view: &StateView,
     node: &NodeName,
     reports: Vec<WorkerReport>,
-) -> TakenIn {
-    let TakenIn { mut commands, mut finished, mut reusable } = TakenIn::default();
+) -> IngestedReports {
+    let IngestedReports { mut commands, mut finished, mut reusable } = IngestedReports::default();
     // Released by these reports.
     let mut gone = BTreeSet::new();
     for (key, report) in in_turn(&view.state, node, reports) {
@@ -98,7 +98,7 @@ pub fn ingest_reports(
                 commands.push(Command::ReportWorkers(ReportWorkers { node: node.clone(), items }));
             }
             match finish(ctx, &view.state, &key, attempt) {
-                Some(Finish::Now(finish)) => {
+                Some(FinishAction::Now(finish)) => {
                     let state = &view.state;
                     let others =
                         checkpoints::told_by_others(ctx, state, &key, attempt, &mut commands);
@@ -116,9 +116,9 @@ pub fn ingest_reports(
                     // The result goes before the release, in the same entry.
                     commands.push(Command::FinishAttempt(finish));
                 }
-                Some(Finish::StopOthers(stop)) => commands.push(Command::StopAttempt(stop)),
+                Some(FinishAction::StopOthers(stop)) => commands.push(Command::StopAttempt(stop)),
                 // Nor is it released: the liveness monitor takes this report in again.
-                Some(Finish::Later) => continue,
+                Some(FinishAction::Later) => continue,
                 None => {}
             }
         }
@@ -156,7 +156,7 @@ pub fn ingest_reports(
                 .push(Command::ReportWorkers(ReportWorkers { node: node.clone(), items: steps }));
         }
     }
-    TakenIn { commands, finished, reusable }
+    IngestedReports { commands, finished, reusable }
 }
 
 /// The reports by their workers, those before that others wait for: these may run by then.
@@ -212,7 +212,7 @@ pub(crate) fn step(report: &WorkerReport, phase: WorkerPhase) -> Option<WorkerSt
 }
 
 fn release_all(
-    live: &Live,
+    live: &LeaderSoftState,
     node: &NodeName,
     key: &WorkerKey,
     attempt: &Attempt,
@@ -234,7 +234,7 @@ fn release_all(
 }
 
 /// Releases the workers of a gang whose nodes had said so before the attempt could end.
-pub fn releases(live: &Live, state: &State, key: &AttemptKey) -> Vec<Command> {
+pub fn releases(live: &LeaderSoftState, state: &State, key: &AttemptKey) -> Vec<Command> {
     let attempt = state.attempt(key).map(|(_, attempt)| attempt);
     let Some(attempt) = attempt.filter(|attempt| attempt.workers.len() > 1) else {
         return Vec::new();
@@ -265,15 +265,15 @@ mod tests {
     use runyard_proto::agent::{Exit, Result as Ended};
     use runyard_proto::v1::Output;
     use runyard_state::FinishAttempt;
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::{Digest, ProjectName};
 
     use super::*;
 
-    struct Known(Live);
+    struct FakeLeader(LeaderSoftState);
 
-    impl Leader for Known {
-        fn live(&self) -> &Live {
+    impl LeaderContext for FakeLeader {
+        fn live(&self) -> &LeaderSoftState {
             &self.0
         }
 
@@ -290,7 +290,7 @@ mod tests {
 
     /// What becomes of a gang of two whose workers are gone and have told this.
     fn end_of_gang(told: [WorkerReport; 2]) -> Box<FinishAttempt> {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.node("n2", &[]);
         env.submit(
@@ -298,8 +298,8 @@ mod tests {
         );
         env.queue("g-1/a", Vec::new());
         let attempt = env.place("g-1/a", &["n1", "n2"]);
-        let (known, state) = (Known(Live::new()), Arc::new(env.state.clone()));
-        let view = View { index: 1, state };
+        let (known, state) = (FakeLeader(LeaderSoftState::new()), Arc::new(env.state.clone()));
+        let view = StateView { index: 1, state };
         let mut commands = Vec::new();
         for ((rank, node), told) in [(0, "n1"), (1, "n2")].into_iter().zip(told) {
             let report = WorkerReport {

@@ -6,11 +6,11 @@ use runyard_state::entity::WorkerPhase;
 use runyard_state::{Command, SetOrphans, State};
 use runyard_types::{NodeName, ProjectName, WorkerKey};
 
-use crate::soft_state::Live;
+use crate::soft_state::LeaderSoftState;
 
 /// Takes in the agent's own list: what it has and its desired set does not name. It names no projects; those
 /// whose work the node had are tried.
-pub fn note(live: &Live, state: &State, node: &NodeName, keys: &[String]) {
+pub fn note(live: &LeaderSoftState, state: &State, node: &NodeName, keys: &[String]) {
     if keys.is_empty() {
         return;
     }
@@ -36,7 +36,7 @@ pub fn note(live: &Live, state: &State, node: &NodeName, keys: &[String]) {
 }
 
 /// The list, where it is another than what is in the state.
-pub fn news(live: &Live, state: &State, node: &NodeName) -> Option<Command> {
+pub fn news(live: &LeaderSoftState, state: &State, node: &NodeName) -> Option<Command> {
     let listed = state.nodes.get(node)?;
     let orphans = unknown(state, node, live.orphans(node));
     let is_listed = orphans.iter().eq(listed.orphans.keys());

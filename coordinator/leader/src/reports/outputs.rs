@@ -10,13 +10,13 @@ use runyard_state::State;
 use runyard_state::entity::OutputRoot;
 use runyard_types::{Cause, Digest, Outcome, ProjectName, TaskKey};
 
-use crate::context::Leader;
+use crate::context::LeaderContext;
 
 /// By the name of an output what workers left of it, each with its rank.
-pub(super) type Left = BTreeMap<String, Vec<(usize, OutputRoot)>>;
+pub(super) type WorkerOutputs = BTreeMap<String, Vec<(usize, OutputRoot)>>;
 
 /// Why outputs are not taken.
-pub(super) enum NotTaken {
+pub(super) enum CollectOutputsError {
     /// The attempt ends so.
     Ends(Outcome),
     /// The store cannot say now whether they are whole.
@@ -25,11 +25,11 @@ pub(super) enum NotTaken {
 
 /// Each output in one, whoever left parts of it.
 pub(super) fn gather(
-    ctx: &impl Leader,
+    ctx: &impl LeaderContext,
     state: &State,
     task: &TaskKey,
-    left: Left,
-) -> Result<BTreeMap<String, OutputRoot>, NotTaken> {
+    left: WorkerOutputs,
+) -> Result<BTreeMap<String, OutputRoot>, CollectOutputsError> {
     let project = &task.project;
     let mut outputs = BTreeMap::new();
     for (name, mut parts) in left {
@@ -70,11 +70,11 @@ fn is_of_all(state: &State, task: &TaskKey, output: &str) -> bool {
 
 /// Refuses an output whose bytes are not all in the store: the agent said more than it did.
 fn check(
-    ctx: &impl Leader,
+    ctx: &impl LeaderContext,
     project: &ProjectName,
     name: &str,
     root: Digest,
-) -> Result<(), NotTaken> {
+) -> Result<(), CollectOutputsError> {
     match ctx.has_tree(project, root) {
         Ok(true) => Ok(()),
         Ok(false) => {
@@ -88,11 +88,11 @@ fn check(
 }
 
 fn merge(
-    ctx: &impl Leader,
+    ctx: &impl LeaderContext,
     project: &ProjectName,
     name: &str,
     parts: &[(usize, OutputRoot)],
-) -> Result<Digest, NotTaken> {
+) -> Result<Digest, CollectOutputsError> {
     let roots: Vec<Digest> = parts.iter().map(|(_, part)| part.root).collect();
     ctx.merge_trees(project, &roots).map_err(|error| match &*error {
         StoreError::Tree(TreeError::Clash { path, first, second }) => {
@@ -108,13 +108,13 @@ fn merge(
     })
 }
 
-fn refused(name: &str, which: &str, error: Arc<StoreError>) -> NotTaken {
+fn refused(name: &str, which: &str, error: Arc<StoreError>) -> CollectOutputsError {
     match error.is_transient() {
-        true => NotTaken::Later(error),
+        true => CollectOutputsError::Later(error),
         false => ends(Cause::Error, format!("output {name} ({which}) is refused: {error}")),
     }
 }
 
-fn ends(cause: Cause, reason: String) -> NotTaken {
-    NotTaken::Ends(Outcome::Ended { cause, reason })
+fn ends(cause: Cause, reason: String) -> CollectOutputsError {
+    CollectOutputsError::Ends(Outcome::Ended { cause, reason })
 }

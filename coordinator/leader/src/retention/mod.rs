@@ -5,16 +5,16 @@ pub mod replicas;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_replication::{Part, Written};
+use runyard_replication::{ArchiveRecord, ArchiveWriteResult};
 use runyard_state::entity::{Archive, Run, Task};
 use runyard_state::{ArchiveRuns, Event, EventNumber, State};
 use runyard_types::{Digest, ProjectName, RunName};
 
-use self::replicas::Replica;
+use self::replicas::ReplicaToArchive;
 
 /// What stays in the state.
 #[derive(Debug, Clone, Copy)]
-pub struct Kept {
+pub struct RetentionPolicy {
     /// Tasks at their end; the runs that ended first go.
     pub tasks: usize,
     /// So many more come together before some go, so that a segment is worth its while.
@@ -28,7 +28,7 @@ const RUNS_MAX: usize = 1_000;
 
 /// A part of a project's past.
 #[derive(Debug)]
-pub struct Leaving {
+pub struct ArchiveBatch {
     pub project: ProjectName,
     pub archive: Arc<Archive>,
     pub runs: Vec<(Arc<Run>, Vec<Arc<Task>>)>,
@@ -37,19 +37,19 @@ pub struct Leaving {
     events: Vec<Arc<Event>>,
     /// All events of the project up to this one are among them, but for those of deleted runs.
     pub events_to: EventNumber,
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<ReplicaToArchive>,
     /// The group's version knows of replicas that leave, and of archives that are written anew.
     all: bool,
 }
 
-impl Leaving {
+impl ArchiveBatch {
     /// Where the project's archive ends before it.
     pub fn begins(&self) -> u64 {
         self.archive.end
     }
 
     /// What lets go of it, once it is written.
-    pub fn command(&self, written: Written) -> ArchiveRuns {
+    pub fn command(&self, written: ArchiveWriteResult) -> ArchiveRuns {
         let replicas = self.replicas.iter().zip(written.replicas);
         ArchiveRuns {
             project: self.project.clone(),
@@ -65,18 +65,26 @@ impl Leaving {
     }
 
     /// The events first: whoever looks for those of a run stops where it is.
-    pub fn parts(&self) -> impl Iterator<Item = Part> {
+    pub fn parts(&self) -> impl Iterator<Item = ArchiveRecord> {
         let runs = self.runs.iter().flat_map(|(run, tasks)| {
-            let tasks = tasks.iter().map(|task| Part::Task(Arc::clone(task)));
-            std::iter::once(Part::Run(Arc::clone(run))).chain(tasks)
+            let tasks = tasks.iter().map(|task| ArchiveRecord::Task(Arc::clone(task)));
+            std::iter::once(ArchiveRecord::Run(Arc::clone(run))).chain(tasks)
         });
-        let replicas = self.replicas.iter().map(Replica::part);
-        self.events.iter().map(|event| Part::Event(Arc::clone(event))).chain(runs).chain(replicas)
+        let replicas = self.replicas.iter().map(ReplicaToArchive::part);
+        self.events
+            .iter()
+            .map(|event| ArchiveRecord::Event(Arc::clone(event)))
+            .chain(runs)
+            .chain(replicas)
     }
 }
 
 /// What goes next; `None` while the state has room, or nothing but what is stuck could give it.
-pub fn leaving(state: &State, stuck: &BTreeSet<ProjectName>, kept: Kept) -> Option<Leaving> {
+pub fn leaving(
+    state: &State,
+    stuck: &BTreeSet<ProjectName>,
+    kept: RetentionPolicy,
+) -> Option<ArchiveBatch> {
     let over = state.finished_tasks().saturating_sub(kept.tasks);
     let mut old = if over >= kept.tasks_batch { oldest(state, over) } else { Vec::new() };
     // Others don't leave in their place, or they would have none left in the end.
@@ -106,7 +114,7 @@ pub fn leaving(state: &State, stuck: &BTreeSet<ProjectName>, kept: Kept) -> Opti
     let names: Vec<RunName> = runs.iter().map(|(run, _)| run.name.clone()).collect();
     let copies = state.copy_of(&project, &names);
     let all = state.archives_all();
-    Some(Leaving { project, archive, runs, copies, events, events_to, replicas, all })
+    Some(ArchiveBatch { project, archive, runs, copies, events, events_to, replicas, all })
 }
 
 /// The runs that ended first and have nothing left to do, of so many tasks together at least, if there are such.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_replication::Part;
+use runyard_replication::ArchiveRecord;
 use runyard_state::entity::Task;
 use runyard_state::{ArchivedReplica, State};
 use runyard_types::{Digest, ProjectName};
@@ -15,22 +15,22 @@ const REPLICAS_MAX: usize = 1_000;
 
 /// A replica with the attempts that go.
 #[derive(Debug)]
-pub struct Replica {
+pub struct ReplicaToArchive {
     task: Arc<Task>,
     /// The last attempt that goes.
     to: u32,
     copy: Digest,
 }
 
-impl Replica {
+impl ReplicaToArchive {
     pub fn project(&self) -> &ProjectName {
         &self.task.key.project
     }
 
-    pub(super) fn part(&self) -> Part {
+    pub(super) fn part(&self) -> ArchiveRecord {
         let mut task = Task::clone(&self.task);
         task.attempts.retain(|attempt| attempt.number <= self.to);
-        Part::Replica(Arc::new(task))
+        ArchiveRecord::Replica(Arc::new(task))
     }
 
     /// As the log has it, once the archive has it there.
@@ -42,18 +42,18 @@ impl Replica {
 
 /// What may go of a project.
 #[derive(Default)]
-struct Old<'a> {
+struct ArchivableReplicas<'a> {
     attempts: usize,
     /// Each with the last attempt that may go.
     replicas: Vec<(&'a Arc<Task>, u32)>,
 }
 
 /// All that may go, of the projects that have enough of it.
-pub(super) fn old(state: &State, stuck: &BTreeSet<ProjectName>) -> Vec<Replica> {
+pub(super) fn old(state: &State, stuck: &BTreeSet<ProjectName>) -> Vec<ReplicaToArchive> {
     if !state.archives_all() {
         return Vec::new();
     }
-    let mut found: BTreeMap<&ProjectName, Old<'_>> = BTreeMap::new();
+    let mut found: BTreeMap<&ProjectName, ArchivableReplicas<'_>> = BTreeMap::new();
     for ((project, name), deployment) in state.deployments.iter() {
         if stuck.contains(project) {
             continue;
@@ -76,7 +76,7 @@ pub(super) fn old(state: &State, stuck: &BTreeSet<ProjectName>) -> Vec<Replica> 
     let each = enough.flat_map(|own| own.replicas.into_iter().take(REPLICAS_MAX));
     let replica = |(task, to): (&Arc<Task>, u32)| {
         let copy = state.copy_of_attempts(task, to);
-        Replica { task: Arc::clone(task), to, copy }
+        ReplicaToArchive { task: Arc::clone(task), to, copy }
     };
     each.map(replica).collect()
 }

@@ -26,7 +26,7 @@ const RUNS_MAX: usize = 8;
 
 /// The tasks that may be placed now.
 #[derive(Debug, Default)]
-pub(crate) struct Demands {
+pub(crate) struct DemandQueue {
     /// The most urgent first.
     pub(crate) list: Vec<Demand>,
     /// How long until the next one may be.
@@ -36,11 +36,11 @@ pub(crate) struct Demands {
 }
 
 /// A task that may be placed, and how many of its stage are considered before it.
-type Ready<'a> = (usize, &'a Arc<Task>);
+type ReadyTask<'a> = (usize, &'a Arc<Task>);
 
 /// The tasks that may be placed at `now`; of each stage, no more than `of_stage_max`: the tasks of one are alike
 /// as a rule, and what holds for the first of them holds for the rest.
-pub(crate) fn demands(state: &State, now: DurationMs, of_stage_max: usize) -> Demands {
+pub(crate) fn demands(state: &State, now: DurationMs, of_stage_max: usize) -> DemandQueue {
     gather(state, now, of_stage_max, None)
 }
 
@@ -54,10 +54,10 @@ fn gather(
     now: DurationMs,
     of_stage_max: usize,
     wanted: Option<&TaskKey>,
-) -> Demands {
-    let mut found = Demands::default();
+) -> DemandQueue {
+    let mut found = DemandQueue::default();
     let mut next: Option<u64> = None;
-    let mut ready: Vec<Ready<'_>> = Vec::new();
+    let mut ready: Vec<ReadyTask<'_>> = Vec::new();
     let mut first = state.queued.first().cloned();
     while let Some(key) = first {
         let mut taken = 0;
@@ -119,18 +119,18 @@ fn gather(
     found
 }
 
-fn urgency((_, task): &Ready<'_>) -> impl Ord + use<> {
+fn urgency((_, task): &ReadyTask<'_>) -> impl Ord + use<> {
     (std::cmp::Reverse(task.priority), task.queued_at)
 }
 
 /// So many of the tasks, which come by their urgency: the most urgent half, and then the first of each other stage, so that
 /// nobody waits unseen behind others that find no room. Of more stages than that, each has its turn; `wanted` is always there.
 fn share<'a>(
-    mut ready: Vec<Ready<'a>>,
+    mut ready: Vec<ReadyTask<'a>>,
     most: usize,
     now: DurationMs,
     wanted: Option<&TaskKey>,
-) -> Vec<Ready<'a>> {
+) -> Vec<ReadyTask<'a>> {
     let mut rest = ready.split_off(most / 2);
     let places = most - ready.len();
     rest.sort_by_key(|(before, _)| *before);
@@ -226,20 +226,20 @@ fn stage_of<'a>(state: &'a State, key: &TaskKey) -> Option<&'a Stage> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
 
     use super::*;
 
     #[test]
     fn of_more_stages_than_a_pass_considers_the_most_urgent_stay_and_the_others_take_turns() {
         const MOST: usize = 8;
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         let stages: String = (10..30).map(|n| format!("  s{n}: {{ run: x }}\n")).collect();
         env.submit(&format!("version: 1\nname: many\nstages:\n{stages}"));
         for number in 10..30 {
             env.queue(&format!("many-1/s{number}"), Vec::new());
         }
-        let all: Vec<Ready<'_>> = env.state.tasks.values().map(|task| (0, task)).collect();
+        let all: Vec<ReadyTask<'_>> = env.state.tasks.values().map(|task| (0, task)).collect();
         let at = |ms, wanted: Option<&TaskKey>| {
             let taken = share(all.clone(), MOST, DurationMs(ms), wanted);
             assert!(taken.len() == MOST && taken.is_sorted_by_key(urgency), "{taken:?}");

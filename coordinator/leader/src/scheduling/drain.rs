@@ -7,11 +7,11 @@ use runyard_state::entity::{Eligibility, Node, Task};
 use runyard_state::{Command, EvictAttempt, State};
 use runyard_types::{DurationMs, Parent, ProjectName, WorkerKey};
 
-use crate::soft_state::Live;
+use crate::soft_state::LeaderSoftState;
 
 /// What becomes of a worker on a node that is drained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum DrainAction {
     /// It leaves now.
     Leaves,
     /// It stays for a while, for this reason.
@@ -19,10 +19,10 @@ enum Fate {
 }
 
 /// Revisions of which a replica was asked to leave in this pass.
-type Moved<'a> = Vec<(&'a ProjectName, &'a Parent)>;
+type DrainedRevisions<'a> = Vec<(&'a ProjectName, &'a Parent)>;
 
 /// Asks those to leave whose time has come.
-pub(crate) fn evict(live: &Live, state: &State, now: DurationMs) -> Vec<Command> {
+pub(crate) fn evict(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
     if !state.evicts() {
         return Vec::new();
     }
@@ -30,7 +30,7 @@ pub(crate) fn evict(live: &Live, state: &State, now: DurationMs) -> Vec<Command>
     // First those that wait for nobody: others take note of what leaves there.
     let (over, patient): (Vec<&Node>, Vec<&Node>) =
         draining.map(|node| &**node).partition(|node| is_over(node, now));
-    let mut moved = Moved::new();
+    let mut moved = DrainedRevisions::new();
     let nodes = over.into_iter().chain(patient);
     nodes.flat_map(|node| evict_from(live, state, now, node, &mut moved)).collect()
 }
@@ -40,16 +40,16 @@ fn is_over(node: &Node, now: DurationMs) -> bool {
 }
 
 fn evict_from<'a>(
-    live: &Live,
+    live: &LeaderSoftState,
     state: &State,
     now: DurationMs,
     node: &'a Node,
-    moved: &mut Moved<'a>,
+    moved: &mut DrainedRevisions<'a>,
 ) -> Vec<Command> {
     let is_over = is_over(node, now);
     let leaves = |key: &&WorkerKey| match fate(live, state, key) {
-        Fate::Leaves => true,
-        Fate::Stays(_) => is_over && !is_leaving(state, key),
+        DrainAction::Leaves => true,
+        DrainAction::Stays(_) => is_over && !is_leaving(state, key),
     };
     let mut commands = Vec::new();
     for key in node.workers.iter().filter(leaves) {
@@ -83,37 +83,37 @@ pub fn evict_all(state: &State, node: &Node) -> Vec<Command> {
 
 /// What a node that is drained waits for, and why.
 pub fn awaited<'a>(
-    live: &'a Live,
+    live: &'a LeaderSoftState,
     state: &'a State,
     node: &'a Node,
 ) -> impl Iterator<Item = (&'a WorkerKey, String)> {
     let workers = node.workers.iter().filter(|_| node.eligibility == Eligibility::Draining);
     workers.map(|key| match fate(live, state, key) {
-        Fate::Leaves => (key, "it is about to be asked to leave".to_owned()),
-        Fate::Stays(why) => (key, why.to_owned()),
+        DrainAction::Leaves => (key, "it is about to be asked to leave".to_owned()),
+        DrainAction::Stays(why) => (key, why.to_owned()),
     })
 }
 
-fn fate(live: &Live, state: &State, key: &WorkerKey) -> Fate {
+fn fate(live: &LeaderSoftState, state: &State, key: &WorkerKey) -> DrainAction {
     let Some((task, attempt)) = state.attempt(&key.attempt) else {
-        return Fate::Stays("nobody knows it");
+        return DrainAction::Stays("nobody knows it");
     };
     if attempt.outcome.is_some() {
-        return Fate::Stays("it has ended, and is being cleared away");
+        return DrainAction::Stays("it has ended, and is being cleared away");
     }
     if attempt.stop.is_some() {
-        return Fate::Stays("it was asked to leave");
+        return DrainAction::Stays("it was asked to leave");
     }
     if attempt.started_at.is_none() || state.checkpoint_of(&task.key).is_some() {
-        return Fate::Leaves;
+        return DrainAction::Leaves;
     }
     let Parent::Revision { deployment, revision } = &task.key.parent else {
-        return Fate::Stays("it saves no checkpoints, and may end by itself");
+        return DrainAction::Stays("it saves no checkpoints, and may end by itself");
     };
     let replicas = || state.replicas(&task.key.project, deployment, *revision);
     let all = replicas().count() as u32;
     if all < 2 {
-        return Fate::Stays("it is the only replica, and moving it would leave a gap");
+        return DrainAction::Stays("it is the only replica, and moving it would leave a gap");
     }
     let revision = (task.key.project.clone(), deployment.clone(), *revision);
     let gateways = live.revision(&revision);
@@ -122,8 +122,8 @@ fn fate(live: &Live, state: &State, key: &WorkerKey) -> Fate {
         && gateways.iter().all(|gateway| gateway.ready_replicas >= all)
         && replicas().all(|replica| is_running(replica));
     match all_serve {
-        true => Fate::Leaves,
-        false => Fate::Stays("it serves until all other replicas do"),
+        true => DrainAction::Leaves,
+        false => DrainAction::Stays("it serves until all other replicas do"),
     }
 }
 
@@ -145,7 +145,7 @@ mod tests {
     use runyard_state::{
         Deploy, DrainNode, ReportWorkers, RevisionStep, STATE_VERSION, WorkerStep,
     };
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::{AttemptKey, NodeName};
 
     use super::*;
@@ -156,7 +156,7 @@ mod tests {
         "n1".parse().expect("a name")
     }
 
-    fn runs(env: &mut Env, attempt: &AttemptKey) {
+    fn runs(env: &mut StateFixture, attempt: &AttemptKey) {
         let (_, known) = env.state.attempt(attempt).expect("it was placed");
         let node = known.workers[0].node.clone();
         for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
@@ -165,16 +165,16 @@ mod tests {
         }
     }
 
-    fn drain(env: &mut Env, patience: Option<DurationMs>) {
+    fn drain(env: &mut StateFixture, patience: Option<DurationMs>) {
         drain_node(env, n1(), patience);
     }
 
-    fn drain_node(env: &mut Env, node: NodeName, patience: Option<DurationMs>) {
+    fn drain_node(env: &mut StateFixture, node: NodeName, patience: Option<DurationMs>) {
         let (reason, principal) = ("new fan".into(), "ops".into());
         env.ok(Command::DrainNode(DrainNode { node, patience, reason, principal }));
     }
 
-    fn asked(live: &Live, env: &Env) -> Vec<EvictAttempt> {
+    fn asked(live: &LeaderSoftState, env: &StateFixture) -> Vec<EvictAttempt> {
         let commands = evict(live, &env.state, env.state.clock.elapsed);
         let asked = commands.into_iter().map(|command| match command {
             Command::EvictAttempt(evict) => evict,
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn who_saves_checkpoints_leaves_at_once_and_others_when_the_node_is_to_be_empty() {
-        let (live, mut env) = (Live::new(), Env::new());
+        let (live, mut env) = (LeaderSoftState::new(), StateFixture::new());
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(WORK);
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn replicas_leave_one_after_the_other_and_one_that_is_alone_stays() {
-        let (live, mut env) = (Live::new(), Env::new());
+        let (live, mut env) = (LeaderSoftState::new(), StateFixture::new());
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.model();
@@ -243,7 +243,7 @@ mod tests {
     }
 
     /// A second revision, with a replica on each of these nodes.
-    fn deploy_two(env: &mut Env, nodes: [&str; 2]) {
+    fn deploy_two(env: &mut StateFixture, nodes: [&str; 2]) {
         let deployment = env.state.deployments.values().next().expect("there is one").clone();
         let known = deployment.revisions[0].spec.clone();
         env.ok(Command::Deploy(Box::new(Deploy {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     /// A gateway tells how many replicas of the second revision are ready.
-    fn say(live: &Live, ready_replicas: u32) {
+    fn say(live: &LeaderSoftState, ready_replicas: u32) {
         let deployment = "digits".parse().expect("a name");
         let key = (ProjectName::default_project(), deployment, 2);
         let report = RevisionReport { revision: 2, ready_replicas, ..Default::default() };
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn two_nodes_that_are_drained_at_once_do_not_take_all_replicas_along() {
-        let (live, mut env) = (Live::new(), Env::new());
+        let (live, mut env) = (LeaderSoftState::new(), StateFixture::new());
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.node("n2", &[]);

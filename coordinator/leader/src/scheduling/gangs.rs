@@ -61,15 +61,15 @@ fn without(nodes: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> ClusterSn
 mod tests {
     use runyard_state::entity::Liveness;
     use runyard_state::{LoseAttempt, SetLiveness};
-    use runyard_test_state::{Env, task};
+    use runyard_test_state::{StateFixture, task};
     use runyard_types::Outcome;
 
     use super::*;
 
     const GANG: &str = "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, resources: { cpu: 8 } }\n  b: { run: 'true', resources: { cpu: 8 } }\n";
 
-    fn lost() -> (Env, AttemptKey) {
-        let mut env = Env::new();
+    fn lost() -> (StateFixture, AttemptKey) {
+        let mut env = StateFixture::new();
         for name in ["n1", "n2", "n3"] {
             env.node(name, &[]);
         }

@@ -13,8 +13,8 @@ use runyard_types::{Arch, DurationMs, NodeName, ProjectName, TaskKey, WorkerKey}
 use super::demands::demands;
 use super::preempt::{self, INTERVAL};
 use super::prefetch::{self, TIMEOUT};
-use crate::requeue::Pass;
-use crate::soft_state::Live;
+use crate::requeue::Requeue;
+use crate::soft_state::LeaderSoftState;
 
 /// Tasks of one stage considered in one pass; the next pass follows upon its placements.
 pub(super) const OF_STAGE_MAX: usize = 128;
@@ -26,10 +26,14 @@ const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const BATCH: usize = 256;
 
 /// Where what waits goes at `now` of the state's summed clock: the log's entries, and when to look again.
-pub fn place(live: &Live, state: &State, now: DurationMs) -> (Vec<Vec<Command>>, Pass) {
+pub fn place(
+    live: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+) -> (Vec<Vec<Command>>, Requeue) {
     let waits = state.nodes.values().any(|node| !node.next.is_empty());
     if state.queued.is_empty() && state.replaceable.is_empty() && !waits {
-        return (Vec::new(), Pass::Idle);
+        return (Vec::new(), Requeue::Idle);
     }
     let of_stage = OF_STAGE_MAX.min(OF_STAGE_NODE * (state.nodes.size() + 1));
     let mut found = demands(state, now, of_stage);
@@ -63,7 +67,13 @@ pub fn place(live: &Live, state: &State, now: DurationMs) -> (Vec<Vec<Command>>,
     let look = waits.then_some(TIMEOUT);
     (
         entries,
-        found.next.into_iter().chain(look).chain(again).min().map_or(Pass::OnChange, Pass::After),
+        found
+            .next
+            .into_iter()
+            .chain(look)
+            .chain(again)
+            .min()
+            .map_or(Requeue::OnChange, Requeue::After),
     )
 }
 
@@ -102,7 +112,7 @@ fn placements(
 
 /// The nodes as this leader finds them. After a failover the state calls all ready for a while; one that is gone would keep
 /// what is placed on it for minutes.
-fn present(live: &Live, state: &State) -> ClusterSnapshot {
+fn present(live: &LeaderSoftState, state: &State) -> ClusterSnapshot {
     let mut fleet = cluster(state);
     for name in live.absent(state.nodes.keys()) {
         if let Some(node) = fleet.nodes.get_mut(name)

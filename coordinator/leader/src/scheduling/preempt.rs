@@ -135,7 +135,7 @@ pub(super) fn wall(state: &State, now: DurationMs) -> TimestampMs {
 #[cfg(test)]
 mod tests {
     use runyard_state::STATE_VERSION;
-    use runyard_test_state::{Env, task};
+    use runyard_test_state::{StateFixture, task};
     use runyard_types::{Cause, Outcome};
 
     use super::*;
@@ -145,8 +145,8 @@ mod tests {
     const WORK: &str = "version: 1\nname: w\nstages:\n  plain: { run: x, resources: { cpu: 8 } }\n  alone: { run: x, exclusive: true, resources: { cpu: 8 } }\n  urgent: { run: x, priority: high, resources: { cpu: 4 } }\n";
 
     /// One of the stages runs on the only node, and the urgent one waits.
-    fn contended(runs: &str) -> (Env, AttemptKey) {
-        let mut env = Env::new();
+    fn contended(runs: &str) -> (StateFixture, AttemptKey) {
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(WORK);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     /// What is asked for when the last of the queue has waited for so long.
-    fn asked(env: &Env, waited_ms: u64) -> Vec<Command> {
+    fn asked(env: &StateFixture, waited_ms: u64) -> Vec<Command> {
         let now = DurationMs(env.state.clock.elapsed.0 + waited_ms);
         let queue = demands(&env.state, now, 100).list;
         make_room(&env.state, now, &cluster(&env.state), &queue).unwrap_or_default()

@@ -24,7 +24,7 @@ const DEPTH: usize = 4;
 const MOMENT_MS: u64 = 100;
 
 /// The ends of the chains of a stage: how many wait there, the node, the last.
-type Ends = BTreeSet<(usize, NodeName, AttemptKey)>;
+type ChainTails = BTreeSet<(usize, NodeName, AttemptKey)>;
 
 /// Placements behind what has a room, for the first of the tasks that found none.
 ///
@@ -38,7 +38,7 @@ pub(super) fn behind<'a>(
     reserved: &[NodeName],
 ) -> Vec<Placement> {
     let mut placements = Vec::new();
-    let mut known: BTreeMap<(&ProjectName, &Parent), Ends> = BTreeMap::new();
+    let mut known: BTreeMap<(&ProjectName, &Parent), ChainTails> = BTreeMap::new();
     for key in waiting {
         let Some(task) = state.tasks.get(key).filter(|task| may_wait(state, task)) else { break };
         let stage = (&key.project, &key.parent);
@@ -126,8 +126,8 @@ fn ends(
     placed: &[Placement],
     task: &Task,
     reserved: &[NodeName],
-) -> Ends {
-    let mut ends = Ends::new();
+) -> ChainTails {
+    let mut ends = ChainTails::new();
     // Whether one would end before a node goes is known when it can begin at once.
     let usable = |node: &Node| {
         node.chains
@@ -171,7 +171,7 @@ fn has_labels(node: &Node, wanted: &Resources) -> bool {
 }
 
 /// An attempt that has a room, and those that wait for it.
-struct Line<'a> {
+struct AttemptChain<'a> {
     head: &'a AttemptKey,
     room: &'a Attempt,
     /// How many wait.
@@ -181,13 +181,13 @@ struct Line<'a> {
 }
 
 /// The lines on a node.
-fn lines<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = Line<'a>> {
+fn lines<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = AttemptChain<'a>> {
     node.workers.iter().filter_map(move |worker| {
         let head = &worker.attempt;
         let (_, room) = state.attempt(head).filter(|(_, attempt)| attempt.after.is_none())?;
         let (waits, last) =
             behind_one(node, head).fold((0, head), |(waits, _), behind| (waits + 1, behind));
-        Some(Line { head, room, waits, last })
+        Some(AttemptChain { head, room, waits, last })
     })
 }
 

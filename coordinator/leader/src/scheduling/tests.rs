@@ -10,7 +10,7 @@ use runyard_state::{
     CancelRun, Command, LoseAttempt, PlanMaintenance, RetryRun, STATE_VERSION, SetLiveness,
     SetQuota,
 };
-use runyard_test_state::{Env, task};
+use runyard_test_state::{StateFixture, task};
 use runyard_types::{Cause, DurationMs, Outcome, ProjectName, TimestampMs};
 
 use super::demands::{self, demands};
@@ -18,13 +18,13 @@ use super::placement::cluster;
 use super::prefetch;
 
 /// Where the whole queue would go now.
-fn plan(env: &Env) -> SchedulingPlan {
+fn plan(env: &StateFixture) -> SchedulingPlan {
     let queue = demands(&env.state, env.state.clock.elapsed, usize::MAX).list;
     schedule(&cluster(&env.state), &queue, &PassOptions::default())
 }
 
 /// The node and devices that each task would get.
-fn places(env: &Env) -> BTreeMap<String, String> {
+fn places(env: &StateFixture) -> BTreeMap<String, String> {
     let placements = plan(env).placements.into_iter();
     let place = |worker: &runyard_scheduler::WorkerPlacement| match worker.devices.as_slice() {
         [] => worker.node.to_string(),
@@ -35,7 +35,7 @@ fn places(env: &Env) -> BTreeMap<String, String> {
 
 #[test]
 fn a_task_that_reads_a_mount_goes_only_where_that_is_given() {
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     env.node("n1", &["/database", "/other"]);
     env.node("n2", &[]);
     env.submit(
@@ -62,7 +62,7 @@ fn a_task_that_reads_a_mount_goes_only_where_that_is_given() {
 
 #[test]
 fn a39_behind_any_number_of_tasks_that_find_no_room_others_find_theirs() {
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.crowd();
     env.submit("version: 1\nname: late\nstages: { a: { run: x } }\n");
@@ -72,12 +72,12 @@ fn a39_behind_any_number_of_tasks_that_find_no_room_others_find_theirs() {
 
 #[test]
 fn a24_a_run_waits_as_long_as_he_may_not_submit_for_whom_it_acts() {
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     env.node("n1", &[]);
     env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
     env.queue("t-1/a", Vec::new());
-    let is_placed = |env: &Env| !places(env).is_empty();
+    let is_placed = |env: &StateFixture| !places(env).is_empty();
     assert!(is_placed(&env), "there were no users when this state began");
     for (role, disabled, expected) in [
         (Role::Submitter, false, true),
@@ -102,7 +102,7 @@ fn a24_a_run_waits_as_long_as_he_may_not_submit_for_whom_it_acts() {
 /// The part of a pass that is the scheduler's is in its own scenarios.
 #[test]
 fn a39_what_a_project_has_of_its_gpus_is_counted_until_it_is_released_or_lost() {
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     for name in ["n1", "n2"] {
         env.node(name, &[]);
@@ -117,7 +117,7 @@ fn a39_what_a_project_has_of_its_gpus_is_counted_until_it_is_released_or_lost() 
     env.queue("t-1/gang", Vec::new());
     let gang = env.place_on("t-1/gang", "n1:0 n2:0");
     env.queue("t-1/next", Vec::new());
-    let next = |env: &Env| places(env).get("t-1/next").cloned();
+    let next = |env: &StateFixture| places(env).get("t-1/next").cloned();
     assert_eq!(next(&env), None, "its gang has both");
     for (liveness, place) in [(Liveness::Lost, Some("n1:1")), (Liveness::Ready, None)] {
         let node = "n2".parse().expect("a name");
@@ -132,7 +132,7 @@ fn a39_what_a_project_has_of_its_gpus_is_counted_until_it_is_released_or_lost() 
 /// These are not given back by themselves: what wants them as well must not hold up others.
 #[test]
 fn a39_of_a_projects_gpus_those_of_replicas_are_told_apart() {
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     env.model();
     env.node("n1", &[]);
@@ -153,7 +153,7 @@ fn a39_of_a_projects_gpus_those_of_replicas_are_told_apart() {
 fn before_its_maintenance_a_node_takes_what_is_likely_to_have_ended_by_then() {
     const HOUR_MS: u64 = 3_600_000;
     let text = "version: 1\nname: m\nstages:\n  timed: { run: x, timeout: 3h }\n  new: { run: x }\n  saves: { run: x, timeout: 3h, checkpoint: c }\n";
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     env.node("n1", &[]);
     env.ok(Command::PlanMaintenance(PlanMaintenance {
@@ -169,7 +169,7 @@ fn before_its_maintenance_a_node_takes_what_is_likely_to_have_ended_by_then() {
     for key in ["m-1/timed", "m-1/new", "m-1/saves"] {
         env.queue(key, Vec::new());
     }
-    let taken = |env: &Env| places(env).into_keys().collect::<Vec<_>>();
+    let taken = |env: &StateFixture| places(env).into_keys().collect::<Vec<_>>();
     assert_eq!(taken(&env), ["m-1/new", "m-1/saves"]);
     let attempt = env.place("m-1/new", &["n1"]);
     env.pass(3 * HOUR_MS);
@@ -183,14 +183,14 @@ fn before_its_maintenance_a_node_takes_what_is_likely_to_have_ended_by_then() {
 /// row is left alone, while there is another place.
 #[test]
 fn what_failed_by_a_fault_is_tried_elsewhere() {
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.devices("n1", 3);
     env.submit(
         "version: 1\nname: one\nstages:\n  a: { run: 'true', resources: { gpu: 1 }, retry: { max: 9, on: [error, failure], backoff: 1s } }\n",
     );
     env.queue("one-1/a", Vec::new());
-    let fail = |env: &mut Env, cause| {
+    let fail = |env: &mut StateFixture, cause| {
         let place = places(env)["one-1/a"].clone();
         let attempt = env.place_on("one-1/a", &place);
         let outcome = Outcome::Ended { cause, reason: "it broke".into() };
@@ -216,7 +216,7 @@ fn what_failed_by_a_fault_is_tried_elsewhere() {
 /// Of a gang, only the place of the worker that failed is avoided: the rest may be needed.
 #[test]
 fn a_gang_avoids_the_place_of_the_worker_that_failed() {
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     for name in ["n1", "n2", "n3"] {
         env.node(name, &[]);
         env.devices(name, 1);
@@ -239,7 +239,7 @@ fn a_gang_avoids_the_place_of_the_worker_that_failed() {
 /// Short tasks are placed ahead, but not in place of one that may run on.
 #[test]
 fn f27_what_runs_on_a_lost_node_is_not_placed_behind_another() {
-    let mut env = Env::new();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.node("n2", &[]);
     env.submit(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_encryption::{SealingKey, open_secret};
+use runyard_encryption::{EncryptionKey, open_secret};
 use runyard_pipeline::SecretName;
 use runyard_proto::agent::Secret;
 use runyard_state::State;
@@ -24,7 +24,7 @@ pub fn secrets_for(
     state: &State,
     node: &NodeName,
     worker: &WorkerKey,
-    key: impl FnOnce() -> Result<Arc<SealingKey>, Status>,
+    key: impl FnOnce() -> Result<Arc<EncryptionKey>, Status>,
 ) -> Result<Vec<Secret>, Status> {
     let names = granted(state, node, worker)?;
     let key = key()?;
@@ -73,7 +73,7 @@ fn granted(
 }
 
 fn open(
-    key: &SealingKey,
+    key: &EncryptionKey,
     state: &State,
     worker: &WorkerKey,
     names: &BTreeSet<SecretName>,
@@ -109,7 +109,7 @@ mod tests {
     use runyard_state::{
         Command, ReportWorkers, STATE_VERSION, SetVersion, StopAttempt, WorkerStep,
     };
-    use runyard_test_state::{Env, node, task};
+    use runyard_test_state::{StateFixture, node, task};
     use runyard_types::{AttemptKey, Cause};
     use tonic::Code;
 
@@ -119,14 +119,14 @@ mod tests {
 
     #[test]
     fn a15_a16_secrets_are_for_the_node_that_is_about_to_start_a_stage_that_names_them() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.ok(Command::SetVersion(SetVersion { version: 2, principal: "ada".into() }));
         for name in ["n1", "n2"] {
             node(name, &[]).into_iter().for_each(|command| drop(env.ok(command)));
         }
         env.submit(TWO);
         let first = |attempt: &AttemptKey| WorkerKey { attempt: attempt.clone(), rank: 0 };
-        let ask = |env: &Env, node: &str, key: &WorkerKey| {
+        let ask = |env: &StateFixture, node: &str, key: &WorkerKey| {
             let names = granted(&env.state, &node.parse().expect("a name"), key);
             let names = names.map_err(|status| status.code())?;
             Ok::<_, Code>(names.iter().map(ToString::to_string).collect::<Vec<_>>())
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(ask(&env, "n1", &first(&future)), Err(Code::PermissionDenied));
 
         // It is to end: then it gets none, nor does it later.
-        let step = |env: &mut Env, key: &WorkerKey, step| {
+        let step = |env: &mut StateFixture, key: &WorkerKey, step| {
             let node = "n1".parse().expect("a name");
             env.ok(Command::ReportWorkers(ReportWorkers { node, items: vec![(key.clone(), step)] }))
         };
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a24_a_run_gets_no_secrets_when_he_for_whom_it_acts_may_not_submit_any_more() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(TWO);

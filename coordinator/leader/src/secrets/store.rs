@@ -1,6 +1,6 @@
 //! Validates a new secret and builds the command that stores it encrypted.
 
-use runyard_encryption::{Nonce, SealingKey, seal_by};
+use runyard_encryption::{EncryptionKey, Nonce, seal_by};
 use runyard_pipeline::SecretName;
 use runyard_state::{SetSecret, State};
 use runyard_types::ProjectName;
@@ -44,7 +44,7 @@ fn check(value: &[u8]) -> Result<(), Status> {
 /// No stage could be given such a value.
 pub fn set_secret(
     state: &State,
-    key: &SealingKey,
+    key: &EncryptionKey,
     nonce: Nonce,
     (project, name): (ProjectName, SecretName),
     value: &[u8],

@@ -3,28 +3,28 @@ use std::collections::BTreeMap;
 use runyard_proto::agent::{NodeHealth, UpgradeReport};
 use runyard_state::entity::{AgentBinary, Liveness};
 use runyard_state::{BeginUpgrade, Command, STATE_VERSION, SetHealth, SetLiveness, StepUpgrade};
-use runyard_test_state::Env;
+use runyard_test_state::StateFixture;
 use runyard_types::{Digest, DurationMs, NodeName};
 use tokio::sync::mpsc;
 
 use super::{HEALTHY_TIMEOUT_MS, advance};
-use crate::soft_state::{Abilities, Live};
+use crate::soft_state::{AgentCapabilities, LeaderSoftState};
 
 const SETTLE_MS: u64 = 30_000;
 
-struct Fleet {
-    env: Env,
-    live: Live,
+struct UpgradeFixture {
+    env: StateFixture,
+    live: LeaderSoftState,
 }
 
 fn name(text: &str) -> NodeName {
     text.parse().expect("a name")
 }
 
-impl Fleet {
+impl UpgradeFixture {
     /// Nodes with agents that take upgrades, of which `batch` go at one time.
     fn new(nodes: &[&str], batch: u32) -> Self {
-        let mut fleet = Self { env: Env::new(), live: Live::new() };
+        let mut fleet = Self { env: StateFixture::new(), live: LeaderSoftState::new() };
         fleet.env.state.version = STATE_VERSION;
         for node in nodes {
             fleet.env.node(node, &[]);
@@ -45,7 +45,11 @@ impl Fleet {
 
     fn connect(&self, node: &str, upgrade: bool) {
         let (send, _) = mpsc::channel(4);
-        self.live.open_session(&name(node), send, Abilities { upgrade, ..Abilities::default() });
+        self.live.open_session(
+            &name(node),
+            send,
+            AgentCapabilities { upgrade, ..AgentCapabilities::default() },
+        );
     }
 
     /// What the leader would note now, which is done.
@@ -82,7 +86,7 @@ impl Fleet {
 
 #[test]
 fn the_next_batch_begins_when_all_of_the_last_were_well_for_a_while() {
-    let mut fleet = Fleet::new(&["n1", "n2", "n3"], 2);
+    let mut fleet = UpgradeFixture::new(&["n1", "n2", "n3"], 2);
     assert_eq!(fleet.pass(), ["n1 Ask", "n2 Ask"]);
     assert_eq!(fleet.pass(), [""; 0], "nobody has said anything");
     fleet.says("n1", "");
@@ -111,13 +115,13 @@ fn the_next_batch_begins_when_all_of_the_last_were_well_for_a_while() {
 
 #[test]
 fn one_that_does_not_come_back_well_halts_it() {
-    let mut fleet = Fleet::new(&["n1", "n2"], 1);
+    let mut fleet = UpgradeFixture::new(&["n1", "n2"], 1);
     fleet.pass();
     fleet.says("n1", "the new version was not kept");
     assert_eq!(fleet.pass(), ["n1 Fail"]);
     assert_eq!((fleet.state(), fleet.pass().len()), ("halted", 0), "nobody else is asked");
 
-    let mut fleet = Fleet::new(&["n1", "n2"], 1);
+    let mut fleet = UpgradeFixture::new(&["n1", "n2"], 1);
     fleet.pass();
     fleet.says("n1", "");
     fleet.pass();
@@ -131,7 +135,7 @@ fn one_that_does_not_come_back_well_halts_it() {
 
 #[test]
 fn agents_that_do_not_know_the_order_are_left_alone_and_those_that_are_away_come_last() {
-    let mut fleet = Fleet::new(&["n1", "n2", "n3"], 1);
+    let mut fleet = UpgradeFixture::new(&["n1", "n2", "n3"], 1);
     fleet.connect("n1", false);
     let away = SetLiveness { node: name("n2"), liveness: Liveness::Unreachable };
     fleet.env.ok(Command::SetLiveness(away));

@@ -10,7 +10,7 @@ use runyard_state::State;
 use runyard_types::Digest;
 use tokio::sync::watch;
 
-use super::{View, write_state};
+use super::{StateView, write_state};
 
 /// A copy that nobody asked for is given up after so many further entries: it keeps in memory what they replaced.
 const KEPT_ENTRIES: u64 = 10_000;
@@ -23,15 +23,15 @@ const REST_MAX: Duration = Duration::from_millis(100);
 
 /// The copy of the newest marker, until somebody takes it.
 #[derive(Debug)]
-pub struct Marks(watch::Sender<Option<Arc<View>>>);
+pub struct ConsistencySnapshots(watch::Sender<Option<Arc<StateView>>>);
 
-impl Marks {
+impl ConsistencySnapshots {
     pub(super) fn new() -> Self {
         Self(watch::Sender::new(None))
     }
 
     pub(crate) fn put(&self, index: u64, state: State) {
-        self.0.send_replace(Some(Arc::new(View { index, state: Arc::new(state) })));
+        self.0.send_replace(Some(Arc::new(StateView { index, state: Arc::new(state) })));
     }
 
     /// All up to `index` is applied.
@@ -42,7 +42,7 @@ impl Marks {
     }
 
     /// The newest copy.
-    pub(crate) fn take_newest(&self) -> Option<Arc<View>> {
+    pub(crate) fn take_newest(&self) -> Option<Arc<StateView>> {
         let mut taken = None;
         self.0.send_if_modified(|newest| {
             taken = newest.take();
@@ -53,9 +53,10 @@ impl Marks {
 
     /// The copy at `index`, as soon as this peer has come that far. `None` where a newer one took its place, or it went by
     /// with a snapshot.
-    pub async fn take(&self, index: u64) -> Option<Arc<View>> {
+    pub async fn take(&self, index: u64) -> Option<Arc<StateView>> {
         let mut marks = self.0.subscribe();
-        let is_there = |view: &Option<Arc<View>>| view.as_ref().is_some_and(|v| v.index >= index);
+        let is_there =
+            |view: &Option<Arc<StateView>>| view.as_ref().is_some_and(|v| v.index >= index);
         drop(marks.wait_for(is_there).await.ok()?);
         let mut taken = None;
         self.0.send_if_modified(|newest| {
@@ -69,18 +70,18 @@ impl Marks {
 /// The digest of a state, in bounded memory and on a quarter of a core: it may take seconds, and work comes first.
 pub fn state_digest(state: &State) -> Digest {
     let (hasher, began) = (blake3::Hasher::new(), Instant::now());
-    let mut out = BufWriter::with_capacity(1 << 16, Unhurried { hasher, began });
+    let mut out = BufWriter::with_capacity(1 << 16, ThrottledHasher { hasher, began });
     write_state(state, &mut out).expect("a state has a form, and a hasher takes all");
     let unhurried = out.into_inner().map_err(|_| ()).expect("a hasher takes all");
     Digest::from_bytes(*unhurried.hasher.finalize().as_bytes())
 }
 
-struct Unhurried {
+struct ThrottledHasher {
     hasher: blake3::Hasher,
     began: Instant,
 }
 
-impl Write for Unhurried {
+impl Write for ThrottledHasher {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.hasher.update(bytes);
         let worked = self.began.elapsed();

@@ -15,8 +15,8 @@ use runyard_types::{decode, encode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use self::consistency_check::Marks;
-use crate::clock_skew::Clocks;
+use self::consistency_check::ConsistencySnapshots;
+use crate::clock_skew::ClockSkewDetector;
 
 /// For so long a peer may not notice that it hears no leader any more: the longest time to an election.
 const UNNOTICED_MAX: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ const UNNOTICED_MAX: Duration = Duration::from_secs(2);
 /// The state at an index. Cheap to clone, never changes. Who holds one while he waits keeps all in memory that leaves the state
 /// meanwhile.
 #[derive(Debug, Clone)]
-pub struct View {
+pub struct StateView {
     /// Of the last entry that made it.
     pub index: u64,
     pub state: Arc<State>,
@@ -32,8 +32,8 @@ pub struct View {
 
 /// Where the machine puts each new view.
 #[derive(Debug)]
-pub struct Published {
-    view: ArcSwap<View>,
+pub struct PublishedState {
+    view: ArcSwap<StateView>,
     index: watch::Sender<u64>,
     /// When the entry before was proposed, so that each carries the monotonic time since.
     proposed: Mutex<Instant>,
@@ -43,16 +43,16 @@ pub struct Published {
     was_led: AtomicBool,
     /// How long entries took to be applied since this process began.
     took: Mutex<Histogram>,
-    pub(crate) marks: Marks,
-    pub(crate) clocks: Arc<Clocks>,
+    pub(crate) marks: ConsistencySnapshots,
+    pub(crate) clocks: Arc<ClockSkewDetector>,
     /// Set by tests: the next entry makes another state here than elsewhere.
     #[cfg(feature = "fault-injection")]
     pub(crate) goes_wrong: std::sync::atomic::AtomicBool,
 }
 
-impl Published {
+impl PublishedState {
     pub fn new() -> Arc<Self> {
-        let view = View { index: 0, state: Arc::new(State::default()) };
+        let view = StateView { index: 0, state: Arc::new(State::default()) };
         Arc::new(Self {
             view: ArcSwap::from_pointee(view),
             index: watch::Sender::new(0),
@@ -60,8 +60,8 @@ impl Published {
             lost: Mutex::default(),
             was_led: AtomicBool::default(),
             took: Mutex::new(Histogram::short()),
-            marks: Marks::new(),
-            clocks: Arc::new(Clocks::new()),
+            marks: ConsistencySnapshots::new(),
+            clocks: Arc::new(ClockSkewDetector::new()),
             #[cfg(feature = "fault-injection")]
             goes_wrong: std::sync::atomic::AtomicBool::default(),
         })
@@ -104,7 +104,7 @@ impl Published {
         self.proposed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn view(&self) -> Arc<View> {
+    pub fn view(&self) -> Arc<StateView> {
         self.view.load_full()
     }
 
@@ -116,7 +116,7 @@ impl Published {
 
 /// The form of the state in snapshot files.
 #[derive(Serialize, Deserialize)]
-struct SnapshotForm {
+struct StateSnapshot {
     /// Raised when older code could not read the rest.
     format: u32,
     written_by: String,
@@ -124,7 +124,7 @@ struct SnapshotForm {
 }
 
 #[derive(Deserialize)]
-struct SnapshotHead {
+struct StateSnapshotHeader {
     format: u32,
 }
 
@@ -137,12 +137,12 @@ pub fn write_state(
     state: &State,
     out: &mut impl std::io::Write,
 ) -> Result<(), rmp_serde::encode::Error> {
-    rmp_serde::encode::write_named(out, &SnapshotForm::of(state.clone()))
+    rmp_serde::encode::write_named(out, &StateSnapshot::of(state.clone()))
 }
 
 /// The same in one piece.
 pub fn encode_state(state: State) -> Vec<u8> {
-    encode(&SnapshotForm::of(state))
+    encode(&StateSnapshot::of(state))
 }
 
 /// Why this program can't work with a state of that version; `None` if it can.
@@ -155,7 +155,7 @@ pub fn too_new(version: u32) -> Option<String> {
     })
 }
 
-impl SnapshotForm {
+impl StateSnapshot {
     fn of(state: State) -> Self {
         Self { format: SNAPSHOT_FORMAT, written_by: VERSION.to_owned(), state }
     }
@@ -163,28 +163,28 @@ impl SnapshotForm {
 
 /// Applies entries to the state.
 #[derive(Debug)]
-pub struct Machine {
+pub struct RaftStateMachine {
     state: State,
     /// The peer whose machine it is; 0 for one that nobody runs.
     own: u64,
     /// The entry that was admitted and comes next.
     next: Option<Entry>,
-    published: Arc<Published>,
+    published: Arc<PublishedState>,
 }
 
 /// What tells of an entry whether the rest can be read.
 #[derive(Deserialize)]
-struct EntryHead {
+struct EntryHeader {
     min_version: u32,
 }
 
-impl Machine {
-    pub fn new(published: Arc<Published>) -> Self {
+impl RaftStateMachine {
+    pub fn new(published: Arc<PublishedState>) -> Self {
         Self { state: State::default(), own: 0, next: None, published }
     }
 
     /// That of a peer, which stops where the log says that its state is not that of the others.
-    pub fn of(own: u64, published: Arc<Published>) -> Self {
+    pub fn of(own: u64, published: Arc<PublishedState>) -> Self {
         Self { own, ..Self::new(published) }
     }
 
@@ -194,7 +194,7 @@ impl Machine {
     }
 }
 
-impl StateMachine for Machine {
+impl StateMachine for RaftStateMachine {
     type Reply = Vec<ApplyResult>;
 
     fn admit(&mut self, _index: u64, data: &[u8]) -> Result<(), CannotApply> {
@@ -207,7 +207,7 @@ impl StateMachine for Machine {
         let entry = decode::<Entry>("a log entry", data);
         // Of an entry that is too new, all but the head may be unknown.
         let head = match &entry {
-            Ok(entry) => EntryHead { min_version: entry.min_version },
+            Ok(entry) => EntryHeader { min_version: entry.min_version },
             Err(_) => decode("a log entry", data).map_err(|e| unreadable(&e))?,
         };
         // The entry that raised the state's version is one that this program can apply; what follows is not.
@@ -254,7 +254,7 @@ impl StateMachine for Machine {
     }
 
     fn publish(&mut self, index: u64) {
-        let view = View { index, state: Arc::new(self.state.clone()) };
+        let view = StateView { index, state: Arc::new(self.state.clone()) };
         self.published.marks.let_go(index);
         self.published.view.store(Arc::new(view));
         self.published.index.send_replace(index);
@@ -267,12 +267,12 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         let refuse = |what: String| RestoreError(what);
-        let form = decode::<SnapshotForm>("a snapshot", bytes);
+        let form = decode::<StateSnapshot>("a snapshot", bytes);
         // Of one that is too new, all but the head may be unknown.
         let format = match &form {
             Ok(form) => form.format,
             Err(_) => {
-                decode::<SnapshotHead>("a snapshot", bytes)
+                decode::<StateSnapshotHeader>("a snapshot", bytes)
                     .map_err(|e| refuse(error_chain(&e)))?
                     .format
             }
@@ -317,8 +317,8 @@ mod tests {
 
     #[test]
     fn f13_one_that_was_started_again_and_hears_nobody_is_as_old_as_its_last_entry() {
-        let published = Published::new();
-        let mut machine = Machine::new(Arc::clone(&published));
+        let published = PublishedState::new();
+        let mut machine = RaftStateMachine::new(Arc::clone(&published));
         machine.admit(1, &encode(&entry(STATE_VERSION))).expect("understood");
         machine.apply(1, &[]);
         machine.publish(1);
@@ -332,8 +332,8 @@ mod tests {
 
     #[test]
     fn an_entry_that_is_newer_or_garbled_is_not_admitted_and_changes_nothing() {
-        let published = Published::new();
-        let mut machine = Machine::new(Arc::clone(&published));
+        let published = PublishedState::new();
+        let mut machine = RaftStateMachine::new(Arc::clone(&published));
         machine.admit(1, &encode(&entry(STATE_VERSION))).expect("understood");
         assert_eq!(machine.apply(1, &[]).len(), 1);
         let before = machine.state.clone();
@@ -341,15 +341,15 @@ mod tests {
         let newer = machine.admit(2, &encode(&entry(STATE_VERSION + 1))).expect_err("too new");
         assert!(newer.to_string().starts_with("it needs state version"), "{newer}");
         #[derive(Serialize)]
-        struct Unknown {
+        struct FutureEntry {
             min_version: u32,
             commands: &'static str,
         }
         // Too new, and of a form that is unknown here: what is wrong with it is its version.
-        let form = Unknown { min_version: STATE_VERSION + 1, commands: "none" };
+        let form = FutureEntry { min_version: STATE_VERSION + 1, commands: "none" };
         let newer = machine.admit(2, &encode(&form)).expect_err("too new");
         assert!(newer.to_string().starts_with("it needs state version"), "{newer}");
-        let odd = Unknown { min_version: STATE_VERSION, commands: "none" };
+        let odd = FutureEntry { min_version: STATE_VERSION, commands: "none" };
         for bytes in [encode(&odd), b"garbled".to_vec(), Vec::new()] {
             let garbled = machine.admit(2, &bytes).expect_err("garbled");
             assert!(garbled.to_string().contains("cannot decode a log entry"), "{garbled}");

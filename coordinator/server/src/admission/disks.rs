@@ -31,46 +31,46 @@ pub(crate) const AWAY: &str = "away";
 
 /// What was last seen of both.
 #[derive(Debug, Default)]
-pub(crate) struct Disks {
-    log: Seen,
-    blobs: Seen,
+pub(crate) struct DiskMonitor {
+    log: CachedDiskSpace,
+    blobs: CachedDiskSpace,
     /// It lies beside the log, and is the first to show that a disk damages what is on it.
     read_model: Option<Arc<ReadModel>>,
 }
 
 /// With the time of the look; `None` before the first.
-type Seen = Mutex<Option<(Space, Instant)>>;
+type CachedDiskSpace = Mutex<Option<(DiskSpace, Instant)>>;
 
 /// What a file system has for who is no superuser, in bytes.
 #[derive(Debug, Clone, Copy)]
-struct Space {
+struct DiskSpace {
     all: u64,
     free: u64,
 }
 
-impl Space {
+impl DiskSpace {
     fn takes_packs(self) -> bool {
         self.free >= PACK_BYTES_MAX.min(self.all / PART)
     }
 }
 
 #[cfg(test)]
-impl Disks {
+impl DiskMonitor {
     /// One on which that of the blobs is full.
     pub(crate) fn without_room_for_blobs() -> Self {
-        let space = Space { all: 1 << 40, free: 0 };
+        let space = DiskSpace { all: 1 << 40, free: 0 };
         Self { blobs: Mutex::new(Some((space, Instant::now()))), ..Self::default() }
     }
 
     /// One whose folder of blobs has said nothing for so long.
     pub(crate) fn with_blobs_silent_for(silent: Duration) -> Self {
         let at = Instant::now().checked_sub(silent).expect("the host is up for longer");
-        let space = Space { all: 1 << 40, free: 1 << 40 };
+        let space = DiskSpace { all: 1 << 40, free: 1 << 40 };
         Self { blobs: Mutex::new(Some((space, at))), ..Self::default() }
     }
 }
 
-impl Disks {
+impl DiskMonitor {
     /// Those of a coordinator with this read model.
     pub(crate) fn with(read_model: &Arc<ReadModel>) -> Self {
         Self { read_model: Some(Arc::clone(read_model)), ..Self::default() }
@@ -121,18 +121,19 @@ pub(crate) fn state_label(state: DiskState) -> &'static str {
     }
 }
 
-fn seen(disk: &Seen) -> Option<(Space, Instant)> {
+fn seen(disk: &CachedDiskSpace) -> Option<(DiskSpace, Instant)> {
     *disk.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn look(disk: &Seen, dir: PathBuf, exists: fn(&Path) -> bool) {
+async fn look(disk: &CachedDiskSpace, dir: PathBuf, exists: fn(&Path) -> bool) {
     loop {
         let at = dir.clone();
         let looked = spawn_blocking(move || exists(&at).then(|| statvfs(&at))).await;
         // A disk that does not say is shown as it was.
         if let Ok(Some(Ok(found))) = looked {
             let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
-            let space = Space { all: bytes(found.blocks()), free: bytes(found.blocks_available()) };
+            let space =
+                DiskSpace { all: bytes(found.blocks()), free: bytes(found.blocks_available()) };
             *disk.lock().unwrap_or_else(PoisonError::into_inner) = Some((space, Instant::now()));
         }
         sleep(INTERVAL).await;
@@ -148,8 +149,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("read-model");
         fs_err::write(&path, "it should be a folder").expect("written");
-        let log = Mutex::new(Some((Space { all: 7, free: 7 }, Instant::now())));
-        let disks = Disks { log, ..Disks::with(&Arc::new(ReadModel::open(&path))) };
+        let log = Mutex::new(Some((DiskSpace { all: 7, free: 7 }, Instant::now())));
+        let disks = DiskMonitor { log, ..DiskMonitor::with(&Arc::new(ReadModel::open(&path))) };
         let room = disks.log(DiskState::Ready).expect("it was looked at");
         assert_ne!(room.rebuilt_ms, 0);
     }
@@ -157,7 +158,8 @@ mod tests {
     #[test]
     fn f12_blobs_that_could_not_be_looked_at_for_long_are_out_of_reach() {
         for (silent, state) in [(Duration::ZERO, OK), (SILENT_MAX * 2, AWAY)] {
-            let room = Disks::with_blobs_silent_for(silent).blobs().expect("it was looked at");
+            let room =
+                DiskMonitor::with_blobs_silent_for(silent).blobs().expect("it was looked at");
             assert_eq!(room.state, state);
         }
     }
@@ -170,7 +172,7 @@ mod tests {
             (64 << 20, 4 << 20, true),
             (64 << 20, 3 << 20, false),
         ] {
-            assert_eq!(Space { all, free }.takes_packs(), takes, "{free} of {all}");
+            assert_eq!(DiskSpace { all, free }.takes_packs(), takes, "{free} of {all}");
         }
     }
 }

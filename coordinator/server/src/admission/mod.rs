@@ -47,25 +47,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The places of one coordinator.
 #[derive(Debug)]
-pub(crate) struct Load {
+pub(crate) struct AdmissionControl {
     here: Arc<FairLimiter>,
     working: Arc<Semaphore>,
     /// Open logs and events, by who reads them.
     streams: Arc<FairLimiter<String>>,
     /// What this process may have, in bytes.
     memory_max: u64,
-    memory: Mutex<Memory>,
+    memory: Mutex<MemorySample>,
     /// How many were sent away.
     shed: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Memory {
+struct MemorySample {
     looked: Option<Instant>,
     used: u64,
 }
 
-impl Load {
+impl AdmissionControl {
     /// The places of a coordinator that may have so many bytes of memory.
     pub(crate) fn within(memory_max: u64) -> Self {
         let working = (memory_max / WORKING_BYTES).clamp(WORKING_MIN, WORKING_MAX) as usize;
@@ -77,7 +77,7 @@ impl Load {
             working: Arc::new(Semaphore::new(working)),
             streams: FairLimiter::new(streams / 2, streams),
             memory_max,
-            memory: Mutex::new(Memory { looked: None, used: 0 }),
+            memory: Mutex::new(MemorySample { looked: None, used: 0 }),
             shed: AtomicU64::new(0),
         }
     }
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn f23_so_many_calls_are_in_and_no_address_has_them_all() {
-        let load = Load::within(0);
+        let load = AdmissionControl::within(0);
         let all = WORKING_MIN * HERE_PER_WORKING;
         let mut here: Vec<_> = (0..all / 2).map(|_| load.enter(ip(1)).expect("a place")).collect();
         sent_away(load.enter(ip(1)));
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn a38_no_user_has_all_streams_and_places_come_back() {
-        let load = Load::within(0);
+        let load = AdmissionControl::within(0);
         let open =
             |user: &'static str| std::iter::from_fn(|| load.open_stream(user).ok()).take(10_000);
         let eves: Vec<_> = open("eve").collect();
@@ -207,7 +207,7 @@ mod tests {
 
     #[tokio::test]
     async fn f23_a_call_waits_for_its_turn_for_a_bounded_time_and_not_once_its_caller_has_left() {
-        let load = Load::within(0);
+        let load = AdmissionControl::within(0);
         let working = join_all((0..WORKING_MIN).map(|_| load.turn())).await;
         assert!(working.iter().all(Result::is_ok));
         let (mut left, mut next) = (Box::pin(load.turn()), Box::pin(load.turn()));
@@ -223,8 +223,8 @@ mod tests {
 
     #[test]
     fn f45_without_memory_nothing_new_is_taken_on() {
-        Load::within(u64::MAX).check_memory().expect("there is plenty");
-        let poor = Load::within(1 << 20);
+        AdmissionControl::within(u64::MAX).check_memory().expect("there is plenty");
+        let poor = AdmissionControl::within(1 << 20);
         sent_away(poor.check_memory());
     }
 }

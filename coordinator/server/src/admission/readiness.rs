@@ -2,13 +2,13 @@
 
 use runyard_consensus::{DiskState, RaftStatus};
 use runyard_pki::expiry;
-use runyard_pki::identity::Group;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_support::wall_ms;
 
-use super::disks::{AWAY, Disks, FULL};
+use super::disks::{AWAY, DiskMonitor, FULL};
 
 /// A line for each certificate that ends soon.
-fn endings(group: &Group, now_ms: u64) -> String {
+fn endings(group: &ClusterIdentity, now_ms: u64) -> String {
     let ending = expiry::of_group(group, now_ms);
     ending.iter().map(|one| expiry::describe(one, now_ms) + "\n").collect()
 }
@@ -18,8 +18,8 @@ fn endings(group: &Group, now_ms: u64) -> String {
 /// A full disk does not make a coordinator unready: what ends work and gives room back has to reach it.
 pub(crate) fn readiness(
     status: &RaftStatus,
-    disks: &Disks,
-    group: &Group,
+    disks: &DiskMonitor,
+    group: &ClusterIdentity,
 ) -> Result<String, &'static str> {
     if status.stopped {
         return Err("stopped\n");
@@ -49,33 +49,36 @@ pub(crate) fn readiness(
 mod tests {
     use std::time::Duration;
 
-    use runyard_pki::own_certificates::Held;
+    use runyard_pki::own_certificates::CertificateStatus;
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     #[tokio::test]
     async fn f8_a_probe_is_told_of_a_full_disk_and_the_coordinator_stays_ready() {
-        let ctx = Stage::new().await.ctx;
-        let ready = |disks: &Disks| readiness(&ctx.replicated.status(), disks, &ctx.group);
-        assert_eq!(ready(&Disks::default()).as_deref(), Ok("ok\n"));
-        let told = ready(&Disks::without_room_for_blobs()).expect("it is ready");
+        let ctx = TestServer::new().await.ctx;
+        let ready = |disks: &DiskMonitor| readiness(&ctx.replicated.status(), disks, &ctx.group);
+        assert_eq!(ready(&DiskMonitor::default()).as_deref(), Ok("ok\n"));
+        let told = ready(&DiskMonitor::without_room_for_blobs()).expect("it is ready");
         assert!(told.starts_with("ok\n") && told.contains("disk of the blobs is full"), "{told}");
-        let told = ready(&Disks::with_blobs_silent_for(Duration::from_secs(60)));
+        let told = ready(&DiskMonitor::with_blobs_silent_for(Duration::from_secs(60)));
         let told = told.expect("it is ready");
         assert!(told.contains("folder of the blobs is out of reach"), "{told}");
     }
 
     #[tokio::test]
     async fn f42_a_probe_is_told_of_an_authority_that_ends() {
-        let ctx = Stage::new().await.ctx;
+        let ctx = TestServer::new().await.ctx;
         let group = &ctx.group;
         let (_, end) = group.authorities().shown.first_end().expect("it has one");
         assert_eq!(endings(group, wall_ms()), "");
         let told = endings(group, end - 86_400_000);
         assert_eq!(told, "the certificate of the group's authority ends in 24 hours\n");
         let trouble = Some("no random bytes".to_owned());
-        ctx.group.certificates.note("users", Held { until_ms: end, trouble, ..Held::default() });
+        ctx.group.certificates.note(
+            "users",
+            CertificateStatus { until_ms: end, trouble, ..CertificateStatus::default() },
+        );
         let told = readiness(&ctx.replicated.status(), &ctx.disks, group).expect("it is ready");
         assert!(told.contains("this coordinator's certificate for users"), "{told}");
     }

@@ -1,7 +1,7 @@
 //! Rejects writes to a project that has used up its storage quota.
 
 use runyard_blobs::LocalStore;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_types::{ByteSize, ProjectName};
 use tonic::Status;
 
@@ -12,7 +12,7 @@ use crate::grpc_status::refused;
 /// # Errors
 /// `ResourceExhausted`, with whom to ask.
 pub(crate) fn check_stored(
-    replicated: &Truth,
+    replicated: &ReplicatedState,
     store: &LocalStore,
     project: &ProjectName,
 ) -> Result<(), Status> {

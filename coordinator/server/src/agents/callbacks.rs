@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use runyard_leader::soft_state::Live;
+use runyard_leader::soft_state::LeaderSoftState;
 use runyard_proto::agent::{ToAgent, to_agent};
 use runyard_types::NodeName;
 use tokio::sync::mpsc;
@@ -14,7 +14,7 @@ const PARTS_WAITING_MAX: usize = 8;
 
 /// The readers that wait for an agent, by ticket.
 #[derive(Debug)]
-pub(crate) struct Tickets<T> {
+pub(crate) struct PendingCallbacks<T> {
     /// The ways to them; `None` once an agent has come for good, and has it.
     open: Mutex<BTreeMap<String, Option<mpsc::Sender<T>>>>,
     next: AtomicU64,
@@ -22,36 +22,36 @@ pub(crate) struct Tickets<T> {
 
 /// An open ticket; dropping it tells the agent to stop.
 #[derive(Debug)]
-pub(crate) struct Ticket<'a, T> {
+pub(crate) struct PendingCallback<'a, T> {
     pub(crate) name: String,
     pub(crate) parts: mpsc::Receiver<T>,
-    tickets: &'a Tickets<T>,
+    tickets: &'a PendingCallbacks<T>,
 }
 
-impl<T> Default for Tickets<T> {
+impl<T> Default for PendingCallbacks<T> {
     fn default() -> Self {
         Self { open: Mutex::default(), next: AtomicU64::default() }
     }
 }
 
-impl<T> Tickets<T> {
+impl<T> PendingCallbacks<T> {
     /// Opens a ticket.
-    pub(crate) fn open(&self) -> Ticket<'_, T> {
+    pub(crate) fn open(&self) -> PendingCallback<'_, T> {
         let (send, parts) = mpsc::channel(PARTS_WAITING_MAX);
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         // Unguessable, so that an agent can only serve what it was asked for.
         let name = format!("{number}-{}", ulid::Ulid::generate());
         self.with(|open| drop(open.insert(name.clone(), Some(send))));
-        Ticket { name, parts, tickets: self }
+        PendingCallback { name, parts, tickets: self }
     }
 
     /// Asks the agent of a node for what it answers by a ticket; `None` if it is not connected.
     pub(crate) async fn ask(
         &self,
-        live: &Live,
+        live: &LeaderSoftState,
         node: &NodeName,
         request: impl FnOnce(String) -> to_agent::Message,
-    ) -> Option<Ticket<'_, T>> {
+    ) -> Option<PendingCallback<'_, T>> {
         let session = live.wait_for_session(node).await?;
         let ticket = self.open();
         let message = ToAgent { message: Some(request(ticket.name.clone())) };
@@ -82,14 +82,14 @@ impl<T> Tickets<T> {
     }
 }
 
-impl<T> Ticket<'_, T> {
+impl<T> PendingCallback<'_, T> {
     /// Whether the agent has come with it.
     pub(crate) fn is_claimed(&self) -> bool {
         self.tickets.with(|open| open.get(&self.name).is_some_and(Option::is_none))
     }
 }
 
-impl<T> Drop for Ticket<'_, T> {
+impl<T> Drop for PendingCallback<'_, T> {
     fn drop(&mut self) {
         self.tickets.finish(&self.name);
     }

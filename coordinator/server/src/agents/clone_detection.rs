@@ -19,13 +19,13 @@ const SESSIONS: usize = 4;
 
 /// A process that opened a session, as its hello and its connection describe it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Process {
+pub(super) struct AgentProcess {
     pub(super) nonce: u64,
     pub(super) address: String,
     pub(super) boot_id: String,
 }
 
-impl fmt::Display for Process {
+impl fmt::Display for AgentProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A boot id is told to people only so that two hosts with one address can be told apart.
         let boot: String = self.boot_id.chars().take(8).flat_map(char::escape_default).collect();
@@ -35,13 +35,13 @@ impl fmt::Display for Process {
 
 /// The last sessions of each node.
 #[derive(Debug, Default)]
-pub(super) struct Clones {
-    nodes: BTreeMap<NodeName, VecDeque<(u64, Process)>>,
+pub(super) struct CloneDetector {
+    nodes: BTreeMap<NodeName, VecDeque<(u64, AgentProcess)>>,
     /// The nonce of the process that each node is taken for.
     believed: BTreeMap<NodeName, u64>,
 }
 
-impl Clones {
+impl CloneDetector {
     /// Whether the node is taken for another process than this.
     pub(super) fn is_other(&self, node: &NodeName, nonce: u64) -> bool {
         self.believed.get(node).is_some_and(|believed| *believed != nonce)
@@ -58,8 +58,8 @@ impl Clones {
         &mut self,
         node: &NodeName,
         now_ms: u64,
-        process: Process,
-    ) -> Option<(Process, Process)> {
+        process: AgentProcess,
+    ) -> Option<(AgentProcess, AgentProcess)> {
         let seen = self.nodes.entry(node.clone()).or_default();
         match seen.back_mut() {
             // Whoever comes again alternates with nobody.
@@ -82,7 +82,12 @@ impl Clones {
 }
 
 /// Names two agents that answer as one node, and keeps new work from both; what runs, runs on.
-pub(super) async fn cordon(ctx: &SessionContext, node: &NodeName, one: &Process, other: &Process) {
+pub(super) async fn cordon(
+    ctx: &SessionContext,
+    node: &NodeName,
+    one: &AgentProcess,
+    other: &AgentProcess,
+) {
     tracing::error!(%node, %one, %other, "two agents answer as this node; it is cordoned");
     let view = ctx.replicated.local_view();
     let Some(known) = view.state.nodes.get(node) else { return };
@@ -108,14 +113,14 @@ pub(super) async fn cordon(ctx: &SessionContext, node: &NodeName, one: &Process,
 mod tests {
     use super::*;
 
-    fn process(nonce: u64) -> Process {
-        Process { nonce, address: format!("10.0.0.{nonce}"), boot_id: "boot".into() }
+    fn process(nonce: u64) -> AgentProcess {
+        AgentProcess { nonce, address: format!("10.0.0.{nonce}"), boot_id: "boot".into() }
     }
 
     /// Whether the sessions of these nonces, a second apart, show a clone at the last of them.
     fn shows(nonces: &[u64], apart_ms: u64) -> Vec<bool> {
         let node: NodeName = "gpu-7".parse().expect("a name");
-        let mut clones = Clones::default();
+        let mut clones = CloneDetector::default();
         let note = |(at, nonce): (usize, &u64)| {
             clones.note(&node, at as u64 * apart_ms, process(*nonce)).is_some()
         };
@@ -147,7 +152,7 @@ mod tests {
 
     #[test]
     fn f29_nodes_are_apart_and_the_two_are_named_in_one_order() {
-        let mut clones = Clones::default();
+        let mut clones = CloneDetector::default();
         let names: Vec<NodeName> =
             ["a", "b"].iter().map(|name| name.parse().expect("a name")).collect();
         let mut found = Vec::new();

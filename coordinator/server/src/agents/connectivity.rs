@@ -14,7 +14,7 @@ use runyard_state::Command;
 use runyard_types::{ByteSize, NodeName};
 use tokio_util::sync::CancellationToken;
 
-use self::planner::{Found, Way};
+use self::planner::{NetworkPath, PathProbeResult};
 use super::context::ConnectivityContext;
 
 /// Between two looks for what is due, and between two ways that are.
@@ -31,37 +31,37 @@ const PER_SECOND_SURE: u64 = 500_000_000;
 
 /// What this leader knows of the ways between nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Neighbours(Mutex<Known>);
+pub(crate) struct ConnectivityMonitor(Mutex<ConnectivityState>);
 
 #[derive(Debug, Default)]
-struct Known {
-    ways: BTreeMap<Way, Found>,
+struct ConnectivityState {
+    ways: BTreeMap<NetworkPath, PathProbeResult>,
     /// What follows from them for each node.
-    speeds: BTreeMap<NodeName, Speed>,
+    speeds: BTreeMap<NodeName, NodeBandwidth>,
 }
 
 /// How much comes through between a node and the best of its neighbours.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Speed {
+pub(crate) struct NodeBandwidth {
     /// Bytes a second at the last tries; 0 if that is not known.
     pub(crate) last: u64,
     /// The most that it ever was.
     best: u64,
 }
 
-impl Neighbours {
-    pub(crate) fn speed(&self, node: &NodeName) -> Speed {
+impl ConnectivityMonitor {
+    pub(crate) fn speed(&self, node: &NodeName) -> NodeBandwidth {
         self.with(|known| known.speeds.get(node).copied().unwrap_or_default())
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut Known) -> T) -> T {
+    fn with<T>(&self, f: impl FnOnce(&mut ConnectivityState) -> T) -> T {
         f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl Known {
-    fn note(&mut self, way: &Way, report: Option<WayReport>) {
-        let found = Found::after(self.ways.remove(way), report, Instant::now());
+impl ConnectivityState {
+    fn note(&mut self, way: &NetworkPath, report: Option<WayReport>) {
+        let found = PathProbeResult::after(self.ways.remove(way), report, Instant::now());
         self.ways.insert(way.clone(), found);
         self.speeds.clear();
         for (way, found) in &self.ways {
@@ -75,7 +75,7 @@ impl Known {
     }
 }
 
-impl Speed {
+impl NodeBandwidth {
     /// What an operator is to know; nothing if it is as it should be, or not known.
     pub(crate) fn complaint(self) -> Option<String> {
         let Self { last, best } = self;
@@ -134,7 +134,7 @@ async fn pass(ctx: &ConnectivityContext) -> Duration {
 }
 
 /// Lets one agent wait for the other; `None` if nobody can tell whether they reach each other.
-async fn check(ctx: &ConnectivityContext, way: &Way, bytes: u64) -> Option<WayReport> {
+async fn check(ctx: &ConnectivityContext, way: &NetworkPath, bytes: u64) -> Option<WayReport> {
     let token = ulid::Ulid::generate().to_string();
     let mut check = WayCheck { token, address: way.address.clone(), port: 0, bytes };
     check.port = ask(ctx, &way.to, check.clone()).await?.port;
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_way_that_is_slow_or_was_faster_is_told_of() {
-        let of = |last, best| Speed { last, best }.complaint().unwrap_or_default();
+        let of = |last, best| NodeBandwidth { last, best }.complaint().unwrap_or_default();
         assert_eq!(of(0, 0), "");
         assert_eq!(of(118_000_000, 119_000_000), "");
         assert_eq!(of(11_000_000, 11_900_000), "its way to other nodes takes only 11 MB/s");

@@ -3,34 +3,34 @@
 use std::sync::Arc;
 
 use runyard_blobs::{LocalStore, StoreError};
-use runyard_leader::context::Leader;
-use runyard_leader::soft_state::Live;
-use runyard_pki::identity::Group;
+use runyard_leader::context::LeaderContext;
+use runyard_leader::soft_state::LeaderSoftState;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::{CacheReport, CheckReport};
 use runyard_proto::v1::LogPart;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_types::{Digest, ProjectName};
 
-use super::callbacks::Tickets;
-use super::connectivity::Neighbours;
-use super::exec_tunnel::Arrival;
-use super::input_lookup::Surveys;
-use crate::audit::Audit;
-use crate::auth::failure_limiter::Guesses;
-use crate::metrics::counters::Tally;
+use super::callbacks::PendingCallbacks;
+use super::connectivity::ConnectivityMonitor;
+use super::exec_tunnel::AgentStream;
+use super::input_lookup::FingerprintLookups;
+use crate::audit::AuditLog;
+use crate::auth::failure_limiter::AuthFailureLimiter;
+use crate::metrics::counters::EventCounters;
 
 /// The handles that are needed to apply what agents report.
 #[derive(Debug, Clone)]
 pub(crate) struct ReportContext {
-    pub(crate) replicated: Truth,
-    pub(crate) live: Arc<Live>,
+    pub(crate) replicated: ReplicatedState,
+    pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
     /// What has happened since it began.
-    pub(crate) counters: Arc<Tally>,
+    pub(crate) counters: Arc<EventCounters>,
 }
 
-impl Leader for ReportContext {
-    fn live(&self) -> &Live {
+impl LeaderContext for ReportContext {
+    fn live(&self) -> &LeaderSoftState {
         &self.live
     }
 
@@ -50,56 +50,56 @@ impl Leader for ReportContext {
 /// The handles that mount and image lookups use.
 #[derive(Debug, Clone)]
 pub(crate) struct InputLookupContext {
-    pub(crate) replicated: Truth,
-    pub(crate) live: Arc<Live>,
+    pub(crate) replicated: ReplicatedState,
+    pub(crate) live: Arc<LeaderSoftState>,
     /// What mounts hold.
-    pub(crate) surveys: Arc<Surveys>,
+    pub(crate) surveys: Arc<FingerprintLookups>,
 }
 
 /// The handles that connectivity probes use.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectivityContext {
-    pub(crate) replicated: Truth,
-    pub(crate) live: Arc<Live>,
+    pub(crate) replicated: ReplicatedState,
+    pub(crate) live: Arc<LeaderSoftState>,
     /// Who waits for what an agent finds on its host.
-    pub(crate) checkups: Arc<Tickets<CheckReport>>,
+    pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
     /// Whether nodes reach each other.
-    pub(crate) connectivity: Arc<Neighbours>,
+    pub(crate) connectivity: Arc<ConnectivityMonitor>,
 }
 
 /// The handles that log readers use.
 #[derive(Debug, Clone)]
 pub(crate) struct LogReaderContext {
-    pub(crate) replicated: Truth,
-    pub(crate) live: Arc<Live>,
+    pub(crate) replicated: ReplicatedState,
+    pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
     /// Readers of logs whose end an agent has.
-    pub(crate) tails: Arc<Tickets<LogPart>>,
+    pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
 }
 
 /// The handles that agent enrolment and sessions use.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionContext {
-    pub(crate) replicated: Truth,
-    pub(crate) live: Arc<Live>,
+    pub(crate) replicated: ReplicatedState,
+    pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
     /// Readers of logs whose end an agent has.
-    pub(crate) tails: Arc<Tickets<LogPart>>,
+    pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
     /// Who waits for what an agent finds on its host.
-    pub(crate) checkups: Arc<Tickets<CheckReport>>,
+    pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
     /// Who waits for what an agent keeps.
-    pub(crate) caches: Arc<Tickets<CacheReport>>,
+    pub(crate) caches: Arc<PendingCallbacks<CacheReport>>,
     /// Users who wait for an agent to let them into a worker.
-    pub(crate) exec_tunnels: Arc<Tickets<Arrival>>,
+    pub(crate) exec_tunnels: Arc<PendingCallbacks<AgentStream>>,
     /// What mounts hold.
-    pub(crate) surveys: Arc<Surveys>,
-    pub(crate) group: Arc<Group>,
+    pub(crate) surveys: Arc<FingerprintLookups>,
+    pub(crate) group: Arc<ClusterIdentity>,
     /// Who asked this coordinator for what.
-    pub(crate) audit: Arc<Audit>,
+    pub(crate) audit: Arc<AuditLog>,
     /// Wrong tokens that it was shown.
-    pub(crate) auth_failures: Arc<Guesses>,
+    pub(crate) auth_failures: Arc<AuthFailureLimiter>,
     /// What has happened since it began.
-    pub(crate) counters: Arc<Tally>,
+    pub(crate) counters: Arc<EventCounters>,
 }
 
 impl SessionContext {

@@ -13,20 +13,20 @@ use tonic::{Request, Response, Status};
 
 use super::context::SessionContext;
 use crate::admission;
-use crate::auth::join_token::{Door, Shown, Visitor};
+use crate::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
 use crate::grpc_status::status;
 
 /// The one call that needs no certificate.
 #[derive(Debug, Clone)]
 pub(crate) struct EnrolService {
     ctx: SessionContext,
-    door: Door,
+    door: JoinTokenVerifier,
 }
 
 impl EnrolService {
     pub(crate) fn new(ctx: SessionContext) -> Self {
         Self {
-            door: Door::new(
+            door: JoinTokenVerifier::new(
                 ctx.replicated.clone(),
                 Arc::clone(&ctx.auth_failures),
                 TokenKind::AgentJoin,
@@ -40,7 +40,7 @@ impl EnrolService {
     fn again(
         &self,
         token: &Token,
-        visitor: Visitor,
+        visitor: JoinRequester,
         node: NodeName,
         csr_der: &[u8],
     ) -> Result<Response<JoinResponse>, Status> {
@@ -59,10 +59,10 @@ impl Enrol for EnrolService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let node = NodeName::new(&request.get_ref().node)
             .map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let visitor = Visitor::of(&request, Some(node.clone()));
+        let visitor = JoinRequester::of(&request, Some(node.clone()));
         let from = admission::address(request.extensions());
         let request = request.into_inner();
-        let shown = Shown::read(&request.token_id, &request.token_secret, from)?;
+        let shown = PresentedToken::read(&request.token_id, &request.token_secret, from)?;
         // Looked at before anything is signed or proposed: this call is open to everybody.
         if let Some(token) = self.door.look(&shown)? {
             return self.again(&token, visitor, node, &request.csr_der);

@@ -7,7 +7,7 @@ use tonic::{Status, Streaming};
 
 /// An agent that came for a ticket, and the ways to it.
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct AgentStream {
     /// Its first word.
     pub(crate) first: EnterOutput,
     pub(crate) output: Streaming<EnterOutput>,

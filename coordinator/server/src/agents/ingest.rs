@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use runyard_leader::reports::ingest::{TakenIn, ingest_reports, note_revisions, releases};
+use runyard_leader::reports::ingest::{IngestedReports, ingest_reports, note_revisions, releases};
 use runyard_leader::reports::{convert, orphans};
 use runyard_leader::scheduling::drain;
 use runyard_proto::agent::{NodeHealth, Phase, Report, WorkerReport};
@@ -158,7 +158,7 @@ pub(crate) async fn ingest_workers(
     node: &NodeName,
     reports: Vec<WorkerReport>,
 ) -> Result<(), Status> {
-    let TakenIn { commands, finished, reusable } =
+    let IngestedReports { commands, finished, reusable } =
         ingest_reports(ctx, &ctx.replicated.local_view(), node, reports);
     if commands.is_empty() {
         return Ok(());
@@ -187,19 +187,19 @@ mod tests {
     use runyard_consensus::PeerId;
     use runyard_proto::agent::{Result as Ended, SavedCheckpoint};
     use runyard_state::{ReportWorkers, STATE_VERSION, SaveCheckpoint, StopAttempt, WorkerStep};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::{Cause, Digest, Outcome, ProjectName, TimestampMs, WorkerKey};
 
     use super::*;
-    use crate::context::Core;
-    use crate::testing::{Stage, coordinator};
+    use crate::context::ServerContext;
+    use crate::testing::{TestServer, coordinator};
 
     fn saved(rank: u32, step: &str, saved_ms: u64) -> SavedCheckpoint {
         let root = Digest::of(format!("{rank} {step}").as_bytes()).to_string();
         SavedCheckpoint { step: step.into(), root, bytes: 1, saved_ms }
     }
 
-    fn save(env: &mut Env, worker: WorkerKey, one: &SavedCheckpoint) {
+    fn save(env: &mut StateFixture, worker: WorkerKey, one: &SavedCheckpoint) {
         env.ok(Command::SaveCheckpoint(SaveCheckpoint {
             worker,
             step: one.step.clone(),
@@ -212,7 +212,7 @@ mod tests {
     const ALONE: &str = "version: 1\nname: g\nstages: { a: { run: x, checkpoint: c } }\n";
 
     /// The only worker of a stage on the node `n1`.
-    fn alone(env: &mut Env) -> WorkerKey {
+    fn alone(env: &mut StateFixture) -> WorkerKey {
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(ALONE);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     /// Puts an empty tree into the store.
-    fn store_tree(ctx: &Core) -> Digest {
+    fn store_tree(ctx: &ServerContext) -> Digest {
         let mut nodes = Vec::new();
         let root = encode_dir(&[], &mut nodes).expect("encoded");
         ctx.store.put_chunks(&ProjectName::default_project(), nodes).expect("stored");
@@ -248,23 +248,24 @@ mod tests {
     }
 
     /// A worker whose last words name a checkpoint that the store has and can't read.
-    struct Unreadable {
-        stage: Stage,
+    struct UnreadableCheckpoint {
+        stage: TestServer,
         report: WorkerReport,
         worker: WorkerKey,
         place: PathBuf,
         aside: PathBuf,
     }
 
-    impl Unreadable {
+    impl UnreadableCheckpoint {
         async fn new() -> Self {
-            let mut env = Env::new();
+            let mut env = StateFixture::new();
             let worker = alone(&mut env);
             for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
                 let items = vec![(worker.clone(), step)];
                 env.ok(Command::ReportWorkers(ReportWorkers { node: n1(), items }));
             }
-            let stage = Stage::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+            let stage =
+                TestServer::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
             let root = store_tree(&stage.ctx);
             let (place, _) =
                 stage.ctx.store.place(&worker.attempt.task.project, &root).expect("it is there");
@@ -298,9 +299,9 @@ mod tests {
 
     #[tokio::test]
     async fn a10_a_checkpoint_whose_name_leads_elsewhere_is_not_heard() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         let worker = alone(&mut env);
-        let stage = Stage::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+        let stage = TestServer::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
         let root = store_tree(&stage.ctx).to_string();
         let said =
             |(step, saved_ms)| SavedCheckpoint { root: root.clone(), ..saved(0, step, saved_ms) };
@@ -323,7 +324,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_checkpoint_is_not_lost_because_the_store_cannot_be_read_for_a_moment() {
-        let last = Unreadable::new().await;
+        let last = UnreadableCheckpoint::new().await;
         assert_eq!(last.heard().await, (None, 0), "it is waited for");
         last.heal();
         let (outcome, saved) = last.heard().await;
@@ -332,12 +333,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_store_that_cannot_be_read_holds_no_devices_for_what_nobody_goes_on_from() {
-        let mut done = Unreadable::new().await;
+        let mut done = UnreadableCheckpoint::new().await;
         let succeeded = Ended { succeeded: true, ..Default::default() };
         done.report.result = Some(succeeded);
         assert_eq!(done.heard().await, (Some(Outcome::Succeeded), 0));
 
-        let cancelled = Unreadable::new().await;
+        let cancelled = UnreadableCheckpoint::new().await;
         assert_eq!(cancelled.heard().await, (None, 0));
         let stop = StopAttempt {
             attempt: cancelled.worker.attempt.clone(),
@@ -354,7 +355,7 @@ mod tests {
     #[tokio::test]
     async fn f41_what_a_host_reads_wrongly_is_discarded_only_if_the_store_has_lost_it() {
         for is_stored in [true, false] {
-            let mut env = Env::new();
+            let mut env = StateFixture::new();
             let first = alone(&mut env);
             let mut nodes = Vec::new();
             let root = encode_dir(&[], &mut nodes).expect("encoded").to_string();
@@ -363,7 +364,8 @@ mod tests {
             env.finish(first.attempt.clone(), outcome, 0, Default::default());
             env.pass(100_000);
             let second = WorkerKey { attempt: env.place("g-1/a", &["n1"]), rank: 0 };
-            let stage = Stage::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+            let stage =
+                TestServer::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
             if is_stored {
                 store_tree(&stage.ctx);
             }

@@ -22,19 +22,19 @@ use runyard_types::{Arch, Digest, ImageRef, ProjectName};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::callbacks::Tickets;
+use super::callbacks::PendingCallbacks;
 use super::context::InputLookupContext;
 
 /// What agents are asked about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Subject {
+pub(crate) enum FingerprintSubject {
     /// A host path, and whether it counts by its content. Stages of each project may read it as another user.
     Mount { project: ProjectName, path: String, content: bool },
     /// A container image that is named by a tag.
     Image(ImageRef),
 }
 
-impl fmt::Display for Subject {
+impl fmt::Display for FingerprintSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mount { path, .. } => write!(f, "mount:{path}"),
@@ -45,17 +45,17 @@ impl fmt::Display for Subject {
 
 /// What is known of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Survey {
+pub(crate) enum LookupStatus {
     /// An agent looks, or is about to be asked.
     Underway,
-    Found(Found),
+    Found(InputFingerprint),
     /// Why nobody can tell, in words for users.
     Unknown(String),
 }
 
 /// What an agent has found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct InputFingerprint {
     pub(crate) digest: Digest,
     /// Of its node, where that is known: an image may be another one elsewhere.
     pub(crate) arch: Option<Arch>,
@@ -63,16 +63,16 @@ pub(crate) struct Found {
 
 /// The surveys that waiting stages have asked for.
 #[derive(Debug, Default)]
-pub(crate) struct Surveys {
-    asked: Mutex<BTreeMap<(StageRef, Subject), Asked>>,
+pub(crate) struct FingerprintLookups {
+    asked: Mutex<BTreeMap<(StageRef, FingerprintSubject), PendingLookup>>,
     /// There are new ones.
     more: Notify,
-    pub(crate) tickets: Tickets<SurveyReport>,
+    pub(crate) tickets: PendingCallbacks<SurveyReport>,
 }
 
 #[derive(Debug)]
-struct Asked {
-    survey: Survey,
+struct PendingLookup {
+    survey: LookupStatus,
     demand: Demand,
     /// Whoever asks the agents has taken it up.
     taken_up: bool,
@@ -83,8 +83,8 @@ struct Asked {
 
 /// What stages want to know.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Question {
-    subject: Subject,
+struct LookupQuery {
+    subject: FingerprintSubject,
     /// Of the first of them, by which it is judged what nodes could run it.
     demand: Demand,
 }
@@ -92,14 +92,14 @@ struct Question {
 /// A question with those who had asked it when it was taken up; each has a token that is cancelled when it no longer
 /// wants to know.
 #[derive(Debug)]
-struct Round {
-    question: Question,
+struct LookupRound {
+    question: LookupQuery,
     stages: Vec<(StageRef, CancellationToken)>,
 }
 
-impl Question {
+impl LookupQuery {
     /// Whether the answer is also that of a stage with this demand.
-    fn is_of(&self, subject: &Subject, demand: &Demand) -> bool {
+    fn is_of(&self, subject: &FingerprintSubject, demand: &Demand) -> bool {
         let own = &self.demand;
         self.subject == *subject
             && (&own.resources, &own.network) == (&demand.resources, &demand.network)
@@ -107,21 +107,21 @@ impl Question {
     }
 }
 
-impl Surveys {
+impl FingerprintLookups {
     /// What is known of the subject; the first question has it looked into, on nodes where the `demand` could be met.
     pub(crate) fn look(
         &self,
         stage: &StageRef,
-        subject: &Subject,
+        subject: &FingerprintSubject,
         demand: impl FnOnce() -> Demand,
-    ) -> Survey {
+    ) -> LookupStatus {
         self.with(|asked| {
             if let Some(known) = asked.get(&(stage.clone(), subject.clone())) {
                 return known.survey.clone();
             }
             let wanted = CancellationToken::new();
-            let new = Asked {
-                survey: Survey::Underway,
+            let new = PendingLookup {
+                survey: LookupStatus::Underway,
                 demand: demand(),
                 taken_up: false,
                 _forgotten: wanted.clone().drop_guard(),
@@ -129,7 +129,7 @@ impl Surveys {
             };
             asked.insert((stage.clone(), subject.clone()), new);
             self.more.notify_one();
-            Survey::Underway
+            LookupStatus::Underway
         })
     }
 
@@ -139,8 +139,8 @@ impl Surveys {
     }
 
     /// What nobody has taken up yet, but for what is under way: a look that has begun may have missed a change.
-    fn take_up(&self, underway: &[Question]) -> Vec<Round> {
-        let mut rounds: Vec<Round> = Vec::new();
+    fn take_up(&self, underway: &[LookupQuery]) -> Vec<LookupRound> {
+        let mut rounds: Vec<LookupRound> = Vec::new();
         self.with(|asked| {
             for ((stage, subject), one) in asked.iter_mut().filter(|(_, one)| !one.taken_up) {
                 if underway.iter().any(|question| question.is_of(subject, &one.demand)) {
@@ -152,8 +152,8 @@ impl Surveys {
                     Some(round) => round.stages.push(asker),
                     None => {
                         let (subject, demand) = (subject.clone(), one.demand.clone());
-                        let question = Question { subject, demand };
-                        rounds.push(Round { question, stages: vec![asker] });
+                        let question = LookupQuery { subject, demand };
+                        rounds.push(LookupRound { question, stages: vec![asker] });
                     }
                 }
             }
@@ -162,13 +162,18 @@ impl Surveys {
     }
 
     /// Notes what was found, unless it was forgotten meanwhile.
-    fn answer(&self, key: &(StageRef, Subject), wanted: &CancellationToken, survey: Survey) {
+    fn answer(
+        &self,
+        key: &(StageRef, FingerprintSubject),
+        wanted: &CancellationToken,
+        survey: LookupStatus,
+    ) {
         self.with(|asked| {
             match asked.get_mut(key) {
                 Some(one) if !wanted.is_cancelled() => one.survey = survey.clone(),
                 _ => return,
             }
-            if !matches!(key.1, Subject::Image(_)) {
+            if !matches!(key.1, FingerprintSubject::Image(_)) {
                 return;
             }
             // Its run's other stages are to have the same image, also if the tag moves meanwhile.
@@ -182,7 +187,10 @@ impl Surveys {
         });
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut BTreeMap<(StageRef, Subject), Asked>) -> T) -> T {
+    fn with<T>(
+        &self,
+        f: impl FnOnce(&mut BTreeMap<(StageRef, FingerprintSubject), PendingLookup>) -> T,
+    ) -> T {
         f(&mut self.asked.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -206,7 +214,10 @@ pub(crate) async fn run(ctx: InputLookupContext, stop: CancellationToken) {
 }
 
 /// Finds out about one subject, and wakes who waits for it.
-async fn settle(ctx: &InputLookupContext, Round { question, stages }: Round) -> Question {
+async fn settle(
+    ctx: &InputLookupContext,
+    LookupRound { question, stages }: LookupRound,
+) -> LookupQuery {
     let nobody = join_all(stages.iter().map(|(_, wanted)| wanted.cancelled()));
     let found = tokio::select! {
         // Cancel-safe: the agent is told that nobody waits when it next says that it still looks.
@@ -214,10 +225,10 @@ async fn settle(ctx: &InputLookupContext, Round { question, stages }: Round) -> 
         found = nodes::find_out(ctx, &question) => found,
     };
     let survey = match found {
-        Ok(found) => Survey::Found(found),
+        Ok(found) => LookupStatus::Found(found),
         Err(why) => {
             tracing::info!(subject = %question.subject, why, "no agent could tell");
-            Survey::Unknown(why)
+            LookupStatus::Unknown(why)
         }
     };
     for (stage, wanted) in stages {

@@ -96,12 +96,12 @@ mod tests {
     use bytes::Bytes;
     use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
     use runyard_state::STATE_VERSION;
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::WorkerKey;
 
     use super::*;
     use crate::agents::logs::reader::{LogPlan, follow};
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     /// More than one list of segments takes.
     const LINES: u64 = 70;
@@ -113,14 +113,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_log_of_many_seals_is_read_from_its_beginning_its_middle_and_its_end() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit("version: 1\nname: long\nstages: { a: { run: x } }\n");
         env.queue("long-1/a", Vec::new());
         let worker = WorkerKey { attempt: env.place("long-1/a", &["n1"]), rank: 0 };
         let dir = tempfile::tempdir().expect("a folder");
-        let stage = Stage::going_on(env.state, dir).await;
+        let stage = TestServer::going_on(env.state, dir).await;
         let ctx = &stage.ctx;
         let project = worker.attempt.task.project.clone();
         for number in 0..LINES {

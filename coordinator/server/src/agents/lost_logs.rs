@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use runyard_blobs::segment::{SegmentManifest, SegmentRecord, SegmentWriter};
 use runyard_leader::logs::{closable, open_logs};
-use runyard_leader::soft_state::ToSession;
+use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{Channel, SealRequest};
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Worker};
@@ -44,7 +44,7 @@ pub(super) async fn settle(
     node: NodeName,
     mut lost: BTreeSet<WorkerKey>,
     session: u64,
-    open: ToSession,
+    open: SessionSender,
 ) {
     let mut changes = ctx.replicated.watch();
     tokio::select! {

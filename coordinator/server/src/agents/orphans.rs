@@ -25,13 +25,13 @@ mod tests {
 
     use super::*;
     use crate::agents::ingest::ingest_workers;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: 'true' }\n";
 
     #[tokio::test]
     async fn a44_what_a_restored_group_has_placed_elsewhere_is_an_orphan_where_it_runs() {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         for command in ["n1", "n2"].iter().flat_map(|name| runyard_test_state::node(name, &[])) {
             stage.propose(command).await;
         }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use runyard_leader::push::Pushed;
-use runyard_leader::soft_state::ToSession;
+use runyard_leader::push::PushState;
+use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{ToAgent, to_agent};
 use runyard_types::NodeName;
 
@@ -11,9 +11,9 @@ use super::context::SessionContext;
 
 /// Sends the node its full desired set whenever it changes; what changes while the connection is busy is sent
 /// together.
-pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, send: ToSession) {
+pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, send: SessionSender) {
     let mut changes = ctx.replicated.watch();
-    let mut pushed = Pushed::default();
+    let mut pushed = PushState::default();
     loop {
         let Ok(place) = send.reserve().await else { return };
         changes.mark_unchanged();

@@ -10,7 +10,7 @@ use runyard_types::NodeName;
 use tonic::Status;
 
 use super::context::SessionContext;
-use crate::audit::Record;
+use crate::audit::AuditRecord;
 use crate::grpc_status::status;
 
 /// Answers with the values that the worker's stage names, and notes who got them.
@@ -37,7 +37,7 @@ pub(super) async fn give(
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Err(status.clone()),
         Err(status) => ("failed", status.message().to_owned()),
     };
-    ctx.audit.note(Record {
+    ctx.audit.note(AuditRecord {
         at_ms: wall_ms(),
         user: format!("node {node}"),
         address: address.map(|ip| ip.to_canonical().to_string()).unwrap_or_default(),
@@ -48,7 +48,7 @@ pub(super) async fn give(
         message,
         request: ulid::Ulid::generate().to_string(),
         times: 1,
-        ..Record::default()
+        ..AuditRecord::default()
     });
     Ok(SecretsResponse { secrets: answer? })
 }

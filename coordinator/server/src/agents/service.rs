@@ -10,8 +10,8 @@ use runyard_leader::logs;
 use runyard_leader::node_timeouts::HEARTBEAT_MS;
 use runyard_leader::reports::convert;
 use runyard_leader::session::admit;
-use runyard_leader::soft_state::{Abilities, SessionHandle, ToSession};
-use runyard_pki::identity::Group;
+use runyard_leader::soft_state::{AgentCapabilities, SessionHandle, SessionSender};
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::agent_server::Agent;
 use runyard_proto::agent::{
     CacheDone, CacheReport, CheckDone, CheckReport, EnterOutput, FromAgent, HeartbeatRequest,
@@ -20,7 +20,7 @@ use runyard_proto::agent::{
     TailChunk, TailDone, ToAgent, Welcome, WorkerReport, from_agent, to_agent,
 };
 use runyard_proto::v1::WorkerInput;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_state::{Command, NodeHello};
 use runyard_support::wall_ms;
 use runyard_transport::{ClientIdentity, ConnectInfo, task};
@@ -30,12 +30,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::clone_detection::{self, Clones, Process};
+use super::clone_detection::{self, AgentProcess, CloneDetector};
 use super::context::SessionContext;
-use super::exec_tunnel::Arrival;
+use super::exec_tunnel::AgentStream;
 use super::{enrol, ingest, log_sealing, lost_logs, push, secrets, takeover};
 use crate::auth::authentication;
-use crate::auth::revocation::Caller;
+use crate::auth::revocation::StreamOwner;
 use crate::grpc_status::status;
 
 /// Reports that are taken in together; the commands that they become have to fit an entry.
@@ -57,7 +57,7 @@ const MEASURE_BYTES_MAX: u32 = 1 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct AgentService {
     ctx: SessionContext,
-    clones: Arc<Mutex<Clones>>,
+    clones: Arc<Mutex<CloneDetector>>,
     /// The clock by which sessions alternate.
     begun: Instant,
 }
@@ -103,20 +103,20 @@ impl AgentService {
     }
 }
 
-type ToAgents = Pin<Box<dyn Stream<Item = Result<ToAgent, Status>> + Send>>;
+type ToAgentStream = Pin<Box<dyn Stream<Item = Result<ToAgent, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Agent for AgentService {
-    type SessionStream = ToAgents;
+    type SessionStream = ToAgentStream;
     type EnterStream = ReceiverStream<Result<WorkerInput, Status>>;
 
     async fn session(
         &self,
         request: Request<Streaming<FromAgent>>,
-    ) -> Result<Response<ToAgents>, Status> {
+    ) -> Result<Response<ToAgentStream>, Status> {
         let node = self.node(&request)?;
         let seen_at = ConnectInfo::of(&request).map(|info| info.peer_addr.ip().to_canonical());
-        let caller = Caller::of_connection(request.extensions())
+        let caller = StreamOwner::of_connection(request.extensions())
             .ok_or_else(|| authentication::certificate_over(&node))?;
         let mut incoming = request.into_inner();
         let first = incoming
@@ -139,12 +139,12 @@ impl Agent for AgentService {
         self.ctx.replicated.propose(Command::NodeHello(Box::new(command))).await.map_err(status)?;
         let address = seen_at.as_ref().map_or_else(String::new, ToString::to_string);
         let process =
-            Process { nonce: hello.process_nonce, address, boot_id: hello.boot_id.clone() };
+            AgentProcess { nonce: hello.process_nonce, address, boot_id: hello.boot_id.clone() };
         self.look_for_clones(&node, process).await;
         let nonce = hello.process_nonce;
         let rival = self.rival(&node, nonce);
         let (send, receive) = mpsc::channel(32);
-        let can = Abilities {
+        let can = AgentCapabilities {
             survey: hello.surveys,
             enter: hello.enters,
             upgrade: hello.upgrades,
@@ -152,7 +152,7 @@ impl Agent for AgentService {
         };
         let session = self.ctx.live.open_session(&node, send.clone(), can);
         self.ctx.live.set_health(&node, hello.health.unwrap_or_default());
-        if let Caller::Agent { not_after_ms: Some(until_ms), .. } = &caller {
+        if let StreamOwner::Agent { not_after_ms: Some(until_ms), .. } = &caller {
             self.ctx.live.note_certificate(&node, *until_ms, hello.authorities);
         }
         if send
@@ -164,7 +164,7 @@ impl Agent for AgentService {
             return Err(Status::cancelled("the agent left"));
         }
         tracing::info!(%node, session, version = hello.version, "session opened");
-        let opened = Opened { node, session, nonce, caller, has, send, incoming };
+        let opened = AcceptedSession { node, session, nonce, caller, has, send, incoming };
         match rival {
             None => self.begin(opened, hello.workers).await,
             Some(before) => {
@@ -290,7 +290,7 @@ impl Agent for AgentService {
         let first = first.ok_or_else(|| Status::invalid_argument("no ticket was shown"))?;
         let (input, receive) = mpsc::channel(INPUT_MAX);
         let ticket = first.ticket.clone();
-        match self.ctx.exec_tunnels.deliver(&ticket, Arrival { first, output, input }).await {
+        match self.ctx.exec_tunnels.deliver(&ticket, AgentStream { first, output, input }).await {
             true => Ok(Response::new(ReceiverStream::new(receive))),
             false => Err(Status::cancelled("whoever asked for it has left")),
         }
@@ -309,7 +309,11 @@ impl Agent for AgentService {
 }
 
 /// What an agent is told when its session is open, and again when the group has moved.
-pub(crate) fn welcome(replicated: &Truth, group: &Group, session: u64) -> ToAgent {
+pub(crate) fn welcome(
+    replicated: &ReplicatedState,
+    group: &ClusterIdentity,
+    session: u64,
+) -> ToAgent {
     let welcome = Welcome {
         generation: group.generation,
         now_ms: wall_ms(),
@@ -321,14 +325,14 @@ pub(crate) fn welcome(replicated: &Truth, group: &Group, session: u64) -> ToAgen
 }
 
 /// A session whose hello was accepted.
-struct Opened {
+struct AcceptedSession {
     node: NodeName,
     session: u64,
     nonce: u64,
-    caller: Caller,
+    caller: StreamOwner,
     /// The workers of which the agent has anything.
     has: BTreeSet<WorkerKey>,
-    send: ToSession,
+    send: SessionSender,
     incoming: Streaming<FromAgent>,
 }
 
@@ -339,13 +343,13 @@ impl AgentService {
         self.clones().is_other(node, nonce).then_some(before)
     }
 
-    fn clones(&self) -> MutexGuard<'_, Clones> {
+    fn clones(&self) -> MutexGuard<'_, CloneDetector> {
         self.clones.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes in what the hello said of workers, and lets reports and desired sets flow.
-    async fn begin(&self, opened: Opened, workers: Vec<WorkerReport>) {
-        let Opened { node, session, nonce, caller, has, send, incoming } = opened;
+    async fn begin(&self, opened: AcceptedSession, workers: Vec<WorkerReport>) {
+        let AcceptedSession { node, session, nonce, caller, has, send, incoming } = opened;
         self.clones().believe(&node, nonce);
         if let Err(error) = ingest::ingest_hello(&self.ctx.report_context(), &node, workers).await {
             // They are taken in again by the liveness monitor.
@@ -373,7 +377,7 @@ impl AgentService {
     }
 
     /// Names two agents that answer as one node, and keeps new work from both; what runs, runs on.
-    async fn look_for_clones(&self, node: &NodeName, process: Process) {
+    async fn look_for_clones(&self, node: &NodeName, process: AgentProcess) {
         let now_ms = self.begun.elapsed().as_millis() as u64;
         let noted = self.clones().note(node, now_ms, process);
         if let Some((one, other)) = noted {
@@ -398,7 +402,7 @@ async fn take_reports(
     ctx: SessionContext,
     node: NodeName,
     session: u64,
-    caller: Caller,
+    caller: StreamOwner,
     incoming: Streaming<FromAgent>,
 ) {
     let mut incoming = incoming.map(told);

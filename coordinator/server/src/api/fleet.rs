@@ -32,17 +32,17 @@ use super::nodes::{self, maintenance, upgrades};
 use super::{quotas, secrets, users};
 use crate::auth::authentication;
 use crate::cluster::blob_migration;
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// The service.
 #[derive(Debug, Clone)]
 pub(crate) struct FleetService {
-    ctx: Core,
+    ctx: ServerContext,
     backups: Arc<Semaphore>,
 }
 
 impl FleetService {
-    pub(crate) fn new(ctx: Core) -> Self {
+    pub(crate) fn new(ctx: ServerContext) -> Self {
         Self { ctx, backups: Arc::new(Semaphore::new(BACKUPS_MAX)) }
     }
 }

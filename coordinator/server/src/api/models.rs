@@ -16,20 +16,20 @@ use runyard_state::{ApproveGate, Command, RemoveDeployment, Rollback, SetAlias, 
 use runyard_types::AliasName;
 use tonic::{Request, Response, Status};
 
-use super::names::{self, Target};
+use super::names::{self, ResolvedTarget};
 use crate::auth::authentication;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
 /// The service.
 #[derive(Debug, Clone)]
 pub(crate) struct ModelsService {
-    ctx: Core,
+    ctx: ServerContext,
 }
 
 impl ModelsService {
-    pub(crate) fn new(ctx: Core) -> Self {
+    pub(crate) fn new(ctx: ServerContext) -> Self {
         Self { ctx }
     }
 }
@@ -46,7 +46,7 @@ fn gate_task<'a>(state: &'a State, project: &str, target: &str) -> Result<&'a Ta
     let mut gates = found.tasks(state).into_iter().filter(|task| is_gate(task));
     let first = gates.next().ok_or_else(|| Status::not_found(format!("`{target}` has no gate")))?;
     match (gates.next(), &found) {
-        (Some(second), Target::Run(_)) => Err(Status::invalid_argument(format!(
+        (Some(second), ResolvedTarget::Run(_)) => Err(Status::invalid_argument(format!(
             "`{target}` has several gates; name one, such as {} or {}",
             first.key, second.key
         ))),

@@ -75,7 +75,7 @@ pub(super) fn run<'a>(
 
 /// What a target names, from the whole run down to one worker.
 #[derive(Debug)]
-pub(super) enum Target<'a> {
+pub(super) enum ResolvedTarget<'a> {
     Run(&'a Run),
     Stage(&'a Run, StageName),
     Task(&'a Task),
@@ -90,12 +90,12 @@ pub(super) fn target<'a>(
     state: &'a State,
     project: &ProjectName,
     text: &str,
-) -> Result<Target<'a>, Status> {
+) -> Result<ResolvedTarget<'a>, Status> {
     let Some((head, tail)) = text.split_once('/') else {
         let replicas = revision(state, project, text);
         return match replicas.is_empty() {
-            true => run(state, project, text).map(Target::Run),
-            false => Ok(Target::Revision(replicas)),
+            true => run(state, project, text).map(ResolvedTarget::Run),
+            false => Ok(ResolvedTarget::Revision(replicas)),
         };
     };
     let missing = || {
@@ -113,12 +113,12 @@ pub(super) fn target<'a>(
             let stage = StageName::new(stage).map_err(invalid)?;
             let found =
                 state.stage_tasks(project, &run.name, &stage).find(|task| task.label == label);
-            return found.map(|task| Target::Task(task)).ok_or_else(missing);
+            return found.map(|task| ResolvedTarget::Task(task)).ok_or_else(missing);
         }
         if let Ok(stage) = StageName::new(tail)
             && run.stages.contains_key(&stage)
         {
-            return Ok(Target::Stage(run, stage));
+            return Ok(ResolvedTarget::Stage(run, stage));
         }
         return exact(state, project, &full).ok_or_else(missing);
     }
@@ -134,24 +134,24 @@ fn revision<'a>(state: &'a State, project: &ProjectName, text: &str) -> Vec<&'a 
     state.replicas(project, &name, number).map(|task| &**task).collect()
 }
 
-fn exact<'a>(state: &'a State, project: &ProjectName, text: &str) -> Option<Target<'a>> {
+fn exact<'a>(state: &'a State, project: &ProjectName, text: &str) -> Option<ResolvedTarget<'a>> {
     if let Ok(key) = WorkerKey::parse(project, text) {
         let task = state.tasks.get(&key.attempt.task)?;
         state.worker(&key)?;
-        return Some(Target::Worker(task, key.attempt.number, key.rank));
+        return Some(ResolvedTarget::Worker(task, key.attempt.number, key.rank));
     }
     if let Ok(key) = TaskKey::parse(project, text)
         && let Some(task) = state.tasks.get(&key)
     {
-        return Some(Target::Task(task));
+        return Some(ResolvedTarget::Task(task));
     }
     let key = AttemptKey::parse(project, text).ok()?;
     let task = state.tasks.get(&key.task)?;
     state.attempt(&key)?;
-    Some(Target::Attempt(task, key.number))
+    Some(ResolvedTarget::Attempt(task, key.number))
 }
 
-impl<'a> Target<'a> {
+impl<'a> ResolvedTarget<'a> {
     /// The tasks that are meant, in the order of the pipeline.
     pub(super) fn tasks(&self, state: &'a State) -> Vec<&'a Task> {
         match self {

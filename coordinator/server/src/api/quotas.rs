@@ -10,13 +10,13 @@ use tonic::Status;
 
 use super::names;
 use crate::auth::authentication::Principal;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
 /// `gpus_held`: by all projects.
 fn shown(
-    ctx: &Core,
+    ctx: &ServerContext,
     state: &State,
     gpus_held: &BTreeMap<&ProjectName, u32>,
     project: &ProjectName,
@@ -39,7 +39,10 @@ fn shown(
 }
 
 /// Those of the projects that the caller may read, and that have a quota or hold something.
-pub(super) async fn list(ctx: &Core, grants: &Grants) -> Result<ListQuotasResponse, Status> {
+pub(super) async fn list(
+    ctx: &ServerContext,
+    grants: &Grants,
+) -> Result<ListQuotasResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let held = view.state.holders();
     let all: BTreeSet<&ProjectName> = view.state.quotas.keys().chain(held).collect();
@@ -50,7 +53,7 @@ pub(super) async fn list(ctx: &Core, grants: &Grants) -> Result<ListQuotasRespon
 }
 
 pub(super) async fn set(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: SetQuotaRequest,
 ) -> Result<Quota, Status> {
@@ -84,11 +87,11 @@ mod tests {
 
     use super::*;
     use crate::api::fleet::FleetService;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     #[tokio::test]
     async fn a_quota_may_come_before_its_project_and_is_told_to_perhaps_be_a_slip() {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         let principal = "ada".to_owned();
         stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
         let service = FleetService::new(stage.ctx.clone());

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::names;
 use crate::auth::authentication::Principal;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
@@ -27,7 +27,7 @@ fn shown(name: &SecretName, secret: &Secret) -> SecretInfo {
 }
 
 pub(super) async fn list(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: &ListSecretsRequest,
 ) -> Result<ListSecretsResponse, Status> {
     let project = names::project(&request.project)?;
@@ -38,7 +38,7 @@ pub(super) async fn list(
 }
 
 pub(super) async fn set(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: SetSecretRequest,
 ) -> Result<SecretInfo, Status> {
@@ -68,7 +68,7 @@ pub(super) async fn set(
 }
 
 pub(super) async fn remove(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: RemoveSecretRequest,
 ) -> Result<(), Status> {

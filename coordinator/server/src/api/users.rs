@@ -17,13 +17,13 @@ use tonic::{Request, Status};
 
 use super::names;
 use crate::auth::authentication::{self, Principal};
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::{refused, status};
 use crate::proposals::{propose_idempotent, with_key};
 
 /// Removes a user.
 pub(super) async fn remove_user(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<RemoveUserRequest>,
 ) -> Result<RemoveUserResponse, Status> {
     let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
@@ -73,7 +73,7 @@ fn shown(user: &entity::User, project: Option<&ProjectName>) -> User {
 }
 
 pub(super) async fn list_users(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: &ListUsersRequest,
 ) -> Result<ListUsersResponse, Status> {
     let project = place(&request.project)?;
@@ -86,7 +86,7 @@ pub(super) async fn list_users(
 }
 
 pub(super) async fn set_user(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: SetUserRequest,
 ) -> Result<User, Status> {
@@ -108,7 +108,7 @@ pub(super) async fn set_user(
 }
 
 pub(super) async fn create_token(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: CreateTokenRequest,
 ) -> Result<CreateTokenResponse, Status> {
@@ -190,7 +190,7 @@ fn binding(asked: NodeBinding) -> Result<JoinBinding, Status> {
 }
 
 pub(super) async fn list_tokens(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: &ListTokensRequest,
 ) -> Result<ListTokensResponse, Status> {
     let project = place(&request.project)?;
@@ -222,7 +222,7 @@ pub(super) async fn list_tokens(
 }
 
 pub(super) async fn revoke_token(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: RevokeTokenRequest,
 ) -> Result<(), Status> {

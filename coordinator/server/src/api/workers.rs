@@ -21,13 +21,13 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::relay::{Visit, relay};
-use self::target::Place;
+use self::relay::{ExecSession, relay};
+use self::target::WorkerLocation;
 use super::names;
 use crate::admission;
-use crate::agents::exec_tunnel::Arrival;
+use crate::agents::exec_tunnel::AgentStream;
 use crate::auth::authentication;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 
 /// Ways that are open at once: of all, and of one user.
@@ -43,12 +43,12 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// The service.
 #[derive(Debug, Clone)]
 pub(crate) struct WorkersService {
-    ctx: Core,
+    ctx: ServerContext,
     open: Arc<FairLimiter<String>>,
 }
 
 impl WorkersService {
-    pub(crate) fn new(ctx: Core) -> Self {
+    pub(crate) fn new(ctx: ServerContext) -> Self {
         Self { ctx, open: FairLimiter::new(OPEN_OF_ONE_MAX, OPEN_MAX) }
     }
 
@@ -58,7 +58,7 @@ impl WorkersService {
         project: &ProjectName,
         target: &str,
         rank: Option<u32>,
-    ) -> Result<Place, Status> {
+    ) -> Result<WorkerLocation, Status> {
         let mut changes = self.ctx.replicated.watch();
         let mut view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let give_up = Instant::now() + SOON;
@@ -77,8 +77,8 @@ impl WorkersService {
     }
 
     /// Has the agent of the worker's node begin.
-    async fn call(&self, place: &Place, errand: Errand) -> Result<Arrival, Status> {
-        let Place { worker, node } = place;
+    async fn call(&self, place: &WorkerLocation, errand: Errand) -> Result<AgentStream, Status> {
+        let WorkerLocation { worker, node } = place;
         let away = || {
             Status::failed_precondition(format!(
                 "node {node} is not connected, so nobody gets to {worker} now; it runs on"
@@ -139,7 +139,7 @@ impl Workers for WorkersService {
         principal.told.say(format!("{} on node {}: {what}", place.worker, place.node));
         let arrival = self.call(&place, errand).await?;
         let (send, receive) = mpsc::channel(OUTGOING_MAX);
-        let visit = Visit::new(principal, address, first.target, place);
+        let visit = ExecSession::new(principal, address, first.target, place);
         let ctx = self.ctx.clone();
         drop(task::spawn("inside", async move {
             relay(ctx, visit, arrival, (first.input, incoming), send).await;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::Record;
+use super::AuditRecord;
 
 /// For how long the same is only counted.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Who did what, or did not get it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct Key {
+struct DedupKey {
     user: String,
     address: String,
     call: String,
@@ -31,9 +31,9 @@ struct Key {
     said: (String, String),
 }
 
-impl Key {
-    fn of(record: &Record) -> Self {
-        let Record { user, address, call, project, result, .. } = record.clone();
+impl DedupKey {
+    fn of(record: &AuditRecord) -> Self {
+        let AuditRecord { user, address, call, project, result, .. } = record.clone();
         let mut key = Self { user, address, call, project, result, ..Self::default() };
         if key.is_change() || key.result == "left" {
             key.subject.clone_from(&record.subject);
@@ -62,19 +62,19 @@ impl Key {
 }
 
 #[derive(Debug)]
-struct Known {
+struct DedupEntry {
     since: Instant,
-    last: Record,
+    last: AuditRecord,
     /// How often it came and was not noted.
     times: u32,
 }
 
 /// What was noted of late.
 #[derive(Debug, Default)]
-pub(super) struct Repeats {
-    known: BTreeMap<Key, Known>,
+pub(super) struct AuditDeduplicator {
+    known: BTreeMap<DedupKey, DedupEntry>,
     /// Its keys, the oldest first.
-    order: VecDeque<Key>,
+    order: VecDeque<DedupKey>,
     /// How many of them did not end well, of users and of strangers.
     refusals: [usize; 2],
     /// How many changes of each user, by each call, were told apart since `day` began.
@@ -82,10 +82,10 @@ pub(super) struct Repeats {
     day: Option<Instant>,
 }
 
-impl Repeats {
+impl AuditDeduplicator {
     /// What is to be noted now; nothing of what was noted a moment ago.
-    pub(super) fn take(&mut self, record: Record, now: Instant) -> Option<Record> {
-        let mut key = Key::of(&record);
+    pub(super) fn take(&mut self, record: AuditRecord, now: Instant) -> Option<AuditRecord> {
+        let mut key = DedupKey::of(&record);
         if !self.known.contains_key(&key) && !self.has_room(&key, now) {
             key = key.in_short();
         }
@@ -98,12 +98,12 @@ impl Repeats {
             self.refusals[usize::from(key.is_stranger())] += 1;
         }
         self.order.push_back(key.clone());
-        self.known.insert(key, Known { since: now, last: record.clone(), times: 0 });
+        self.known.insert(key, DedupEntry { since: now, last: record.clone(), times: 0 });
         Some(record)
     }
 
     /// Whether one more is told apart.
-    fn has_room(&mut self, key: &Key, now: Instant) -> bool {
+    fn has_room(&mut self, key: &DedupKey, now: Instant) -> bool {
         if !key.is_change() {
             let most = if key.is_stranger() { STRANGERS_MAX } else { KNOWN_MAX };
             return self.refusals[usize::from(key.is_stranger())] < most;
@@ -122,7 +122,7 @@ impl Repeats {
     }
 
     /// What was counted long enough.
-    pub(super) fn over(&mut self, now: Instant) -> Vec<Record> {
+    pub(super) fn over(&mut self, now: Instant) -> Vec<AuditRecord> {
         let mut over = Vec::new();
         while self.due().is_some_and(|due| due <= now) {
             over.extend(self.first());
@@ -131,7 +131,7 @@ impl Repeats {
     }
 
     /// All that was counted.
-    pub(super) fn all(&mut self) -> Vec<Record> {
+    pub(super) fn all(&mut self) -> Vec<AuditRecord> {
         let mut all = Vec::new();
         while !self.order.is_empty() {
             all.extend(self.first());
@@ -140,7 +140,7 @@ impl Repeats {
     }
 
     /// Takes out the oldest.
-    fn first(&mut self) -> Option<Record> {
+    fn first(&mut self) -> Option<AuditRecord> {
         let key = self.order.pop_front()?;
         if !key.is_change() {
             self.refusals[usize::from(key.is_stranger())] -= 1;
@@ -149,23 +149,23 @@ impl Repeats {
     }
 }
 
-fn counted(known: Known) -> Option<Record> {
-    (known.times > 0).then_some(Record { times: known.times, ..known.last })
+fn counted(known: DedupEntry) -> Option<AuditRecord> {
+    (known.times > 0).then_some(AuditRecord { times: known.times, ..known.last })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn record(user: &str, address: &str, result: &str) -> Record {
+    fn record(user: &str, address: &str, result: &str) -> AuditRecord {
         let (user, address, result) = (user.to_owned(), address.to_owned(), result.to_owned());
-        Record { user, address, result, times: 1, ..Record::default() }
+        AuditRecord { user, address, result, times: 1, ..AuditRecord::default() }
     }
 
     #[test]
     fn a_flood_is_a_few_lines_that_tell_of_all() {
         for result in ["refused", "failed"] {
-            let (mut repeats, begun) = (Repeats::default(), Instant::now());
+            let (mut repeats, begun) = (AuditDeduplicator::default(), Instant::now());
             let mut lines = Vec::new();
             for n in 0..100_000_u32 {
                 let one = record("", &format!("10.0.{}.1", n % 1_000), result);
@@ -182,13 +182,13 @@ mod tests {
 
     #[test]
     fn who_makes_the_same_change_again_and_again_buries_nothing_and_others_are_noted_one_by_one() {
-        let (mut repeats, now) = (Repeats::default(), Instant::now());
-        let change = |user: &str, call: &str, subject: u32| Record {
+        let (mut repeats, now) = (AuditDeduplicator::default(), Instant::now());
+        let change = |user: &str, call: &str, subject: u32| AuditRecord {
             call: call.into(),
             subject: subject.to_string(),
             ..record(user, "10.1.0.1", "ok")
         };
-        let mut lines: Vec<Record> =
+        let mut lines: Vec<AuditRecord> =
             (0..100_000).filter_map(|_| repeats.take(change("ci", "Submit", 0), now)).collect();
         lines.extend(repeats.over(now + PAUSE));
         assert_eq!(lines.iter().map(|line| line.times).collect::<Vec<_>>(), [1, 99_999]);
@@ -209,11 +209,11 @@ mod tests {
 
     #[test]
     fn no_flood_hides_who_is_known() {
-        let (mut repeats, now) = (Repeats::default(), Instant::now());
+        let (mut repeats, now) = (AuditDeduplicator::default(), Instant::now());
         for n in 0..1_000 {
             repeats.take(record("", &format!("10.0.{n}.1"), "refused"), now);
         }
-        let of = |project: &str| Record {
+        let of = |project: &str| AuditRecord {
             project: project.to_owned(),
             ..record("bob", "10.1.0.1", "refused")
         };
@@ -228,9 +228,9 @@ mod tests {
         let eve = record("eve", "10.1.0.1", "refused");
         assert_eq!(repeats.take(eve.clone(), now), Some(eve));
         // What may have been done is told apart by what it was done to.
-        let mut repeats = Repeats::default();
+        let mut repeats = AuditDeduplicator::default();
         for subject in ["ada", "eve"] {
-            let left = Record { subject: subject.into(), ..record("bob", "10.1.0.1", "left") };
+            let left = AuditRecord { subject: subject.into(), ..record("bob", "10.1.0.1", "left") };
             assert_eq!(repeats.take(left.clone(), now), Some(left));
         }
     }

@@ -9,7 +9,7 @@ use fs_err::os::unix::fs::OpenOptionsExt as _;
 use fs_err::{File, OpenOptions};
 use runyard_support::wall_ms;
 
-use super::Record;
+use super::AuditRecord;
 
 /// The size from which the day goes on in another file.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -28,13 +28,13 @@ const DAY_MS: u64 = 86_400_000;
 const ENDING: &str = ".jsonl";
 
 /// A file by its day, as in `2026-12-17`, and its number within that.
-pub(super) type Name = (String, u32);
+pub(super) type AuditFileId = (String, u32);
 
 /// Where lines are appended.
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct AuditFileWriter {
     dir: PathBuf,
-    open: Option<(Name, File, u64)>,
+    open: Option<(AuditFileId, File, u64)>,
     bytes_max: u64,
     /// Whether files went for want of room: that is told once.
     is_full: bool,
@@ -42,13 +42,13 @@ pub(super) struct Files {
     fails: bool,
 }
 
-impl Files {
+impl AuditFileWriter {
     pub(super) fn new(dir: PathBuf) -> Self {
         Self { dir, open: None, bytes_max: FOLDER_BYTES_MAX, is_full: false, fails: false }
     }
 
     /// Appends lines. Without a disk that takes them there is nobody to tell but the log.
-    pub(super) fn write(&mut self, records: &[Record]) {
+    pub(super) fn write(&mut self, records: &[AuditRecord]) {
         let of_days = records.chunk_by(|one, next| one.at_ms / DAY_MS == next.at_ms / DAY_MS);
         for some in of_days.flat_map(|of_a_day| of_a_day.chunks(TOGETHER_MAX)) {
             let written = self.append(some);
@@ -62,11 +62,11 @@ impl Files {
     }
 
     /// Appends lines of one day.
-    fn append(&mut self, records: &[Record]) -> std::io::Result<()> {
+    fn append(&mut self, records: &[AuditRecord]) -> std::io::Result<()> {
         let Some(first) = records.first() else { return Ok(()) };
         let lines = records.iter().map(line).collect::<std::io::Result<String>>()?;
         let today = day(first.at_ms);
-        let goes_on = |(name, _, bytes): &(Name, File, u64)| {
+        let goes_on = |(name, _, bytes): &(AuditFileId, File, u64)| {
             name.0 == today && bytes + lines.len() as u64 <= FILE_BYTES_MAX
         };
         if !self.open.as_ref().is_some_and(goes_on) {
@@ -85,7 +85,7 @@ impl Files {
     }
 
     /// The day's last file if it has room, else the next.
-    fn begin(&mut self, today: String, room: u64) -> std::io::Result<(Name, File, u64)> {
+    fn begin(&mut self, today: String, room: u64) -> std::io::Result<(AuditFileId, File, u64)> {
         fs_err::create_dir_all(&self.dir)?;
         let known = list(&self.dir)?;
         let last = known.iter().filter(|name| name.0 == today).map(|name| name.1).max();
@@ -125,9 +125,14 @@ impl Files {
 
 /// Removes of the `known` files in `dir` what is too old, and the oldest where they have more than `bytes_max`; `next` is
 /// written to. Whether any went for want of room.
-pub(super) fn make_room(dir: &Path, known: &[Name], next: &Name, bytes_max: u64) -> bool {
+pub(super) fn make_room(
+    dir: &Path,
+    known: &[AuditFileId],
+    next: &AuditFileId,
+    bytes_max: u64,
+) -> bool {
     let oldest = day(wall_ms().saturating_sub(KEPT.as_millis() as u64));
-    let bytes = |name: &Name| fs_err::metadata(path(dir, name)).map_or(0, |m| m.len());
+    let bytes = |name: &AuditFileId| fs_err::metadata(path(dir, name)).map_or(0, |m| m.len());
     let mut total: u64 = known.iter().map(bytes).sum();
     let mut is_full = false;
     for old in known.iter().filter(|name| *name != next).take(REMOVED_MAX) {
@@ -149,7 +154,7 @@ pub(super) fn make_room(dir: &Path, known: &[Name], next: &Name, bytes_max: u64)
 pub(super) fn read(
     dir: &Path,
     times_ms: RangeInclusive<u64>,
-    mut take: impl FnMut(Record) -> bool,
+    mut take: impl FnMut(AuditRecord) -> bool,
 ) -> std::io::Result<()> {
     let days = day(*times_ms.start())..=day(*times_ms.end());
     for name in list(dir)?.into_iter().filter(|name| days.contains(&name.0)) {
@@ -170,7 +175,7 @@ pub(super) fn read(
 
 /// One line. Control characters are escaped, also those that JSON leaves as they are: whoever looks at the file looks
 /// at it in a terminal.
-fn line(record: &Record) -> std::io::Result<String> {
+fn line(record: &AuditRecord) -> std::io::Result<String> {
     let mut json = serde_json::to_string(record)?;
     // Nearly always: JSON itself escapes what stands before the space.
     if json.bytes().all(|byte| byte < 0x7f) {
@@ -201,7 +206,7 @@ pub(super) fn day(at_ms: u64) -> String {
     humantime::format_rfc3339_seconds(at).to_string().chars().take(10).collect()
 }
 
-pub(super) fn path(dir: &Path, name: &Name) -> PathBuf {
+pub(super) fn path(dir: &Path, name: &AuditFileId) -> PathBuf {
     match name {
         (day, 0) => dir.join(format!("{day}{ENDING}")),
         (day, number) => dir.join(format!("{day}.{number}{ENDING}")),
@@ -209,7 +214,7 @@ pub(super) fn path(dir: &Path, name: &Name) -> PathBuf {
 }
 
 /// All files, the oldest first. What goes by other names is not ours.
-pub(super) fn list(dir: &Path) -> std::io::Result<Vec<Name>> {
+pub(super) fn list(dir: &Path) -> std::io::Result<Vec<AuditFileId>> {
     let entries = match fs_err::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -233,8 +238,8 @@ pub(super) fn list(dir: &Path) -> std::io::Result<Vec<Name>> {
 mod tests {
     use super::*;
 
-    fn record(at_ms: u64, message: &str) -> Record {
-        Record { at_ms, message: message.to_owned(), ..Record::default() }
+    fn record(at_ms: u64, message: &str) -> AuditRecord {
+        AuditRecord { at_ms, message: message.to_owned(), ..AuditRecord::default() }
     }
 
     fn messages(dir: &Path) -> Vec<String> {
@@ -254,7 +259,7 @@ mod tests {
         assert_eq!(line.lines().count(), 1);
         let shown = line.trim_end_matches('\n');
         assert!(!shown.chars().any(char::is_control) && !shown.contains('\u{202e}'), "{shown:?}");
-        let back: Record = serde_json::from_str(&line).expect("JSON");
+        let back: AuditRecord = serde_json::from_str(&line).expect("JSON");
         assert_eq!(back.message, evil, "nothing of it is lost");
     }
 
@@ -263,7 +268,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = folder.path().join("audit");
         let now = wall_ms();
-        let mut files = Files::new(dir.clone());
+        let mut files = AuditFileWriter::new(dir.clone());
         for ago in (0..5).rev() {
             files.write(&[record(now - ago * DAY_MS, &format!("{ago} days ago"))]);
         }
@@ -272,7 +277,7 @@ mod tests {
         for day in ["2020-01-01", "2020-01-02", "2020-01-03", "notes"] {
             fs_err::write(dir.join(format!("{day}{ENDING}")), "{}\n").expect("written");
         }
-        Files::new(dir.clone()).write(&[record(now, "one more")]);
+        AuditFileWriter::new(dir.clone()).write(&[record(now, "one more")]);
         let left = list(&dir).expect("a list");
         assert_eq!((left.len(), left[0].0.as_str()), (6, "2020-01-03"));
         assert!(dir.join("notes.jsonl").exists(), "not ours");
@@ -285,7 +290,7 @@ mod tests {
     fn the_oldest_go_where_there_is_too_much() {
         let folder = tempfile::tempdir().expect("a folder");
         let (dir, now) = (folder.path().to_owned(), wall_ms());
-        let mut files = Files { bytes_max: 2_000, ..Files::new(dir.clone()) };
+        let mut files = AuditFileWriter { bytes_max: 2_000, ..AuditFileWriter::new(dir.clone()) };
         for ago in (0..30).rev() {
             files.write(&[record(now - ago * DAY_MS, &"x".repeat(300))]);
         }
@@ -303,7 +308,7 @@ mod tests {
         let (dir, now) = (folder.path().to_owned(), wall_ms());
         let first = path(&dir, &(day(now), 0));
         fs_err::write(&first, "{\"message\":\"whole\"}\n{\"mess").expect("written");
-        Files::new(dir.clone()).write(&[record(now, "after a crash")]);
+        AuditFileWriter::new(dir.clone()).write(&[record(now, "after a crash")]);
         assert_eq!(messages(&dir), ["whole", "after a crash"]);
         File::options()
             .write(true)
@@ -311,7 +316,7 @@ mod tests {
             .expect("open")
             .set_len(FILE_BYTES_MAX)
             .expect("grown");
-        let mut files = Files::new(dir.clone());
+        let mut files = AuditFileWriter::new(dir.clone());
         files.write(&[record(now, "next")]);
         files.write(&[record(now, "and next")]);
         assert_eq!(list(&dir).expect("a list").len(), 2);

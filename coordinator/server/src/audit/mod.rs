@@ -21,8 +21,8 @@ use runyard_support::wall_ms;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use self::deduplicator::Repeats;
-use self::files::Files;
+use self::deduplicator::AuditDeduplicator;
+use self::files::AuditFileWriter;
 
 /// Lines that may wait for the disk. What comes beyond is counted, and the count noted.
 const WAITING_MAX: usize = 4_096;
@@ -32,7 +32,7 @@ const TOGETHER: Duration = Duration::from_millis(10);
 /// A line.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Record {
+pub(crate) struct AuditRecord {
     pub(crate) at_ms: u64,
     /// Empty where nobody knows who it was.
     pub(crate) user: String,
@@ -55,7 +55,7 @@ pub(crate) struct Record {
 
 /// Which lines are wanted; what is empty does not matter.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Query {
+pub(crate) struct AuditQuery {
     pub(crate) since_ms: u64,
     pub(crate) until_ms: u64,
     pub(crate) user: String,
@@ -68,8 +68,8 @@ pub(crate) struct Query {
     pub(crate) result: String,
 }
 
-impl Query {
-    fn wants(&self, record: &Record) -> bool {
+impl AuditQuery {
+    fn wants(&self, record: &AuditRecord) -> bool {
         let is = |wanted: &str, value: &str| wanted.is_empty() || wanted == value;
         let has = |wanted: &str, value: &str| {
             value.to_ascii_lowercase().contains(&wanted.to_ascii_lowercase())
@@ -90,10 +90,10 @@ impl Query {
 
 /// The audit of this coordinator.
 #[derive(Debug)]
-pub(crate) struct Audit {
+pub(crate) struct AuditLog {
     dir: PathBuf,
     /// `None` once it stops.
-    send: Mutex<Option<SyncSender<Record>>>,
+    send: Mutex<Option<SyncSender<AuditRecord>>>,
     /// Lines for which there was no room.
     lost: std::sync::Arc<AtomicU32>,
     /// Changes when lines were written.
@@ -101,12 +101,12 @@ pub(crate) struct Audit {
     writer: Option<JoinHandle<()>>,
 }
 
-impl Audit {
+impl AuditLog {
     /// Writes to files in `dir`, which is made with the first line.
     pub(crate) fn open(dir: PathBuf) -> std::io::Result<Self> {
         let (send, receive) = sync_channel(WAITING_MAX);
         let lost = std::sync::Arc::<AtomicU32>::default();
-        let (files, count) = (Files::new(dir.clone()), std::sync::Arc::clone(&lost));
+        let (files, count) = (AuditFileWriter::new(dir.clone()), std::sync::Arc::clone(&lost));
         let (news, written) = watch::channel(());
         let writer = std::thread::Builder::new()
             .name("audit".to_owned())
@@ -115,7 +115,7 @@ impl Audit {
     }
 
     /// Notes it soon; it waits for no disk.
-    pub(crate) fn note(&self, record: Record) {
+    pub(crate) fn note(&self, record: AuditRecord) {
         let send = self.send.lock().unwrap_or_else(PoisonError::into_inner);
         if send.as_ref().is_none_or(|send| send.try_send(record).is_err()) {
             self.lost.fetch_add(1, Ordering::Relaxed);
@@ -131,14 +131,14 @@ impl Audit {
 /// Gives all lines of the files in `dir` that are wanted to `take`, oldest first, until that says no.
 pub(crate) fn read(
     dir: &Path,
-    query: &Query,
-    mut take: impl FnMut(Record) -> bool,
+    query: &AuditQuery,
+    mut take: impl FnMut(AuditRecord) -> bool,
 ) -> std::io::Result<()> {
     let wanted = |record| !query.wants(&record) || take(record);
     files::read(dir, query.since_ms..=query.last_ms(), wanted)
 }
 
-impl Drop for Audit {
+impl Drop for AuditLog {
     fn drop(&mut self) {
         self.send.lock().unwrap_or_else(PoisonError::into_inner).take();
         // What was noted is written before the process ends.
@@ -148,8 +148,13 @@ impl Drop for Audit {
     }
 }
 
-fn write(mut files: Files, receive: &Receiver<Record>, lost: &AtomicU32, news: &watch::Sender<()>) {
-    let mut repeats = Repeats::default();
+fn write(
+    mut files: AuditFileWriter,
+    receive: &Receiver<AuditRecord>,
+    lost: &AtomicU32,
+    news: &watch::Sender<()>,
+) {
+    let mut repeats = AuditDeduplicator::default();
     loop {
         let next = match repeats.due() {
             None => receive.recv().map_err(RecvTimeoutError::from),
@@ -162,17 +167,17 @@ fn write(mut files: Files, receive: &Receiver<Record>, lost: &AtomicU32, news: &
         }
         let (now, more) = (Instant::now(), receive.try_iter().take(WAITING_MAX));
         let come = next.into_iter().chain(more);
-        let mut records: Vec<Record> =
+        let mut records: Vec<AuditRecord> =
             come.filter_map(|record| repeats.take(record, now)).collect();
         records.extend(if is_over { repeats.all() } else { repeats.over(now) });
         let times = lost.swap(0, Ordering::Relaxed);
         if times > 0 {
-            records.push(Record {
+            records.push(AuditRecord {
                 at_ms: wall_ms(),
                 result: "failed".to_owned(),
                 message: "lines were lost: the disk did not keep up".to_owned(),
                 times,
-                ..Record::default()
+                ..AuditRecord::default()
             });
         }
         files.write(&records);
@@ -187,33 +192,33 @@ fn write(mut files: Files, receive: &Receiver<Record>, lost: &AtomicU32, news: &
 mod tests {
     use super::*;
 
-    fn record(user: &str, call: &str, result: &str) -> Record {
-        Record {
+    fn record(user: &str, call: &str, result: &str) -> AuditRecord {
+        AuditRecord {
             at_ms: wall_ms(),
             user: user.into(),
             call: call.into(),
             result: result.into(),
             times: 1,
-            ..Record::default()
+            ..AuditRecord::default()
         }
     }
 
     #[test]
     fn what_was_noted_is_there_when_it_is_opened_again_and_can_be_searched() {
         let dir = tempfile::tempdir().expect("a folder");
-        let open = || Audit::open(dir.path().join("audit")).expect("a thread");
+        let open = || AuditLog::open(dir.path().join("audit")).expect("a thread");
         let audit = open();
         let all = [
-            Record { subject: "Eve".into(), ..record("ada", "Fleet/SetUser", "ok") },
-            Record { project: "vision".into(), ..record("bob", "Runs/Submit", "ok") },
-            Record { address: "10.0.0.7".into(), ..record("bob", "Fleet/SetUser", "refused") },
+            AuditRecord { subject: "Eve".into(), ..record("ada", "Fleet/SetUser", "ok") },
+            AuditRecord { project: "vision".into(), ..record("bob", "Runs/Submit", "ok") },
+            AuditRecord { address: "10.0.0.7".into(), ..record("bob", "Fleet/SetUser", "refused") },
         ];
         all.iter().for_each(|record| audit.note(record.clone()));
         drop(audit);
         let audit = open();
         audit.note(record("ada", "Fleet/Backup", "ok"));
         drop(audit);
-        let found = |query: Query| {
+        let found = |query: AuditQuery| {
             let mut found = Vec::new();
             read(&dir.path().join("audit"), &query, |record| {
                 found.push(format!("{} {}", record.user, record.call));
@@ -222,25 +227,26 @@ mod tests {
             .expect("it is read");
             found
         };
-        assert_eq!(found(Query::default()).len(), 4);
+        assert_eq!(found(AuditQuery::default()).len(), 4);
         let by = |user: &str, call: &str, result: &str| {
             let (user, call, result) = (user.into(), call.into(), result.into());
-            found(Query { user, call, result, ..Query::default() })
+            found(AuditQuery { user, call, result, ..AuditQuery::default() })
         };
         assert_eq!(by("bob", "", ""), ["bob Runs/Submit", "bob Fleet/SetUser"]);
         assert_eq!(by("", "setuser", "refused"), ["bob Fleet/SetUser"]);
         assert_eq!(by("eve", "", ""), [""; 0]);
-        assert_eq!(found(Query { since_ms: u64::MAX, ..Query::default() }), [""; 0]);
-        assert_eq!(found(Query { until_ms: 1, ..Query::default() }), [""; 0]);
-        let now = Query { until_ms: wall_ms(), ..Query::default() };
+        assert_eq!(found(AuditQuery { since_ms: u64::MAX, ..AuditQuery::default() }), [""; 0]);
+        assert_eq!(found(AuditQuery { until_ms: 1, ..AuditQuery::default() }), [""; 0]);
+        let now = AuditQuery { until_ms: wall_ms(), ..AuditQuery::default() };
         assert_eq!(found(now).len(), 4);
         assert_eq!(
-            found(Query { subject: "eve".into(), ..Query::default() }),
+            found(AuditQuery { subject: "eve".into(), ..AuditQuery::default() }),
             ["ada Fleet/SetUser"]
         );
-        let from = |ip: &str| found(Query { address: ip.into(), ..Query::default() });
+        let from = |ip: &str| found(AuditQuery { address: ip.into(), ..AuditQuery::default() });
         assert_eq!((from("10.0.0.7"), from("10.0.0").len()), (vec!["bob Fleet/SetUser".into()], 0));
-        let project = |name: &str| found(Query { project: name.into(), ..Query::default() });
+        let project =
+            |name: &str| found(AuditQuery { project: name.into(), ..AuditQuery::default() });
         assert_eq!((project("vision"), project("vis").len()), (vec!["bob Runs/Submit".into()], 0));
     }
 }

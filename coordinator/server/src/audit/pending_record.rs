@@ -12,21 +12,21 @@ use runyard_types::NodeName;
 use tonic::{Code, Status};
 
 use super::redact::redact;
-use super::{Audit, Record};
-use crate::rpc_policy::Rule;
+use super::{AuditLog, AuditRecord};
+use crate::rpc_policy::RpcPolicy;
 
 /// What of a text is kept, in characters: callers write them.
 const TEXT_MAX: usize = 400;
 
 /// What came of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum AuditOutcome {
     Ok,
     Refused(String),
     Failed(String),
 }
 
-impl Outcome {
+impl AuditOutcome {
     /// By the head of gRPC's answer: one without a message has its status there.
     pub(crate) fn of_call(headers: &HeaderMap) -> Self {
         Status::from_header_map(headers).map_or(Self::Ok, |status| Self::of(&status))
@@ -61,15 +61,15 @@ impl Outcome {
 
 /// What a service has to tell the audit of a call: it is left here while the call is under way.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Told(Arc<Mutex<Words>>);
+pub(crate) struct AuditDetails(Arc<Mutex<AuditDetailsInner>>);
 
 #[derive(Debug, Clone, Default)]
-struct Words {
+struct AuditDetailsInner {
     text: String,
     subject: String,
 }
 
-impl Told {
+impl AuditDetails {
     /// The last word counts.
     pub(crate) fn say(&self, text: String) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).text = text;
@@ -80,15 +80,15 @@ impl Told {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).subject = subject;
     }
 
-    fn words(&self) -> Words {
+    fn words(&self) -> AuditDetailsInner {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 /// A call that is under way.
 #[derive(Debug)]
-pub(crate) struct Note {
-    rule: &'static Rule,
+pub(crate) struct PendingAuditRecord {
+    rule: &'static RpcPolicy,
     address: Option<IpAddr>,
     node: Option<NodeName>,
     authorization: Option<HeaderValue>,
@@ -100,15 +100,19 @@ pub(crate) struct Note {
     pub(crate) subject: String,
     /// What else the message said.
     pub(crate) asked: String,
-    pub(crate) told: Told,
+    pub(crate) told: AuditDetails,
     /// Whether the caller may do it: before that, nothing is.
     pub(crate) is_let_in: bool,
     /// Where it is noted that the caller left: he may have got what he wanted.
-    audit: Option<Arc<Audit>>,
+    audit: Option<Arc<AuditLog>>,
 }
 
-impl Note {
-    pub(crate) fn of<B>(rule: &'static Rule, request: &Request<B>, audit: &Arc<Audit>) -> Self {
+impl PendingAuditRecord {
+    pub(crate) fn of<B>(
+        rule: &'static RpcPolicy,
+        request: &Request<B>,
+        audit: &Arc<AuditLog>,
+    ) -> Self {
         let info = request.extensions().get::<ConnectInfo>();
         let node = info.and_then(|info| match &info.identity {
             ClientIdentity::Agent { node, .. } | ClientIdentity::ExpiredAgent { node, .. } => {
@@ -126,27 +130,29 @@ impl Note {
             project: String::new(),
             subject: String::new(),
             asked: String::new(),
-            told: Told::default(),
+            told: AuditDetails::default(),
             is_let_in: false,
             audit: rule.is_audited.then(|| Arc::clone(audit)),
         }
     }
 
     /// Notes how it ended, if that is to be noted.
-    pub(crate) fn end(mut self, audit: &Audit, outcome: &Outcome) {
+    pub(crate) fn end(mut self, audit: &AuditLog, outcome: &AuditOutcome) {
         self.audit = None;
         match outcome {
-            Outcome::Ok if self.rule.is_audited => audit.note(self.record("ok", "")),
-            Outcome::Failed(why) if self.rule.is_audited => audit.note(self.record("failed", why)),
-            Outcome::Refused(why) => audit.note(self.record("refused", why)),
-            Outcome::Ok | Outcome::Failed(_) => {}
+            AuditOutcome::Ok if self.rule.is_audited => audit.note(self.record("ok", "")),
+            AuditOutcome::Failed(why) if self.rule.is_audited => {
+                audit.note(self.record("failed", why))
+            }
+            AuditOutcome::Refused(why) => audit.note(self.record("refused", why)),
+            AuditOutcome::Ok | AuditOutcome::Failed(_) => {}
         }
     }
 
-    fn record(&self, result: &str, message: &str) -> Record {
+    fn record(&self, result: &str, message: &str) -> AuditRecord {
         // A secret that was cut off is one no more, but its first half tells much.
         let short = |text: &str| redact(text).chars().take(TEXT_MAX).collect::<String>();
-        let Words { text, subject } = self.told.words();
+        let AuditDetailsInner { text, subject } = self.told.words();
         let subject = if subject.is_empty() { &self.subject } else { &subject };
         let told = [message.to_owned(), self.asked.clone(), text];
         let told: Vec<String> = told.into_iter().filter(|text| !text.is_empty()).collect();
@@ -155,7 +161,7 @@ impl Note {
         let shown = header.and_then(UserToken::from_authorization);
         let shown = || shown.map(|token| token.id.as_str().to_owned()).unwrap_or_default();
         let node = || self.node.as_ref().map(|node| format!("node {node}")).unwrap_or_default();
-        Record {
+        AuditRecord {
             at_ms: wall_ms(),
             user: if self.user.is_empty() { node() } else { self.user.clone() },
             token: if self.token.is_empty() { shown() } else { self.token.clone() },
@@ -171,7 +177,7 @@ impl Note {
     }
 }
 
-impl Drop for Note {
+impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
         // Only of those who were let in: of others nothing was done.
         if let Some(audit) = self.audit.take().filter(|_| self.is_let_in) {
@@ -186,15 +192,18 @@ mod tests {
 
     #[test]
     fn refusals_are_told_from_failures() {
-        let of = |status: Status| Outcome::of_call(status.into_http::<()>().headers());
-        assert_eq!(of(Status::permission_denied("no: ü")), Outcome::Refused("no: ü".into()));
-        assert_eq!(of(Status::unauthenticated("who?")), Outcome::Refused("who?".into()));
-        assert_eq!(of(Status::not_found("x")), Outcome::Failed("x".into()));
+        let of = |status: Status| AuditOutcome::of_call(status.into_http::<()>().headers());
+        assert_eq!(of(Status::permission_denied("no: ü")), AuditOutcome::Refused("no: ü".into()));
+        assert_eq!(of(Status::unauthenticated("who?")), AuditOutcome::Refused("who?".into()));
+        assert_eq!(of(Status::not_found("x")), AuditOutcome::Failed("x".into()));
         let file = Status::invalid_argument("runyard.yaml:3: no such key\n3 | password: hunter2");
-        let Outcome::Failed(noted) = of(file) else { panic!("it failed") };
+        let AuditOutcome::Failed(noted) = of(file) else { panic!("it failed") };
         assert_eq!(noted, "invalid argument: runyard.yaml:3: no such key");
-        assert_eq!(Outcome::of_call(&HeaderMap::new()), Outcome::Ok);
-        assert_eq!(Outcome::of_route(StatusCode::FORBIDDEN), Outcome::Refused("forbidden".into()));
-        assert_eq!(Outcome::of_route(StatusCode::OK), Outcome::Ok);
+        assert_eq!(AuditOutcome::of_call(&HeaderMap::new()), AuditOutcome::Ok);
+        assert_eq!(
+            AuditOutcome::of_route(StatusCode::FORBIDDEN),
+            AuditOutcome::Refused("forbidden".into())
+        );
+        assert_eq!(AuditOutcome::of_route(StatusCode::OK), AuditOutcome::Ok);
     }
 }

@@ -12,8 +12,8 @@ use fs_err::{File, OpenOptions};
 use runyard_datadir::shared_blob_dir::is_marked;
 use tokio_util::sync::CancellationToken;
 
-use super::Audit;
-use super::files::{FOLDER_BYTES_MAX, Name, list, make_room, path};
+use super::AuditLog;
+use super::files::{AuditFileId, FOLDER_BYTES_MAX, list, make_room, path};
 
 /// In the blob store's folder; below it each coordinator has one, by its id.
 const FOLDER: &str = "audit";
@@ -29,13 +29,13 @@ pub(crate) fn beside_blobs(store: &Path, peer: u64) -> PathBuf {
 
 /// Copies what `audit` notes to the folder `to`, until `stop` and what was noted before that.
 pub(crate) fn copy_continuously(
-    audit: &Audit,
+    audit: &AuditLog,
     to: PathBuf,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
     let (from, mut written) = (audit.dir().to_owned(), audit.written.clone());
     async move {
-        let (mut copying, mut failed) = (Copying { from, to, done: BTreeMap::new() }, 0_u32);
+        let (mut copying, mut failed) = (AuditLogMirror { from, to, done: BTreeMap::new() }, 0_u32);
         loop {
             written.mark_unchanged();
             // Whoever notes has ended first, or this is to end before him.
@@ -73,14 +73,14 @@ pub(crate) fn copy_continuously(
 
 /// Files that only grow, and their copies.
 #[derive(Debug)]
-struct Copying {
+struct AuditLogMirror {
     from: PathBuf,
     to: PathBuf,
     /// What of each file is copied, in bytes.
-    done: BTreeMap<Name, u64>,
+    done: BTreeMap<AuditFileId, u64>,
 }
 
-impl Copying {
+impl AuditLogMirror {
     fn catch_up(&mut self) -> std::io::Result<()> {
         // Else it would be a folder on a local disk, whose lines nobody finds, and in the way of the one to be mounted.
         if !self.to.ancestors().nth(2).is_some_and(is_marked) {
@@ -114,7 +114,7 @@ impl Copying {
 
     /// How much of a file of so many `bytes` its copy has. That may begin with the lines of another, which is gone here. Then the
     /// first line tells where this one begins: no other is like it.
-    fn copied(&self, name: &Name, bytes: u64) -> std::io::Result<u64> {
+    fn copied(&self, name: &AuditFileId, bytes: u64) -> std::io::Result<u64> {
         let copy = path(&self.to, name);
         let length = fs_err::metadata(&copy).map_or(0, |copy| copy.len());
         if length == 0 || length == bytes {
@@ -135,7 +135,7 @@ impl Copying {
     }
 
     /// Adds a part of a file to its copy.
-    fn append(&self, name: &Name, part: Range<u64>) -> std::io::Result<()> {
+    fn append(&self, name: &AuditFileId, part: Range<u64>) -> std::io::Result<()> {
         let mut file = File::open(path(&self.from, name))?;
         // After a power cut the copy would have more than the file, and what comes then would be taken for what it has.
         file.sync_data()?;
@@ -152,7 +152,7 @@ impl Copying {
     }
 
     /// Removes what is too old or too much when a file begins: also of those that look after nothing any more.
-    fn make_room(&self, next: &Name) {
+    fn make_room(&self, next: &AuditFileId) {
         let all = self.to.parent().and_then(|folder| fs_err::read_dir(folder).ok());
         for folder in all.into_iter().flatten().flatten() {
             let folder = folder.path();
@@ -169,11 +169,11 @@ mod tests {
     use runyard_transport::task;
 
     use super::*;
-    use crate::audit::{Query, Record, files, read};
+    use crate::audit::{AuditQuery, AuditRecord, files, read};
 
     fn messages(dir: &Path) -> Vec<String> {
         let mut found = Vec::new();
-        read(dir, &Query::default(), |record| {
+        read(dir, &AuditQuery::default(), |record| {
             found.push(record.message);
             true
         })
@@ -192,12 +192,17 @@ mod tests {
     async fn what_is_noted_is_found_beside_the_blobs_when_the_coordinator_is_gone() {
         let (own, store) = (tempfile::tempdir().expect("a folder"), store());
         let to = beside_blobs(store.path(), 7);
-        let note = |audit: &Audit, message: &str| {
+        let note = |audit: &AuditLog, message: &str| {
             let (at_ms, result) = (wall_ms(), "ok".to_owned());
-            audit.note(Record { at_ms, result, message: message.into(), ..Record::default() });
+            audit.note(AuditRecord {
+                at_ms,
+                result,
+                message: message.into(),
+                ..AuditRecord::default()
+            });
         };
         for life in ["first", "second"] {
-            let audit = Audit::open(own.path().join("audit")).expect("a thread");
+            let audit = AuditLog::open(own.path().join("audit")).expect("a thread");
             let stop = CancellationToken::new();
             let keeping =
                 task::spawn("copies", copy_continuously(&audit, to.clone(), stop.clone()));
@@ -236,7 +241,8 @@ mod tests {
         ] {
             let lines = text.chars().map(|c| format!("{{\"message\":\"{c}\"}}\n"));
             fs_err::write(&file, lines.collect::<String>()).expect("written");
-            let mut copying = Copying { from: from.clone(), to: to.clone(), done: BTreeMap::new() };
+            let mut copying =
+                AuditLogMirror { from: from.clone(), to: to.clone(), done: BTreeMap::new() };
             copying.catch_up().expect("copied");
             copying.catch_up().expect("no news");
             assert_eq!(messages(&to).concat(), all);
@@ -250,7 +256,8 @@ mod tests {
         for folder in [&from, &store] {
             fs_err::create_dir_all(folder).expect("a folder");
         }
-        let mut copying = Copying { from, to: beside_blobs(&store, 7), done: BTreeMap::new() };
+        let mut copying =
+            AuditLogMirror { from, to: beside_blobs(&store, 7), done: BTreeMap::new() };
         copying.catch_up().expect_err("it is away");
         fs_err::remove_dir(store).expect("it is empty still");
     }
@@ -268,7 +275,7 @@ mod tests {
             .expect("written");
         fs_err::write(path(&to, &today), "{\"mess").expect("written");
         fs_err::write(gone.join("2020-01-01.jsonl"), "{}\n").expect("written");
-        let mut copying = Copying { from, to: to.clone(), done: BTreeMap::new() };
+        let mut copying = AuditLogMirror { from, to: to.clone(), done: BTreeMap::new() };
         copying.catch_up().expect("copied");
         assert_eq!(messages(&to), ["a", "b"]);
         assert_eq!(list(&gone).expect("a list").len(), 1, "nothing has begun");

@@ -7,17 +7,21 @@ use runyard_proto::v1::{AuditEntry, AuditRequest};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::{Query, Record, read};
+use super::{AuditQuery, AuditRecord, read};
 
 /// Entries that may wait for a slow reader.
 pub(crate) const WAITING_MAX: usize = 256;
 /// The most that can be asked for as the newest: they are held together.
 const NEWEST_MAX: u32 = 100_000;
 
-pub(crate) type Entries = mpsc::Receiver<Result<AuditEntry, Status>>;
+pub(crate) type AuditEntryReceiver = mpsc::Receiver<Result<AuditEntry, Status>>;
 
 /// What a coordinator has noted in the files of a folder: its own, or what it has copied.
-pub(crate) fn of_folder(dir: &Path, peer: u64, request: &AuditRequest) -> Result<Entries, Status> {
+pub(crate) fn of_folder(
+    dir: &Path,
+    peer: u64,
+    request: &AuditRequest,
+) -> Result<AuditEntryReceiver, Status> {
     let AuditRequest { since_ms, until_ms, user, address, call, subject, result, limit, .. } =
         request.clone();
     if limit > NEWEST_MAX {
@@ -28,7 +32,7 @@ pub(crate) fn of_folder(dir: &Path, peer: u64, request: &AuditRequest) -> Result
     let (send, receive) = mpsc::channel(WAITING_MAX);
     let dir = dir.to_owned();
     let project = request.in_project.clone();
-    let query = Query { since_ms, until_ms, user, address, call, project, subject, result };
+    let query = AuditQuery { since_ms, until_ms, user, address, call, project, subject, result };
     drop(tokio::task::spawn_blocking(move || {
         let give = |record| send.blocking_send(Ok(shown(record, peer))).is_ok();
         let done = match limit as usize {
@@ -54,9 +58,9 @@ pub(crate) fn of_folder(dir: &Path, peer: u64, request: &AuditRequest) -> Result
     Ok(receive)
 }
 
-fn shown(record: Record, peer: u64) -> AuditEntry {
-    let Record { at_ms, user, token, address, call, project, subject, .. } = record;
-    let Record { result, message, request, times, .. } = record;
+fn shown(record: AuditRecord, peer: u64) -> AuditEntry {
+    let AuditRecord { at_ms, user, token, address, call, project, subject, .. } = record;
+    let AuditRecord { result, message, request, times, .. } = record;
     let peer = format!("{peer:016x}");
     AuditEntry {
         at_ms,

@@ -2,31 +2,32 @@
 
 use tonic::Status;
 
-use super::request_peek::{Value, field, text};
-use crate::rpc_policy::Tell;
+use super::request_peek::{ProtoFieldValue, field, text};
+use crate::rpc_policy::AuditField;
 
 /// These fields of a message, as in `role admin, disabled no`; those that are not set say nothing.
-pub(super) fn format_fields(message: &[u8], tells: &[Tell]) -> Result<String, Status> {
+pub(super) fn format_fields(message: &[u8], tells: &[AuditField]) -> Result<String, Status> {
     let mut parts = Vec::new();
     for tell in tells {
         match *tell {
-            Tell::Text(number, word) => match text(message, number)? {
+            AuditField::Text(number, word) => match text(message, number)? {
                 "" => {}
                 value => parts.push(format!("{word} {}", plain(value))),
             },
-            Tell::Number(number, word) => {
-                if let Some(Value::Number(value)) = field(message, number)? {
+            AuditField::Number(number, word) => {
+                if let Some(ProtoFieldValue::Number(value)) = field(message, number)? {
                     parts.push(format!("{word} {value}"));
                 }
             }
-            Tell::Flag(number, word) => {
-                if let Some(Value::Number(value)) = field(message, number)? {
+            AuditField::Flag(number, word) => {
+                if let Some(ProtoFieldValue::Number(value)) = field(message, number)? {
                     parts.push(format!("{word} {}", if value == 0 { "no" } else { "yes" }));
                 }
             }
-            Tell::Either(number, yes, no) => {
+            AuditField::Either(number, yes, no) => {
                 let found = field(message, number)?;
-                let is_set = matches!(found, Some(Value::Number(1..) | Value::Bytes(_)));
+                let is_set =
+                    matches!(found, Some(ProtoFieldValue::Number(1..) | ProtoFieldValue::Bytes(_)));
                 parts.push(if is_set { yes } else { no }.to_owned());
             }
         }
@@ -49,7 +50,7 @@ mod tests {
 
     #[test]
     fn what_is_set_is_told_and_nobody_makes_up_more() {
-        let tells = [Tell::Text(3, "role"), Tell::Flag(4, "disabled")];
+        let tells = [AuditField::Text(3, "role"), AuditField::Flag(4, "disabled")];
         let of = |role: &str, disabled| {
             let message = SetUserRequest { role: role.into(), disabled, ..Default::default() };
             format_fields(&message.encode_to_vec(), &tells).expect("it can be read")
@@ -59,13 +60,16 @@ mod tests {
         assert_eq!(of("x, disabled yes", None), "role \"x, disabled yes\"");
         let decided = |approve| {
             let message = DecideGateRequest { approve, ..Default::default() };
-            format_fields(&message.encode_to_vec(), &[Tell::Either(3, "approved", "rejected")])
+            format_fields(
+                &message.encode_to_vec(),
+                &[AuditField::Either(3, "approved", "rejected")],
+            )
         };
         assert_eq!(decided(true).expect("read"), "approved");
         assert_eq!(decided(false).expect("read"), "rejected");
         let pruned = |prune| {
             let message = NodeCacheRequest { prune, ..Default::default() };
-            format_fields(&message.encode_to_vec(), &[Tell::Either(2, "prune", "look")])
+            format_fields(&message.encode_to_vec(), &[AuditField::Either(2, "prune", "look")])
         };
         assert_eq!(pruned(Some(CachePrune::default())).expect("read"), "prune");
         assert_eq!(pruned(None).expect("read"), "look");

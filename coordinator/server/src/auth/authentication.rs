@@ -1,6 +1,6 @@
 //! Identifies the user behind a request by its bearer token.
 
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_state::State;
 use runyard_state::entity::{Grants, Token, TokenKind};
 use runyard_transport::RequestKey;
@@ -12,7 +12,7 @@ use tonic::{Extensions, Request, Status};
 use super::authorization;
 use super::context::AuthContext;
 use crate::admission::address;
-use crate::audit::pending_record::Told;
+use crate::audit::pending_record::AuditDetails;
 
 /// The caller of a user's service.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub(crate) struct Principal {
     /// What the token opens.
     pub(crate) grants: Grants,
     /// Where a service tells the audit what only it knows.
-    pub(crate) told: Told,
+    pub(crate) told: AuditDetails,
     /// That of the call, if it has one.
     pub(crate) key: Option<RequestKey>,
 }
@@ -34,8 +34,11 @@ pub(crate) fn grants_now(state: &State, token: &str) -> Grants {
 }
 
 /// The user behind a call. Whether the call is for it was judged at the door.
-pub(crate) fn user<T>(replicated: &Truth, request: &Request<T>) -> Result<Principal, Status> {
-    let told = request.extensions().get::<Told>().cloned().unwrap_or_default();
+pub(crate) fn user<T>(
+    replicated: &ReplicatedState,
+    request: &Request<T>,
+) -> Result<Principal, Status> {
+    let told = request.extensions().get::<AuditDetails>().cloned().unwrap_or_default();
     let principal = user_of(&replicated.local_view().state, request.metadata())?;
     let key = RequestKey::of(request.metadata(), &principal.token)?;
     Ok(Principal { told, key, ..principal })
@@ -87,7 +90,7 @@ pub(crate) fn user_by_header(state: &State, value: &str) -> Result<Principal, St
         name: known.name.clone(),
         token: known.id.clone(),
         grants: state.grants_of(known),
-        told: Told::default(),
+        told: AuditDetails::default(),
         key: None,
     })
 }

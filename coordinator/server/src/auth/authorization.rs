@@ -11,14 +11,14 @@ use super::authentication::Principal;
 
 /// Where a role must hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum AuthzScope {
     Project(ProjectName),
     All,
     /// In any project: the answer has only what the caller may see.
     Somewhere,
 }
 
-impl Place {
+impl AuthzScope {
     fn role(&self, grants: &Grants) -> Option<Role> {
         match self {
             Self::Project(project) => grants.role_in(Some(project)),
@@ -28,7 +28,7 @@ impl Place {
     }
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for AuthzScope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Project(project) => write!(f, "in project {project}"),
@@ -40,12 +40,12 @@ impl std::fmt::Display for Place {
 
 /// With what a user's call was let in. It is looked at again while the call is open.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Pass {
+pub(crate) struct AuthzContext {
     /// The id of the token, whose secret was checked.
     pub(crate) token: String,
     /// `None`: whoever has a good token.
     pub(crate) role: Option<Role>,
-    pub(crate) place: Place,
+    pub(crate) place: AuthzScope,
 }
 
 /// Whether a user's token opens anything at this moment.
@@ -56,7 +56,7 @@ pub(super) fn is_good(state: &State, token: &Token) -> bool {
         && state.users.get(&token.name).is_some_and(|user| !user.disabled)
 }
 
-impl Pass {
+impl AuthzContext {
     /// Whether the call may begin, or go on.
     ///
     /// # Errors
@@ -78,7 +78,7 @@ impl Pass {
 
     /// Where its own grants would do, for somebody who left out which project he means.
     fn elsewhere(&self, grants: &Grants, role: Role) -> String {
-        if !matches!(self.place, Place::Project(_)) {
+        if !matches!(self.place, AuthzScope::Project(_)) {
             return String::new();
         }
         let good = grants.projects.iter().filter(|(_, held)| **held >= role).take(3);
@@ -114,9 +114,9 @@ impl Pass {
             admins.push("an admin");
         }
         let flag = match place {
-            Place::Project(project) => format!("--project {project}"),
-            Place::All => "--all-projects".to_owned(),
-            Place::Somewhere => "--project PROJECT".to_owned(),
+            AuthzScope::Project(project) => format!("--project {project}"),
+            AuthzScope::All => "--all-projects".to_owned(),
+            AuthzScope::Somewhere => "--project PROJECT".to_owned(),
         };
         let elsewhere = self.elsewhere(&state.grants_of(token), role);
         Status::permission_denied(format!(
@@ -157,8 +157,8 @@ pub(crate) fn may_run(
         StageKind::Task | StageKind::Evaluation => None,
     });
     let Some(acts) = acts else { return Ok(()) };
-    let place = Place::Project(project.clone());
-    let pass = Pass { token: principal.token.clone(), role: Some(Role::Operator), place };
+    let place = AuthzScope::Project(project.clone());
+    let pass = AuthzContext { token: principal.token.clone(), role: Some(Role::Operator), place };
     pass.permit(state).map_err(|status| {
         Status::permission_denied(format!(
             "{acts}: {}; without such stages (`--stage`, `--only`) a submitter may run it",

@@ -1,10 +1,10 @@
 //! Decides whether a user or an agent may read or write a project's blobs.
 
 use runyard_blobs::{BlobAccess, LocalStore};
-use runyard_leader::soft_state::Live;
+use runyard_leader::soft_state::LeaderSoftState;
 use runyard_leader::upgrade::fetches_program;
 use runyard_proto::PROGRAMS_PROJECT;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_support::wall_ms;
 use runyard_transport::{ClientIdentity, ConnectInfo};
 use runyard_types::ProjectName;
@@ -16,8 +16,8 @@ use crate::admission::storage_quota::check_stored;
 
 /// Whether a caller may touch a project's blobs: nodes by the work they hold there; users were judged at the door.
 pub(crate) fn blobs(
-    replicated: &Truth,
-    live: &Live,
+    replicated: &ReplicatedState,
+    live: &LeaderSoftState,
     store: &LocalStore,
     metadata: &MetadataMap,
     extensions: &Extensions,

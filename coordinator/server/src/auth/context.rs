@@ -2,23 +2,23 @@
 
 use std::sync::Arc;
 
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 
-use super::failure_limiter::Guesses;
-use crate::admission::Load;
-use crate::audit::Audit;
-use crate::metrics::counters::Tally;
+use super::failure_limiter::AuthFailureLimiter;
+use crate::admission::AdmissionControl;
+use crate::audit::AuditLog;
+use crate::metrics::counters::EventCounters;
 
 /// The handles that authentication and the request middleware use.
 #[derive(Debug, Clone)]
 pub(crate) struct AuthContext {
-    pub(crate) replicated: Truth,
+    pub(crate) replicated: ReplicatedState,
     /// Who asked this coordinator for what.
-    pub(crate) audit: Arc<Audit>,
+    pub(crate) audit: Arc<AuditLog>,
     /// What it takes on at once.
-    pub(crate) admission: Arc<Load>,
+    pub(crate) admission: Arc<AdmissionControl>,
     /// Wrong tokens that it was shown.
-    pub(crate) auth_failures: Arc<Guesses>,
+    pub(crate) auth_failures: Arc<AuthFailureLimiter>,
     /// What has happened since it began.
-    pub(crate) counters: Arc<Tally>,
+    pub(crate) counters: Arc<EventCounters>,
 }

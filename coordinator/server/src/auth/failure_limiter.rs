@@ -24,10 +24,10 @@ const ADDRESSES_MAX: usize = 16_384;
 
 /// What each address has shown.
 #[derive(Debug, Default)]
-pub(crate) struct Guesses(Mutex<HashMap<IpAddr, Shown>>);
+pub(crate) struct AuthFailureLimiter(Mutex<HashMap<IpAddr, AuthFailures>>);
 
 #[derive(Debug)]
-struct Shown {
+struct AuthFailures {
     /// When all of its wrong tokens will be forgotten.
     forgotten: Instant,
     /// Whether the log has it.
@@ -36,7 +36,7 @@ struct Shown {
     at_home: Vec<String>,
 }
 
-impl Guesses {
+impl AuthFailureLimiter {
     /// Whether the token `id` of a caller at this address is looked at. Where none is known, the call came by no listener.
     ///
     /// # Errors
@@ -97,21 +97,25 @@ impl Guesses {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, Shown>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, AuthFailures>> {
         // Each section leaves it whole, so a panic elsewhere does not spoil it.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// What is known of an address; `None` where there are too many who are not forgotten yet.
-fn entry(all: &mut HashMap<IpAddr, Shown>, network: IpAddr, now: Instant) -> Option<&mut Shown> {
+fn entry(
+    all: &mut HashMap<IpAddr, AuthFailures>,
+    network: IpAddr,
+    now: Instant,
+) -> Option<&mut AuthFailures> {
     if all.len() >= ADDRESSES_MAX && !all.contains_key(&network) {
         all.retain(|_, shown| shown.forgotten > now);
         if all.len() >= ADDRESSES_MAX {
             return None;
         }
     }
-    let new = || Shown { forgotten: now, is_told: false, at_home: Vec::new() };
+    let new = || AuthFailures { forgotten: now, is_told: false, at_home: Vec::new() };
     Some(all.entry(network).or_insert_with(new))
 }
 
@@ -121,7 +125,7 @@ mod tests {
 
     #[test]
     fn a42_an_address_with_many_wrong_tokens_is_not_listened_to_and_others_are() {
-        let (auth_failures, begun) = (Guesses::default(), Instant::now());
+        let (auth_failures, begun) = (AuthFailureLimiter::default(), Instant::now());
         let (office, home): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let hears = |ip, id, now| auth_failures.listen_at(ip, id, now).is_ok();
         auth_failures.right_at(office, "ada", begun);
@@ -146,7 +150,7 @@ mod tests {
 
     #[test]
     fn a42_what_is_remembered_is_bounded() {
-        let (auth_failures, now) = (Guesses::default(), Instant::now());
+        let (auth_failures, now) = (AuthFailureLimiter::default(), Instant::now());
         let address = |n: usize| IpAddr::from(u32::try_from(n).expect("small").to_be_bytes());
         for n in 0..2 * ADDRESSES_MAX {
             auth_failures.right_at(address(n), "ada", now);

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_state::entity::{JoinedMember, Token, TokenKind};
 use runyard_state::{Command, RaiseTokenAlarm};
 use runyard_support::wall_ms;
@@ -16,7 +16,7 @@ use runyard_transport::{ConnectInfo, task};
 use runyard_types::{Digest, NodeName, TimestampMs};
 use tonic::{Request, Status};
 
-use super::failure_limiter::Guesses;
+use super::failure_limiter::AuthFailureLimiter;
 
 /// Between the first two alarms for one token; what comes meanwhile is counted, and told with the next. Each pause is
 /// twice as long as the one before: a host that starts again and again with a used token must not push everything else
@@ -27,14 +27,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(86_400);
 
 /// A token that was shown and is well formed.
 #[derive(Debug, Clone)]
-pub(crate) struct Shown {
+pub(crate) struct PresentedToken {
     pub(crate) id: TokenId,
     pub(crate) hash: Digest,
     /// By whom.
     from: Option<IpAddr>,
 }
 
-impl Shown {
+impl PresentedToken {
     /// The token with this id and secret, which came from there.
     pub(crate) fn read(id: &str, secret: &str, from: Option<IpAddr>) -> Result<Self, Status> {
         let malformed = || Status::unauthenticated("the join token is malformed; copy it whole");
@@ -46,13 +46,13 @@ impl Shown {
 
 /// Who showed a token, and as what he wanted to come in.
 #[derive(Debug, Clone)]
-pub(crate) struct Visitor {
+pub(crate) struct JoinRequester {
     pub(crate) address: String,
     /// `None` for a coordinator.
     pub(crate) asked: Option<NodeName>,
 }
 
-impl Visitor {
+impl JoinRequester {
     pub(crate) fn of<T>(request: &Request<T>, asked: Option<NodeName>) -> Self {
         let address = ConnectInfo::of(request)
             .map_or_else(String::new, |info| info.peer_addr.ip().to_canonical().to_string());
@@ -62,15 +62,19 @@ impl Visitor {
 
 /// A door that tokens of one kind open, once each.
 #[derive(Debug, Clone)]
-pub(crate) struct Door {
-    replicated: Truth,
-    auth_failures: Arc<Guesses>,
+pub(crate) struct JoinTokenVerifier {
+    replicated: ReplicatedState,
+    auth_failures: Arc<AuthFailureLimiter>,
     kind: TokenKind,
-    alarms: Arc<Alarms>,
+    alarms: Arc<TokenAlarmLimiter>,
 }
 
-impl Door {
-    pub(crate) fn new(replicated: Truth, auth_failures: Arc<Guesses>, kind: TokenKind) -> Self {
+impl JoinTokenVerifier {
+    pub(crate) fn new(
+        replicated: ReplicatedState,
+        auth_failures: Arc<AuthFailureLimiter>,
+        kind: TokenKind,
+    ) -> Self {
         Self { replicated, auth_failures, kind, alarms: Arc::default() }
     }
 
@@ -83,7 +87,7 @@ impl Door {
     ///
     /// # Errors
     /// There is none of this kind with this secret, or too many such came from there.
-    pub(crate) fn look(&self, shown: &Shown) -> Result<Option<Token>, Status> {
+    pub(crate) fn look(&self, shown: &PresentedToken) -> Result<Option<Token>, Status> {
         let auth_failures = &self.auth_failures;
         auth_failures.check(shown.from, shown.id.as_str())?;
         let view = self.replicated.local_view();
@@ -100,7 +104,7 @@ impl Door {
     }
 
     /// Tells that a token came which is over; what its bearer is to read.
-    pub(crate) fn alarm(&self, token: &Token, visitor: Visitor) -> Status {
+    pub(crate) fn alarm(&self, token: &Token, visitor: JoinRequester) -> Status {
         if let Some(times) = self.alarms.note(&token.id, Instant::now()) {
             // He may be gone before it is written: that must not keep it from being told.
             drop(task::spawn(
@@ -116,8 +120,13 @@ fn why_over(token: &Token) -> Option<&'static str> {
     token.why_over(TimestampMs(wall_ms()))
 }
 
-async fn raise_alarm(replicated: Truth, token: Token, visitor: Visitor, times: u32) {
-    let Visitor { address, asked } = visitor;
+async fn raise_alarm(
+    replicated: ReplicatedState,
+    token: Token,
+    visitor: JoinRequester,
+    times: u32,
+) {
+    let JoinRequester { address, asked } = visitor;
     tracing::warn!(
         token = token.id,
         why = why_over(&token),
@@ -162,10 +171,10 @@ fn refusal(token: &Token, word: &str) -> String {
 
 /// When it was told of which token. As many as there are tokens at most.
 #[derive(Debug, Default)]
-struct Alarms(Mutex<BTreeMap<String, Told>>);
+struct TokenAlarmLimiter(Mutex<BTreeMap<String, AlarmBackoff>>);
 
 #[derive(Debug)]
-struct Told {
+struct AlarmBackoff {
     at: Instant,
     /// Until it is told again, if it comes again.
     pause: Duration,
@@ -173,12 +182,12 @@ struct Told {
     since: u32,
 }
 
-impl Alarms {
+impl TokenAlarmLimiter {
     /// Notes that a token came. How often it did since it was last told, if it is time to tell it again.
     fn note(&self, id: &str, now: Instant) -> Option<u32> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(told) = all.get_mut(id) else {
-            all.insert(id.to_owned(), Told { at: now, pause: PAUSE_MIN, since: 0 });
+            all.insert(id.to_owned(), AlarmBackoff { at: now, pause: PAUSE_MIN, since: 0 });
             return Some(1);
         };
         told.since = told.since.saturating_add(1);
@@ -197,7 +206,7 @@ mod tests {
 
     #[test]
     fn a18_a_token_that_comes_again_and_again_is_told_ever_more_rarely_with_its_count() {
-        let (alarms, begun) = (Alarms::default(), Instant::now());
+        let (alarms, begun) = (TokenAlarmLimiter::default(), Instant::now());
         let at = |ms: u64| begun + Duration::from_millis(ms);
         let told: Vec<u32> = (0..6_500).filter_map(|n| alarms.note("one", at(60 * n))).collect();
         assert_eq!(told, [1, 1_000, 2_000]);
@@ -206,7 +215,7 @@ mod tests {
 
     #[test]
     fn a18_a_token_that_comes_each_minute_for_a_month_is_told_each_day_in_the_end() {
-        let (alarms, begun) = (Alarms::default(), Instant::now());
+        let (alarms, begun) = (TokenAlarmLimiter::default(), Instant::now());
         let at = |minute: u32| begun + PAUSE_MIN * minute;
         let told: Vec<u32> =
             (0..30 * 1_440).filter_map(|minute| alarms.note("one", at(minute))).collect();

@@ -18,19 +18,19 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
 use super::authentication::{self, Principal, user_by_header};
-use super::authorization::{Pass, Place};
+use super::authorization::{AuthzContext, AuthzScope};
 use super::context::AuthContext;
-use super::revocation::{self, Caller};
-use super::split_prefix_body::Apart;
+use super::revocation::{self, StreamOwner};
+use super::split_prefix_body::SplitPrefixBody;
 use super::{audit_fields, credentials, request_peek};
-use crate::audit::pending_record::{Note, Outcome};
-use crate::rpc_policy::{CALLS, Need, ROUTES, Rule, Scope, Whom, find};
+use crate::audit::pending_record::{AuditOutcome, PendingAuditRecord};
+use crate::rpc_policy::{CALLS, CallerKind, ROUTES, RequiredRole, RoleScope, RpcPolicy, find};
 use crate::{admission, http_error};
 
 /// Holds all calls of gRPC services to the rules, and ends open ones when their caller may go on no longer.
 pub(crate) fn calls(ctx: &AuthContext, services: Router) -> Router {
     // Peers have a port of their own. Here their calls come to the door and no further: it says why.
-    let peers = CALLS.iter().filter(|rule| rule.whom == Whom::Peers);
+    let peers = CALLS.iter().filter(|rule| rule.whom == CallerKind::Peers);
     let services = peers.fold(services, |services, rule| {
         services.route(rule.call, any(async || StatusCode::NOT_FOUND))
     });
@@ -65,23 +65,25 @@ async fn call(
             return status.into_http();
         }
     };
-    let mut note = Note::of(rule, &request, &ctx.audit);
+    let mut note = PendingAuditRecord::of(rule, &request, &ctx.audit);
     request.extensions_mut().insert(note.told.clone());
     let caller = match rule.whom {
-        Whom::Users(need) => user(&ctx, rule, need, &mut request, &mut note).await.map(Some),
-        Whom::UsersAndAgents(need) if !is_agent(request.extensions()) => {
+        CallerKind::Users(need) => user(&ctx, rule, need, &mut request, &mut note).await.map(Some),
+        CallerKind::UsersAndAgents(need) if !is_agent(request.extensions()) => {
             user(&ctx, rule, need, &mut request, &mut note).await.map(Some)
         }
         // One that is not good from the start is the service's to refuse, or to let renew.
-        Whom::Agents | Whom::UsersAndAgents(_) => Ok(Caller::of_connection(request.extensions())
-            .filter(|caller| caller.check(&ctx.replicated, wall_ms()).is_ok())),
-        Whom::Newcomers | Whom::Everybody => Ok(None),
-        Whom::Peers => Err(Status::permission_denied(
+        CallerKind::Agents | CallerKind::UsersAndAgents(_) => {
+            Ok(StreamOwner::of_connection(request.extensions())
+                .filter(|caller| caller.check(&ctx.replicated, wall_ms()).is_ok()))
+        }
+        CallerKind::Newcomers | CallerKind::Everybody => Ok(None),
+        CallerKind::Peers => Err(Status::permission_denied(
             "only coordinators of the group are answered, at a port of their own",
         )),
     };
-    if rule.whom == Whom::Agents {
-        request = request.map(|body| Body::new(Apart::new(body)));
+    if rule.whom == CallerKind::Agents {
+        request = request.map(|body| Body::new(SplitPrefixBody::new(body)));
     }
     let turn = match (&here, &caller) {
         (Some(_), Ok(_)) => turn(&ctx, &mut request).await.map(Some),
@@ -97,7 +99,7 @@ async fn call(
     };
     let status = Status::from_header_map(response.headers());
     answered(status.map_or(Code::Ok, |status| status.code()));
-    note.end(&ctx.audit, &Outcome::of_call(response.headers()));
+    note.end(&ctx.audit, &AuditOutcome::of_call(response.headers()));
     response
 }
 
@@ -113,14 +115,14 @@ async fn visit(
         Ok(here) => here,
         Err(status) => return http_error::refuse(status),
     };
-    let mut note = Note::of(rule, &request, &ctx.audit);
+    let mut note = PendingAuditRecord::of(rule, &request, &ctx.audit);
     if let Some((before, _)) = path.split_once('{') {
         // Which run it was, or whose log.
         note.subject = request.uri().path().strip_prefix(before).unwrap_or_default().to_owned();
     }
     let pass = match rule.whom {
-        Whom::Everybody => Ok(None),
-        Whom::Users(need) => visitor(&ctx, need, &request, &mut note).map(Some),
+        CallerKind::Everybody => Ok(None),
+        CallerKind::Users(need) => visitor(&ctx, need, &request, &mut note).map(Some),
         _ => Err(Status::permission_denied("this is not answered here")),
     };
     let pass = match pass {
@@ -128,7 +130,7 @@ async fn visit(
         Err(status) => {
             // The page asks before anybody has logged in, and after a cookie has gone: that is no try of anybody's.
             if credentials::credentials(request.headers()).is_ok() {
-                note.end(&ctx.audit, &Outcome::of(&status));
+                note.end(&ctx.audit, &AuditOutcome::of(&status));
             }
             return http_error::refuse(status);
         }
@@ -141,7 +143,7 @@ async fn visit(
     if let Some(principal) = logged_in(&ctx, response.headers()) {
         (note.user, note.token) = (principal.name, principal.token);
     }
-    note.end(&ctx.audit, &Outcome::of_route(response.status()));
+    note.end(&ctx.audit, &AuditOutcome::of_route(response.status()));
     response
 }
 
@@ -160,13 +162,13 @@ fn is_agent(extensions: &Extensions) -> bool {
 /// The place of a call of users or newcomers. Agents need none, and what everybody may have costs nothing.
 fn enter(
     ctx: &AuthContext,
-    rule: &Rule,
+    rule: &RpcPolicy,
     extensions: &Extensions,
 ) -> Result<Option<FairPermit>, Status> {
     let is_counted = match rule.whom {
-        Whom::Users(_) | Whom::Newcomers => true,
-        Whom::UsersAndAgents(_) => !is_agent(extensions),
-        Whom::Everybody | Whom::Agents | Whom::Peers => false,
+        CallerKind::Users(_) | CallerKind::Newcomers => true,
+        CallerKind::UsersAndAgents(_) => !is_agent(extensions),
+        CallerKind::Everybody | CallerKind::Agents | CallerKind::Peers => false,
     };
     // What came by no listener is a test's.
     let Some(ip) = admission::address(extensions).filter(|_| is_counted) else { return Ok(None) };
@@ -189,21 +191,21 @@ async fn turn(ctx: &AuthContext, request: &mut Request) -> Result<OwnedSemaphore
 /// Lets a user in, after a look at what the message asks for.
 async fn user(
     ctx: &AuthContext,
-    rule: &Rule,
-    need: Need,
+    rule: &RpcPolicy,
+    need: RequiredRole,
     request: &mut Request,
-    note: &mut Note,
-) -> Result<Caller, Status> {
+    note: &mut PendingAuditRecord,
+) -> Result<StreamOwner, Status> {
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let header = header.ok_or_else(authentication::no_token)?;
     // Before anything is read that a stranger sends.
     let principal = authentication::admit(ctx, request.extensions(), header)?;
     note.user.clone_from(&principal.name);
-    let (mut need, mut place) = (need, Place::Somewhere);
+    let (mut need, mut place) = (need, AuthzScope::Somewhere);
     if rule.also.is_some()
         || rule.subject_field > 0
         || !rule.audit_fields.is_empty()
-        || matches!(need.scope, Scope::Project | Scope::ProjectOrAll(_))
+        || matches!(need.scope, RoleScope::Project | RoleScope::ProjectOrAll(_))
     {
         let body = std::mem::take(request.body_mut());
         let (message, body) = request_peek::message(body).await?;
@@ -218,37 +220,39 @@ async fn user(
             need = also.need;
         }
         place = match need.scope {
-            Scope::Project => Place::Project(project(request_peek::text(&message, 1)?)?),
-            Scope::ProjectOrAll(field) => match request_peek::text(&message, field)? {
-                "" => Place::All,
-                text => Place::Project(project(text)?),
+            RoleScope::Project => AuthzScope::Project(project(request_peek::text(&message, 1)?)?),
+            RoleScope::ProjectOrAll(field) => match request_peek::text(&message, field)? {
+                "" => AuthzScope::All,
+                text => AuthzScope::Project(project(text)?),
             },
-            Scope::All | Scope::Somewhere => place,
+            RoleScope::All | RoleScope::Somewhere => place,
         };
     }
-    if need.scope == Scope::All {
-        place = Place::All;
+    if need.scope == RoleScope::All {
+        place = AuthzScope::All;
     }
     let pass = pass(principal.token, need, place, note);
     pass.permit(&ctx.replicated.local_view().state)?;
     note.is_let_in = true;
-    Ok(Caller::User(pass))
+    Ok(StreamOwner::User(pass))
 }
 
 /// Lets a user of HTTP in.
 fn visitor(
     ctx: &AuthContext,
-    need: Need,
+    need: RequiredRole,
     request: &Request,
-    note: &mut Note,
-) -> Result<Pass, Status> {
+    note: &mut PendingAuditRecord,
+) -> Result<AuthzContext, Status> {
     let header = credentials::credentials(request.headers())?;
     let principal = authentication::admit(ctx, request.extensions(), &header)?;
     note.user = principal.name;
     let place = match need.scope {
-        Scope::Project | Scope::ProjectOrAll(_) => Place::Project(project(&asked(request.uri())?)?),
-        Scope::All => Place::All,
-        Scope::Somewhere => Place::Somewhere,
+        RoleScope::Project | RoleScope::ProjectOrAll(_) => {
+            AuthzScope::Project(project(&asked(request.uri())?)?)
+        }
+        RoleScope::All => AuthzScope::All,
+        RoleScope::Somewhere => AuthzScope::Somewhere,
     };
     let pass = pass(principal.token, need, place, note);
     pass.permit(&ctx.replicated.local_view().state)?;
@@ -256,22 +260,27 @@ fn visitor(
     Ok(pass)
 }
 
-fn pass(token: String, need: Need, place: Place, note: &mut Note) -> Pass {
-    if let Place::Project(project) = &place {
+fn pass(
+    token: String,
+    need: RequiredRole,
+    place: AuthzScope,
+    note: &mut PendingAuditRecord,
+) -> AuthzContext {
+    if let AuthzScope::Project(project) = &place {
         note.project = project.to_string();
     }
     note.token.clone_from(&token);
-    Pass { token, role: need.role, place }
+    AuthzContext { token, role: need.role, place }
 }
 
 /// The project that a URI names.
 fn asked(uri: &Uri) -> Result<String, Status> {
     #[derive(Deserialize)]
-    struct Scoped {
+    struct ProjectParam {
         #[serde(default)]
         project: String,
     }
-    let query = Query::<Scoped>::try_from_uri(uri);
+    let query = Query::<ProjectParam>::try_from_uri(uri);
     query.map(|query| query.0.project).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 

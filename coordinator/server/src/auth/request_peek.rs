@@ -59,7 +59,7 @@ async fn read(mut body: Body) -> Result<(Bytes, Body), Status> {
     };
     let held = held.freeze();
     let message = end.map_or_else(Bytes::new, |end| held.slice(PREFIX..end));
-    Ok((message, Body::new(Again { held, rest: body })))
+    Ok((message, Body::new(ReplayBody { held, rest: body })))
 }
 
 /// Where the first message ends, once its length is known.
@@ -80,12 +80,12 @@ fn end(held: &[u8]) -> Result<Option<usize>, Status> {
 }
 
 /// A body whose beginning was read already.
-struct Again {
+struct ReplayBody {
     held: Bytes,
     rest: Body,
 }
 
-impl hyper::body::Body for Again {
+impl hyper::body::Body for ReplayBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -111,7 +111,7 @@ impl hyper::body::Body for Again {
 
 /// A field as it lies in a message.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Value<'a> {
+pub(super) enum ProtoFieldValue<'a> {
     Number(u64),
     Bytes(&'a [u8]),
     Other,
@@ -122,18 +122,21 @@ fn garbled() -> Status {
 }
 
 /// The last field of that number: of several, the last one counts.
-pub(super) fn field(mut message: &[u8], number: u32) -> Result<Option<Value<'_>>, Status> {
+pub(super) fn field(
+    mut message: &[u8],
+    number: u32,
+) -> Result<Option<ProtoFieldValue<'_>>, Status> {
     let mut found = None;
     while !message.is_empty() {
         let key = varint(&mut message)?;
         let value = match key & 7 {
-            0 => Value::Number(varint(&mut message)?),
+            0 => ProtoFieldValue::Number(varint(&mut message)?),
             1 => skip(&mut message, 8)?,
             2 => {
                 let length = usize::try_from(varint(&mut message)?).map_err(|_| garbled())?;
                 let bytes = message.get(..length).ok_or_else(garbled)?;
                 message.advance(length);
-                Value::Bytes(bytes)
+                ProtoFieldValue::Bytes(bytes)
             }
             5 => skip(&mut message, 4)?,
             // Groups are of a time before this protocol.
@@ -146,12 +149,12 @@ pub(super) fn field(mut message: &[u8], number: u32) -> Result<Option<Value<'_>>
     Ok(found)
 }
 
-fn skip<'a>(message: &mut &'a [u8], length: usize) -> Result<Value<'a>, Status> {
+fn skip<'a>(message: &mut &'a [u8], length: usize) -> Result<ProtoFieldValue<'a>, Status> {
     if message.len() < length {
         return Err(garbled());
     }
     message.advance(length);
-    Ok(Value::Other)
+    Ok(ProtoFieldValue::Other)
 }
 
 fn varint(message: &mut &[u8]) -> Result<u64, Status> {
@@ -171,7 +174,7 @@ fn varint(message: &mut &[u8]) -> Result<u64, Status> {
 pub(super) fn text(message: &[u8], number: u32) -> Result<&str, Status> {
     match field(message, number)? {
         None => Ok(""),
-        Some(Value::Bytes(bytes)) => std::str::from_utf8(bytes).map_err(|_| garbled()),
+        Some(ProtoFieldValue::Bytes(bytes)) => std::str::from_utf8(bytes).map_err(|_| garbled()),
         Some(_) => Err(garbled()),
     }
 }
@@ -180,9 +183,9 @@ pub(super) fn text(message: &[u8], number: u32) -> Result<&str, Status> {
 pub(super) fn is_set(message: &[u8], number: u32) -> Result<bool, Status> {
     Ok(match field(message, number)? {
         None => false,
-        Some(Value::Number(number)) => number != 0,
-        Some(Value::Bytes(bytes)) => !bytes.is_empty(),
-        Some(Value::Other) => true,
+        Some(ProtoFieldValue::Number(number)) => number != 0,
+        Some(ProtoFieldValue::Bytes(bytes)) => !bytes.is_empty(),
+        Some(ProtoFieldValue::Other) => true,
     })
 }
 

@@ -12,26 +12,26 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use axum::http::{Extensions, HeaderMap, Response};
 use hyper::body::{Body as _, Frame, SizeHint};
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_support::wall_ms;
 use runyard_transport::{ClientIdentity, ConnectInfo};
 use runyard_types::{Digest, NodeName};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 
-use super::authorization::Pass;
+use super::authorization::AuthzContext;
 
 /// How often a caller is looked up: what was revoked ends within a second.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Who opened a call, as far as it can be looked up again.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Caller {
-    User(Pass),
+pub(crate) enum StreamOwner {
+    User(AuthzContext),
     Agent { node: NodeName, fingerprint: Digest, not_after_ms: Option<u64> },
 }
 
-impl Caller {
+impl StreamOwner {
     /// The agent whose connection it is.
     pub(crate) fn of_connection(extensions: &Extensions) -> Option<Self> {
         let info = extensions.get::<ConnectInfo>()?;
@@ -41,7 +41,7 @@ impl Caller {
     }
 
     /// Whether the call may go on; its secret was checked when it began.
-    pub(crate) fn check(&self, replicated: &Truth, now_ms: u64) -> Result<(), Status> {
+    pub(crate) fn check(&self, replicated: &ReplicatedState, now_ms: u64) -> Result<(), Status> {
         let view = replicated.local_view();
         match self {
             Self::User(pass) => pass.permit(&view.state),
@@ -60,7 +60,7 @@ impl Caller {
     }
 
     /// Why the call must end, once it must.
-    async fn revoked(&self, replicated: &Truth) -> Status {
+    async fn revoked(&self, replicated: &ReplicatedState) -> Status {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             if let Err(status) = self.check(replicated, wall_ms()) {
@@ -72,8 +72,8 @@ impl Caller {
 
 /// Looks after a call from its beginning to the end of its answer.
 pub(crate) async fn follow(
-    replicated: &Truth,
-    caller: Caller,
+    replicated: &ReplicatedState,
+    caller: StreamOwner,
     answer: impl Future<Output = Response<Body>>,
 ) -> Response<Body> {
     let response = tokio::select! {
@@ -88,15 +88,15 @@ pub(crate) async fn follow(
     }
     response.map(|inner| {
         let (replicated, due) = (replicated.clone(), Instant::now() + POLL_INTERVAL);
-        Body::new(Guarded { inner, caller, replicated, due, timer: None, over: false })
+        Body::new(RevocableBody { inner, caller, replicated, due, timer: None, over: false })
     })
 }
 
 /// An answer that ends early when its caller may no longer have it.
-struct Guarded {
+struct RevocableBody {
     inner: Body,
-    caller: Caller,
-    replicated: Truth,
+    caller: StreamOwner,
+    replicated: ReplicatedState,
     /// The next look at the caller.
     due: Instant,
     /// Wakes an answer that has nothing to say.
@@ -104,7 +104,7 @@ struct Guarded {
     over: bool,
 }
 
-impl Guarded {
+impl RevocableBody {
     /// The last frame, which says why nothing follows.
     fn end(&mut self, status: &Status) -> Result<Frame<Bytes>, axum::Error> {
         self.over = true;
@@ -115,7 +115,7 @@ impl Guarded {
     }
 }
 
-impl hyper::body::Body for Guarded {
+impl hyper::body::Body for RevocableBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -169,14 +169,14 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     /// No host is too slow for it: the calls have set their timers before the second begins, and timers go off in their order.
     #[tokio::test]
     async fn a23_what_was_revoked_ends_within_a_second() {
         const PROMISED: Duration = Duration::from_secs(1);
-        let stage = Stage::new().await;
-        let (replicated, caller) = (stage.ctx.replicated.clone(), Caller::User(stage.pass()));
+        let stage = TestServer::new().await;
+        let (replicated, caller) = (stage.ctx.replicated.clone(), StreamOwner::User(stage.pass()));
         let mut unanswered = pin!(follow(&replicated, caller.clone(), pending()));
         let silent = Body::from_stream(futures::stream::pending::<Result<Bytes, Infallible>>());
         let mut silent = follow(&replicated, caller, ready(Response::new(silent))).await;
@@ -205,14 +205,14 @@ mod tests {
             (ClientIdentity::Anonymous, false),
         ] {
             let mut extensions = Extensions::new();
-            assert_eq!(Caller::of_connection(&extensions), None);
+            assert_eq!(StreamOwner::of_connection(&extensions), None);
             extensions.insert(ConnectInfo { peer_addr, identity, not_after_ms: Some(7) });
-            let expected = known.then(|| Caller::Agent {
+            let expected = known.then(|| StreamOwner::Agent {
                 node: node.clone(),
                 fingerprint,
                 not_after_ms: Some(7),
             });
-            assert_eq!(Caller::of_connection(&extensions), expected);
+            assert_eq!(StreamOwner::of_connection(&extensions), expected);
         }
     }
 }

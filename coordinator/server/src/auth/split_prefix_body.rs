@@ -12,7 +12,7 @@ use super::request_peek::PREFIX;
 ///
 /// With the prefix tonic makes room for as many bytes as the message has, behind those that came with it. Of one that came in one piece
 /// that is twice its length, which is kept until the call ends: for months, of each agent.
-pub(super) struct Apart {
+pub(super) struct SplitPrefixBody {
     rest: Body,
     /// What came, and was not passed on yet.
     held: Bytes,
@@ -23,7 +23,7 @@ pub(super) struct Apart {
     length: u32,
 }
 
-impl Apart {
+impl SplitPrefixBody {
     pub(super) fn new(rest: Body) -> Self {
         Self { rest, held: Bytes::new(), is_prefix: true, left: PREFIX, length: 0 }
     }
@@ -45,7 +45,7 @@ impl Apart {
     }
 }
 
-impl hyper::body::Body for Apart {
+impl hyper::body::Body for SplitPrefixBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -92,7 +92,7 @@ mod tests {
         for piece in [1, 4, 7, 305, sent.len()] {
             let pieces: Vec<_> =
                 sent.chunks(piece).map(|part| Ok::<_, std::io::Error>(part.to_vec())).collect();
-            let mut body = Apart::new(Body::from_stream(tokio_stream::iter(pieces)));
+            let mut body = SplitPrefixBody::new(Body::from_stream(tokio_stream::iter(pieces)));
             let mut came = Vec::new();
             while let Some(frame) = body.frame().await {
                 let data = frame.expect("nothing fails").into_data().expect("there is only data");

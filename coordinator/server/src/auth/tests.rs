@@ -19,9 +19,11 @@ use tokio::sync::Mutex;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-use crate::rpc_policy::{CALLS, Need, ROUTES, Rule, Scope, Tell, Whom};
+use crate::rpc_policy::{
+    AuditField, CALLS, CallerKind, ROUTES, RequiredRole, RoleScope, RpcPolicy,
+};
 use crate::startup::routes;
-use crate::testing::{HOST, Stage};
+use crate::testing::{HOST, TestServer};
 use crate::web;
 
 const OWN: &str = "vision";
@@ -31,7 +33,7 @@ fn pool() -> DescriptorPool {
     DescriptorPool::decode(runyard_proto::descriptor_set()).expect("descriptors")
 }
 
-fn method(rule: &Rule) -> MethodDescriptor {
+fn method(rule: &RpcPolicy) -> MethodDescriptor {
     let (service, name) = rule.call[1..].split_once('/').expect("a path of gRPC");
     let service = pool().get_service_by_name(service).expect("a service");
     let found = service.methods().find(|method| method.name() == name);
@@ -59,12 +61,14 @@ fn a21_each_method_and_each_route_has_a_row_and_each_row_is_one() {
 fn a21_the_fields_that_rules_name_are_what_they_are_taken_for() {
     for rule in CALLS {
         let input = method(rule).input();
-        let (Whom::Users(need) | Whom::UsersAndAgents(need)) = rule.whom else { continue };
+        let (CallerKind::Users(need) | CallerKind::UsersAndAgents(need)) = rule.whom else {
+            continue;
+        };
         for need in [Some(need), rule.also.map(|also| also.need)].into_iter().flatten() {
             let number = match need.scope {
-                Scope::Project => 1,
-                Scope::ProjectOrAll(number) => number,
-                Scope::All | Scope::Somewhere => continue,
+                RoleScope::Project => 1,
+                RoleScope::ProjectOrAll(number) => number,
+                RoleScope::All | RoleScope::Somewhere => continue,
             };
             let field = input.get_field(number).expect("a field");
             assert_eq!((field.name(), field.kind()), ("project", Kind::String), "{}", rule.call);
@@ -76,18 +80,21 @@ fn a21_the_fields_that_rules_name_are_what_they_are_taken_for() {
         }
         for tell in rule.audit_fields {
             let (number, is_it): (u32, fn(Kind) -> bool) = match *tell {
-                Tell::Text(number, _) => (number, |kind| kind == Kind::String),
-                Tell::Number(number, _) => {
+                AuditField::Text(number, _) => (number, |kind| kind == Kind::String),
+                AuditField::Number(number, _) => {
                     (number, |kind| matches!(kind, Kind::Uint32 | Kind::Uint64))
                 }
-                Tell::Flag(number, _) => (number, |kind| kind == Kind::Bool),
-                Tell::Either(number, ..) => {
+                AuditField::Flag(number, _) => (number, |kind| kind == Kind::Bool),
+                AuditField::Either(number, ..) => {
                     (number, |kind| matches!(kind, Kind::Bool | Kind::Message(_)))
                 }
             };
             let field = input.get_field(number).expect("a field");
             assert!(is_it(field.kind()), "{} of {}", field.name(), rule.call);
-            if let Tell::Text(_, word) | Tell::Number(_, word) | Tell::Flag(_, word) = tell {
+            if let AuditField::Text(_, word)
+            | AuditField::Number(_, word)
+            | AuditField::Flag(_, word) = tell
+            {
                 assert_eq!(field.name(), *word, "{}", rule.call);
             }
         }
@@ -97,25 +104,25 @@ fn a21_the_fields_that_rules_name_are_what_they_are_taken_for() {
         }
         // What is in a project says so to everybody: no call of one passes as a call of none.
         let has_project = input.get_field_by_name("project").is_some();
-        let looks = !matches!(need.scope, Scope::All | Scope::Somewhere);
+        let looks = !matches!(need.scope, RoleScope::All | RoleScope::Somewhere);
         assert_eq!(has_project, looks, "{}", rule.call);
     }
 }
 
 /// A role, or none, and the project where it is held; all if that has no name.
-type Held = (Option<Role>, &'static str);
+type RoleGrant = (Option<Role>, &'static str);
 
 /// A coordinator with people of all sorts.
-struct World {
-    stage: Stage,
+struct AccessFixture {
+    stage: TestServer,
     router: Router,
     /// By who has them.
     tokens: Mutex<BTreeMap<String, String>>,
 }
 
-impl World {
+impl AccessFixture {
     async fn new() -> Self {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         let router = routes::with_auth(&stage.ctx, routes::services(&stage.ctx));
         Self { stage, router, tokens: Mutex::default() }
     }
@@ -150,7 +157,7 @@ impl World {
     }
 
     /// How the call of a rule ends; its message is in project `place`, and has the field `also`.
-    async fn call(&self, rule: &Rule, place: &str, also: bool, token: Option<&str>) -> Code {
+    async fn call(&self, rule: &RpcPolicy, place: &str, also: bool, token: Option<&str>) -> Code {
         let mut message = DynamicMessage::new(method(rule).input());
         if message.descriptor().get_field_by_name("project").is_some() {
             message.set_field_by_name("project", Value::String(place.to_owned()));
@@ -190,7 +197,7 @@ impl World {
         self.router.clone().oneshot(request).await.expect("it answers")
     }
 
-    async fn visit(&self, rule: &Rule, place: &str, token: Option<&str>) -> u16 {
+    async fn visit(&self, rule: &RpcPolicy, place: &str, token: Option<&str>) -> u16 {
         let path = rule.call.replace("{*target}", "x-1").replace(['{', '}'], "");
         let mut request = Request::get(format!("{path}?project={place}")).header("host", HOST);
         if let Some(token) = token {
@@ -201,17 +208,19 @@ impl World {
     }
 
     /// Who is refused and who is not, for a need.
-    fn people(need: Need, is_in_project: bool) -> (Vec<Held>, Vec<Held>) {
+    fn people(need: RequiredRole, is_in_project: bool) -> (Vec<RoleGrant>, Vec<RoleGrant>) {
         let Some(role) = need.role else {
             return (Vec::new(), vec![(None, ""), (Some(Role::Viewer), OTHER)]);
         };
         let below = Role::ALL.into_iter().rev().find(|other| *other < role);
         match (need.scope, is_in_project) {
-            (Scope::Project | Scope::ProjectOrAll(_), true) => (
+            (RoleScope::Project | RoleScope::ProjectOrAll(_), true) => (
                 vec![(below, OWN), (below, ""), (Some(Role::Admin), OTHER)],
                 vec![(Some(role), OWN), (Some(role), ""), (Some(Role::Admin), OWN)],
             ),
-            (Scope::Somewhere, _) => (vec![(None, "")], vec![(Some(role), OWN), (Some(role), "")]),
+            (RoleScope::Somewhere, _) => {
+                (vec![(None, "")], vec![(Some(role), OWN), (Some(role), "")])
+            }
             _ => (
                 vec![(below, ""), (Some(Role::Admin), OWN), (None, "")],
                 vec![(Some(role), ""), (Some(Role::Admin), "")],
@@ -230,13 +239,13 @@ fn is_refused(code: Code) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a21_each_call_is_refused_below_its_role_and_elsewhere_and_allowed_with_it() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     let admin = world.stage.token.clone();
     let mut asked = 0;
     for rule in CALLS {
-        let (Whom::Users(need) | Whom::UsersAndAgents(need)) = rule.whom else {
+        let (CallerKind::Users(need) | CallerKind::UsersAndAgents(need)) = rule.whom else {
             // No user's token opens what is for others: see `others`, also for whom it is open.
-            if rule.whom != Whom::Newcomers {
+            if rule.whom != CallerKind::Newcomers {
                 let code = world.call(rule, "", false, Some(&admin)).await;
                 assert!(is_refused(code), "{code:?}: {}", rule.call);
             }
@@ -251,12 +260,12 @@ async fn a21_each_call_is_refused_below_its_role_and_elsewhere_and_allowed_with_
         let unknown = UserToken::generate().expose();
         assert_eq!(world.call(rule, OWN, false, Some(&unknown)).await, Code::Unauthenticated);
         let mut cases = vec![(need, OWN, false)];
-        if let Scope::ProjectOrAll(_) = need.scope {
+        if let RoleScope::ProjectOrAll(_) = need.scope {
             cases.push((need, "", false));
         }
         cases.extend(rule.also.map(|also| (also.need, OWN, true)));
         for (need, place, also) in cases {
-            let (refused, allowed) = World::people(need, !place.is_empty());
+            let (refused, allowed) = AccessFixture::people(need, !place.is_empty());
             for (role, held) in refused {
                 let token = world.token(role, held).await;
                 let code = world.call(rule, place, also, Some(&token)).await;
@@ -285,15 +294,15 @@ async fn a21_each_call_is_refused_below_its_role_and_elsewhere_and_allowed_with_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a21_each_route_is_refused_below_its_role_and_elsewhere_and_allowed_with_it() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     for rule in ROUTES {
-        let Whom::Users(need) = rule.whom else {
-            assert_eq!(rule.whom, Whom::Everybody, "{}", rule.call);
+        let CallerKind::Users(need) = rule.whom else {
+            assert_eq!(rule.whom, CallerKind::Everybody, "{}", rule.call);
             assert_ne!(world.visit(rule, OWN, None).await, 401, "{}", rule.call);
             continue;
         };
         assert_eq!(world.visit(rule, OWN, None).await, 401, "{}", rule.call);
-        let (refused, allowed) = World::people(need, true);
+        let (refused, allowed) = AccessFixture::people(need, true);
         for (role, held) in refused {
             let token = world.token(role, held).await;
             let status = world.visit(rule, OWN, Some(&token)).await;
@@ -313,7 +322,7 @@ async fn a21_each_route_is_refused_below_its_role_and_elsewhere_and_allowed_with
 
 #[tokio::test]
 async fn a21_what_has_no_row_is_not_answered() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     for path in ["/runyard.v1.Runs/Purge", "/runyard.v1.Later/Call", "/runyard.v1.Runs//Submit"] {
         let request = Request::post(path)
             .header("content-type", "application/grpc")
@@ -349,13 +358,13 @@ const BEGIN: &str = "<!-- begin: printed from coordinator/server/src/rpc_policy.
 const END: &str = "<!-- end -->\n";
 
 fn printed() -> String {
-    let place = |scope: Scope| match scope {
-        Scope::Project => "the project",
-        Scope::ProjectOrAll(_) => "the project that is named, else all projects",
-        Scope::All => "all projects",
-        Scope::Somewhere => "any project",
+    let place = |scope: RoleScope| match scope {
+        RoleScope::Project => "the project",
+        RoleScope::ProjectOrAll(_) => "the project that is named, else all projects",
+        RoleScope::All => "all projects",
+        RoleScope::Somewhere => "any project",
     };
-    let need = |need: Need| match need.role {
+    let need = |need: RequiredRole| match need.role {
         Some(role) => (role.as_str().to_owned(), place(need.scope)),
         None => ("any user".to_owned(), ""),
     };
@@ -364,12 +373,12 @@ fn printed() -> String {
         text += &format!("\n| {title} | needs | in | noted |\n|---|---|---|---|\n");
         for rule in rules {
             let (role, place) = match rule.whom {
-                Whom::Everybody => ("nothing".to_owned(), ""),
-                Whom::Newcomers => ("a join token".to_owned(), ""),
-                Whom::Agents => ("an agent's certificate".to_owned(), ""),
-                Whom::Peers => ("a coordinator's certificate".to_owned(), ""),
-                Whom::Users(one) => need(one),
-                Whom::UsersAndAgents(one) => {
+                CallerKind::Everybody => ("nothing".to_owned(), ""),
+                CallerKind::Newcomers => ("a join token".to_owned(), ""),
+                CallerKind::Agents => ("an agent's certificate".to_owned(), ""),
+                CallerKind::Peers => ("a coordinator's certificate".to_owned(), ""),
+                CallerKind::Users(one) => need(one),
+                CallerKind::UsersAndAgents(one) => {
                     let (role, place) = need(one);
                     (format!("{role}, or an agent with work there"), place)
                 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use runyard_consensus::{PeerId, RaftRole, RaftStatus as PeerStatus};
 use runyard_leader::membership::allows_two;
-use runyard_pki::identity::Group;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::peer::RenewRequest;
 use runyard_proto::v1::PeerView;
-use runyard_replication::{OFF_MS_MAX, Truth, describe_skew};
+use runyard_replication::{OFF_MS_MAX, ReplicatedState, describe_skew};
 use runyard_state::entity::Peer;
 use runyard_state::{Command, RemovePeer, STATE_VERSION, State};
 use runyard_support::{VERSION, wall_ms};
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::context::ClusterContext;
-use super::health::Health;
+use super::health::PeerHealth;
 use super::membership::want_two;
 use crate::admission::disks::OK;
 use crate::grpc_status::status;
@@ -51,7 +51,7 @@ pub(super) fn is_heard(ctx: &ClusterContext, peer: u64) -> bool {
 
 /// For how long a peer was not heard that should be. Whoever leads hears all others. Whoever follows hears the leader alone,
 /// but when there is none, also those that look for the next one.
-fn silence_ms(replicated: &Truth, status: &PeerStatus, peer: u64) -> Option<u64> {
+fn silence_ms(replicated: &ReplicatedState, status: &PeerStatus, peer: u64) -> Option<u64> {
     let clocks = replicated.clocks();
     let silent_ms = clocks.silence_ms(peer, clocks.now());
     let awaited_ms = match (status.role, status.leader) {
@@ -70,7 +70,7 @@ fn is_led(status: &PeerStatus) -> bool {
 
 /// Why nobody can lead, as far as this peer hears the others, and what helps; `None` while there is a leader, or may be one
 /// in a moment.
-pub(crate) fn no_majority(replicated: &Truth) -> Option<String> {
+pub(crate) fn no_majority(replicated: &ReplicatedState) -> Option<String> {
     let status = replicated.status();
     let voters = &status.members.voters;
     let is_heard = |id: &&u64| silence_ms(replicated, &status, **id).is_none();
@@ -84,7 +84,7 @@ pub(crate) fn no_majority(replicated: &Truth) -> Option<String> {
 }
 
 /// Who does not vote before a third one can, however long it has kept up: two that vote can't do without either.
-fn waiting(replicated: &Truth, state: &State, status: &PeerStatus) -> Option<u64> {
+fn waiting(replicated: &ReplicatedState, state: &State, status: &PeerStatus) -> Option<u64> {
     let members = &status.members;
     let is_heard = |id: &&u64| silence_ms(replicated, status, **id).is_none();
     let mut heard = members.learners.iter().filter(is_heard);
@@ -94,10 +94,10 @@ fn waiting(replicated: &Truth, state: &State, status: &PeerStatus) -> Option<u64
 }
 
 /// How those of the peers are that were heard lately.
-fn healths(ctx: &ClusterContext, peers: impl Iterator<Item = u64>) -> BTreeMap<u64, Health> {
+fn healths(ctx: &ClusterContext, peers: impl Iterator<Item = u64>) -> BTreeMap<u64, PeerHealth> {
     let now = Instant::now();
     let of = |id: u64| match (&ctx.links, id == ctx.group.peer) {
-        (_, true) => Some(Health::own(&ctx.replicated.status(), &ctx.disks)),
+        (_, true) => Some(PeerHealth::own(&ctx.replicated.status(), &ctx.disks)),
         (Some(links), false) => links.told().of(id, now),
         (None, false) => None,
     };
@@ -178,7 +178,7 @@ pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
 }
 
 /// A coordinator that was always alone, which the state does not name.
-fn alone(group: &Group) -> Peer {
+fn alone(group: &ClusterIdentity) -> Peer {
     let (addresses, version) = (group.addresses.clone(), VERSION.to_owned());
     Peer { addresses, version, state_version: STATE_VERSION, ..Peer::default() }
 }
@@ -209,7 +209,7 @@ fn untimely(silence_ms: u64) -> String {
 }
 
 /// What is wrong with a peer, and what helps.
-fn trouble(peer: &Peer, off_ms: i64, health: Option<&Health>, place: &str) -> String {
+fn trouble(peer: &Peer, off_ms: i64, health: Option<&PeerHealth>, place: &str) -> String {
     if peer.removed {
         return String::new();
     }
@@ -234,7 +234,7 @@ fn trouble(peer: &Peer, off_ms: i64, health: Option<&Health>, place: &str) -> St
 
 /// Why the others can't do without a voter: too few of them are heard, and so nothing could be changed any more, neither could
 /// another one be let in.
-fn wanted(replicated: &Truth, peer: u64, wants_two: bool) -> Option<String> {
+fn wanted(replicated: &ReplicatedState, peer: u64, wants_two: bool) -> Option<String> {
     let status = replicated.status();
     let (leaving, stay): (Vec<u64>, Vec<u64>) =
         status.members.voters.iter().partition(|voter| **voter == peer);
@@ -369,14 +369,14 @@ mod tests {
     use runyard_transport::{Audience, listen};
 
     use super::*;
-    use crate::cluster::handshake::Own;
-    use crate::cluster::raft_transport::Links;
+    use crate::cluster::handshake::LocalPeer;
+    use crate::cluster::raft_transport::PeerTransport;
     use crate::cluster::testing::until;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     #[tokio::test]
     async fn one_that_was_always_alone_is_listed_and_wants_no_majority() {
-        let ctx = Stage::new().await.ctx;
+        let ctx = TestServer::new().await.ctx;
         let listed = views(&ctx.cluster_context());
         let [own] = listed.as_slice() else { panic!("{listed:?}") };
         assert_eq!((own.role.as_str(), own.trouble.as_str()), ("leader", ""));
@@ -389,15 +389,15 @@ mod tests {
         let mut state = State::default();
         let known = Peer { addresses: vec!["b:7443".to_owned()], ..Peer::default() };
         state.peers.insert_mut(2, known);
-        let stage = Stage::going_on(state, tempfile::tempdir().expect("a folder")).await;
+        let stage = TestServer::going_on(state, tempfile::tempdir().expect("a folder")).await;
         let (mut ctx, home) = (stage.ctx, tempfile::tempdir().expect("a folder"));
         let now = SystemTime::now();
         let ca = Ca::create("test", now).expect("a CA");
         let ahead = ca.issue_peer(2, now + Duration::from_secs(3 * 86_400)).expect("issued");
         let any = "127.0.0.1:0".parse().expect("an address");
         let other = listen(any, Audience::Peers, &ahead).await.expect("a port");
-        let own = Own { group: 7, generation: 1, peer: 1, address: String::new() };
-        let links = Links::new(own, ca.issue_peer(1, now).expect("issued"), home.path());
+        let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };
+        let links = PeerTransport::new(own, ca.issue_peer(1, now).expect("issued"), home.path());
         links.attach(&ctx.replicated, &ctx.disks);
         links.book().note(2, &other.local_addr().to_string());
         ctx.links = Some(links.clone());

@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_consensus::PeerId;
-use runyard_pki::identity::Group;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::peer::Announcement;
 use runyard_proto::peer::peer_client::PeerClient;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_state::{Command, STATE_VERSION, SetPeer};
 use runyard_support::VERSION;
 use runyard_transport::retry;
 use tokio_util::sync::CancellationToken;
 
 use super::membership::has_left;
-use super::raft_transport::Links;
+use super::raft_transport::PeerTransport;
 
 /// Between two tries; a leader may have to be elected first.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,9 +23,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Goes on until the state has this peer as it is now; then keeps the book at what the state says of others.
 pub(crate) async fn announce(
-    links: Links,
-    replicated: Truth,
-    group: Arc<Group>,
+    links: PeerTransport,
+    replicated: ReplicatedState,
+    group: Arc<ClusterIdentity>,
     stop: CancellationToken,
 ) {
     let (own, addresses) = (links.own().clone(), group.addresses.clone());
@@ -76,7 +76,7 @@ pub(crate) async fn announce(
 }
 
 /// Waits until raft does without this peer. It may not hear of it any more; then others say so.
-async fn leave(links: &Links, replicated: &Truth, stop: &CancellationToken) {
+async fn leave(links: &PeerTransport, replicated: &ReplicatedState, stop: &CancellationToken) {
     while !has_left(replicated, links.own().peer) {
         tokio::select! {
             // All cancel-safe: tokens and a clock.
@@ -89,7 +89,7 @@ async fn leave(links: &Links, replicated: &Truth, stop: &CancellationToken) {
 }
 
 /// The leader hears it, whoever that is.
-async fn tell(links: &Links, replicated: &Truth, command: SetPeer) {
+async fn tell(links: &PeerTransport, replicated: &ReplicatedState, command: SetPeer) {
     let own = command.peer;
     let SetPeer { address, addresses, version, state_version, .. } = command.clone();
     if replicated.propose(Command::SetPeer(command)).await.is_ok() {

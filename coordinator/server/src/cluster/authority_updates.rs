@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_pki::identity::Group;
-use runyard_replication::Truth;
+use runyard_pki::identity::ClusterIdentity;
+use runyard_replication::ReplicatedState;
 use runyard_support::error_chain;
 use tokio_util::sync::CancellationToken;
 
@@ -16,8 +16,8 @@ const REST: Duration = Duration::from_millis(100);
 
 /// Goes by what the state says, until the coordinator stops: with each change, it shows other certificates.
 pub(crate) async fn follow(
-    replicated: Truth,
-    group: Arc<Group>,
+    replicated: ReplicatedState,
+    group: Arc<ClusterIdentity>,
     dir: PathBuf,
     stop: CancellationToken,
 ) {
@@ -48,8 +48,8 @@ pub(crate) async fn follow(
 
 /// Takes up what is newer, and has certificates made of new authorities unless these are shown.
 async fn take_over(
-    replicated: &Truth,
-    group: &Group,
+    replicated: &ReplicatedState,
+    group: &ClusterIdentity,
     dir: &Path,
     is_shown: bool,
 ) -> Result<(), String> {
@@ -70,32 +70,32 @@ async fn take_over(
 mod tests {
     use std::time::SystemTime;
 
-    use runyard_encryption::SealingKey;
-    use runyard_leader::requeue::Pass;
-    use runyard_pki::authority::Authorities;
-    use runyard_pki::error::AuthorityError;
+    use runyard_encryption::EncryptionKey;
+    use runyard_leader::requeue::Requeue;
+    use runyard_pki::authority::CaSet;
+    use runyard_pki::error::CaSetError;
     use runyard_state::State;
     use runyard_state::entity::{self, Ciphertext};
     use runyard_transport::CaPin;
     use runyard_transport::ca::Ca;
 
     use crate::controllers::agent_certificates::{NEXT_AGENTS, pass};
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     /// Where one authority follows the other, step by step.
-    struct Rotation {
+    struct CaRotationFixture {
         old: Ca,
         new: Ca,
-        key: SealingKey,
+        key: EncryptionKey,
     }
 
     fn made() -> Ca {
         Ca::create("test", SystemTime::now()).expect("a CA")
     }
 
-    impl Rotation {
+    impl CaRotationFixture {
         fn new() -> Self {
-            Self { old: made(), new: made(), key: SealingKey::generate().expect("random bytes") }
+            Self { old: made(), new: made(), key: EncryptionKey::generate().expect("random bytes") }
         }
 
         fn state(&self, revision: u64) -> State {
@@ -117,10 +117,10 @@ mod tests {
 
     #[test]
     fn f42_a_coordinator_goes_on_with_the_newest_authorities_that_it_has_ever_heard_of() {
-        let rotation = Rotation::new();
+        let rotation = CaRotationFixture::new();
         let (old, new) = (rotation.old.pin(), rotation.new.pin());
         let (folder, key) = (tempfile::tempdir().expect("a folder"), &rotation.key);
-        let kept = || Authorities::kept(folder.path(), made(), "group", key).expect("read");
+        let kept = || CaSet::kept(folder.path(), made(), "group", key).expect("read");
         let steps: [(CaPin, CaPin, usize); 3] = [(old, new, 2), (new, new, 2), (new, new, 1)];
         for (revision, (shown, signs, trusted)) in (1..).zip(steps) {
             let state = rotation.state(revision);
@@ -136,17 +136,17 @@ mod tests {
             let older = kept().newer(&state, folder.path(), "group", key).expect("it opens");
             assert!(older.is_none(), "{revision}");
         }
-        let other = SealingKey::generate().expect("random bytes");
-        let refused = Authorities::kept(folder.path(), made(), "group", &other).err();
-        assert!(matches!(refused, Some(AuthorityError::Sealed)), "{refused:?}");
+        let other = EncryptionKey::generate().expect("random bytes");
+        let refused = CaSet::kept(folder.path(), made(), "group", &other).err();
+        assert!(matches!(refused, Some(CaSetError::Sealed)), "{refused:?}");
     }
 
     #[tokio::test]
     async fn agents_are_looked_at_again_soon_while_the_leader_has_yet_to_take_up_new_authorities() {
         let folder = tempfile::tempdir().expect("a folder");
-        let stage = Stage::going_on(Rotation::new().state(1), folder).await;
+        let stage = TestServer::going_on(CaRotationFixture::new().state(1), folder).await;
         let again = pass(stage.ctx.controller_context()).await.expect("it leads");
         // By the authorities of before nobody is behind, and the next look would be a late one.
-        assert!(matches!(again, Pass::After(pause) if pause == NEXT_AGENTS));
+        assert!(matches!(again, Requeue::After(pause) if pause == NEXT_AGENTS));
     }
 }

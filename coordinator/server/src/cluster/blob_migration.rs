@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use runyard_blobs::store::{CopyProgress, StoreCopyOptions};
 use runyard_datadir::blob_dir::{is_same, prepare, remember};
-use runyard_datadir::shared_blob_dir::{Sharer, coming, moved};
+use runyard_datadir::shared_blob_dir::{SharedDirSetup, coming, moved};
 use runyard_proto::v1::MoveBlobsResponse;
 use runyard_support::error_chain;
 use runyard_transport::task;
@@ -31,33 +31,36 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The move of one coordinator's blobs, if there is any.
 #[derive(Debug)]
-pub(crate) struct Moving {
+pub(crate) struct BlobMigration {
     home: PathBuf,
     /// Where other coordinators are to be answered then.
     peer_listen: SocketAddr,
     /// Stops the coordinator.
     stop: CancellationToken,
-    way: Mutex<Option<Way>>,
+    way: Mutex<Option<MigrationProgress>>,
     is_done: AtomicBool,
 }
 
 #[derive(Debug, Clone)]
-struct Way {
+struct MigrationProgress {
     to: PathBuf,
     copied: CopyProgress,
     /// Why it broke off; told once.
     failed: Option<String>,
 }
 
-impl Moving {
+impl BlobMigration {
     pub(crate) fn new(home: PathBuf, peer_listen: SocketAddr, stop: CancellationToken) -> Self {
         Self { home, peer_listen, stop, way: Mutex::default(), is_done: AtomicBool::new(false) }
     }
 
     /// The same after a start that could not copy the rest to a folder, for a reason of which whoever asked for it is told.
     pub(crate) fn after(self, stayed: Option<(PathBuf, String)>) -> Self {
-        let way =
-            stayed.map(|(to, why)| Way { to, copied: CopyProgress::default(), failed: Some(why) });
+        let way = stayed.map(|(to, why)| MigrationProgress {
+            to,
+            copied: CopyProgress::default(),
+            failed: Some(why),
+        });
         Self { way: Mutex::new(way), ..self }
     }
 
@@ -66,7 +69,7 @@ impl Moving {
         self.is_done.load(Ordering::Acquire)
     }
 
-    fn way(&self) -> MutexGuard<'_, Option<Way>> {
+    fn way(&self) -> MutexGuard<'_, Option<MigrationProgress>> {
         self.way.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -75,7 +78,7 @@ impl Moving {
         let mut way = self.way();
         let is_first = way.is_none();
         let (to, copied) = (to.to_owned(), CopyProgress::default());
-        way.get_or_insert(Way { to, copied, failed: None });
+        way.get_or_insert(MigrationProgress { to, copied, failed: None });
         is_first
     }
 
@@ -158,7 +161,7 @@ async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Statu
     }
     let known = moving.way().clone();
     match known {
-        Some(Way { failed: Some(why), .. }) => {
+        Some(MigrationProgress { failed: Some(why), .. }) => {
             moving.way().take();
             return Err(Status::failed_precondition(format!(
                 "the blobs stay where they are: {why}; asked again, it goes on from there"
@@ -170,7 +173,7 @@ async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Statu
                 way.to.display()
             )));
         }
-        Some(Way { copied: CopyProgress { there, all }, .. }) => {
+        Some(MigrationProgress { copied: CopyProgress { there, all }, .. }) => {
             return Ok(MoveBlobsResponse {
                 copied_bytes: there,
                 all_bytes: all,
@@ -187,7 +190,7 @@ async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Statu
     Ok(MoveBlobsResponse::default())
 }
 
-async fn carry(moving: Arc<Moving>, from: PathBuf, to: PathBuf) {
+async fn carry(moving: Arc<BlobMigration>, from: PathBuf, to: PathBuf) {
     let carrying = Arc::clone(&moving);
     let carried = spawn_blocking(move || carrying.carry(&from, &to)).await;
     let carried = carried.unwrap_or_else(|_| Err("copying them was cut off".to_owned()));
@@ -218,7 +221,7 @@ async fn check(ctx: &ClusterContext, to: &Path) -> Result<(), Status> {
             )
         })?;
         let (home, is_alone, has_blobs) = (&moving.home, true, true);
-        let sharer = Sharer { home, group: &group, is_alone, has_blobs };
+        let sharer = SharedDirSetup { home, group: &group, is_alone, has_blobs };
         // Its own disk may be full, or be so once all is copied.
         prepare(home, &to).map_err(|error| error_chain(&error))?;
         sharer.claim(&to).map_err(|error| error_chain(&error))
@@ -237,7 +240,7 @@ mod tests {
 
     use super::*;
     use crate::config::ServerConfig;
-    use crate::startup::{Ended, start};
+    use crate::startup::{ShutdownReason, start};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn f8_blobs_that_find_no_room_at_last_stay_and_whoever_asked_is_told() {
@@ -250,7 +253,7 @@ mod tests {
         // As it is left by one that begins anew. What is in the way stands for a disk that takes no more.
         let (identity, _) = load(&home).expect("it is there");
         let sharer =
-            Sharer { home: &home, group: &identity.group, is_alone: true, has_blobs: true };
+            SharedDirSetup { home: &home, group: &identity.group, is_alone: true, has_blobs: true };
         sharer.claim(&shared).expect("it is empty");
         remember(&home, &shared).expect("written");
         let in_the_way = shared.join("projects");
@@ -286,7 +289,7 @@ mod tests {
         fs_err::remove_file(in_the_way).expect("removed");
         ask(&ctx.cluster_context(), &to).await.expect("it begins");
         drop(ctx);
-        assert_eq!(started.wait().await.expect("it stops"), Ended::BeginsAnew);
+        assert_eq!(started.wait().await.expect("it stops"), ShutdownReason::BeginsAnew);
         assert_eq!(remembered(&home).expect("read"), Some(shared));
     }
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use runyard_pki::authority::Authorities;
-use runyard_pki::identity::Group;
-use runyard_pki::own_certificates::{Held, PEERS, USERS};
+use runyard_pki::authority::CaSet;
+use runyard_pki::identity::ClusterIdentity;
+use runyard_pki::own_certificates::{CertificateStatus, PEERS, USERS};
 use runyard_transport::ca::CaError;
 use runyard_transport::server_tls::TlsConfigError;
 use runyard_transport::{
@@ -13,7 +13,7 @@ use runyard_transport::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::raft_transport::Links;
+use super::raft_transport::PeerTransport;
 
 /// The clock is looked at this often: it may be set, as soon after a start, and the host may sleep.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Why the server's own certificate was not renewed.
 #[derive(Debug, thiserror::Error)]
-pub enum RenewError {
+pub enum CertRenewalError {
     #[error("cannot make the server's certificate")]
     Make(#[from] CaError),
     #[error("the server's own certificate cannot be read")]
@@ -35,39 +35,39 @@ pub enum RenewError {
 
 /// Whom a certificate is for.
 #[derive(Debug)]
-pub(crate) enum Holder {
+pub(crate) enum CertificateSubject {
     /// The port for users and agents, by its hosts.
     Server(Vec<String>),
     /// This coordinator among others: it shows the same one when it calls them.
-    Peer(Links),
+    Peer(PeerTransport),
 }
 
 /// The certificate of a listener.
 #[derive(Debug)]
-pub(crate) struct Certificate {
-    holder: Holder,
+pub(crate) struct ListenerCertificate {
+    holder: CertificateSubject,
     reloader: ListenerControl,
     validity: CertValidity,
     /// What is told of it.
-    held: Held,
+    held: CertificateStatus,
 }
 
-impl Certificate {
+impl ListenerCertificate {
     /// The one that the listener has now: `identity`, made for `holder`.
     pub(crate) fn new(
-        holder: Holder,
+        holder: CertificateSubject,
         reloader: ListenerControl,
         identity: &TlsIdentity,
-    ) -> Result<Self, RenewError> {
+    ) -> Result<Self, CertRenewalError> {
         Ok(Self { holder, reloader, validity: validity(identity)?, held: held(identity)? })
     }
 
     /// Renews it if it is due at `now`. True: it was.
     pub(crate) fn tend(
         &mut self,
-        authorities: &Authorities,
+        authorities: &CaSet,
         now: SystemTime,
-    ) -> Result<bool, RenewError> {
+    ) -> Result<bool, CertRenewalError> {
         // One that is not good yet was made while the clock was ahead.
         let begins = UNIX_EPOCH + Duration::from_millis(self.validity.not_before_ms);
         if (begins..self.due()).contains(&now) {
@@ -80,16 +80,16 @@ impl Certificate {
     /// no more: what they showed may be from that one.
     pub(crate) fn renew(
         &mut self,
-        authorities: &Authorities,
+        authorities: &CaSet,
         now: SystemTime,
-    ) -> Result<(), RenewError> {
+    ) -> Result<(), CertRenewalError> {
         let identity = match &self.holder {
-            Holder::Server(hosts) => authorities.issue_server(hosts, now)?,
-            Holder::Peer(links) => authorities.issue_peer(links.own().peer, now)?,
+            CertificateSubject::Server(hosts) => authorities.issue_server(hosts, now)?,
+            CertificateSubject::Peer(links) => authorities.issue_peer(links.own().peer, now)?,
         };
         let (validity, held) = (validity(&identity)?, held(&identity)?);
         self.reloader.replace(&identity)?;
-        if let Holder::Peer(links) = &self.holder {
+        if let CertificateSubject::Peer(links) = &self.holder {
             links.show(identity);
             if self.held.trusted.iter().any(|pin| !held.trusted.contains(pin)) {
                 self.reloader.end_roaming();
@@ -100,12 +100,12 @@ impl Certificate {
     }
 
     /// Notes until when it holds, what its renewal came to, and how many have asked for that.
-    fn tell(&self, group: &Group, trouble: Option<String>, answers: u64) {
+    fn tell(&self, group: &ClusterIdentity, trouble: Option<String>, answers: u64) {
         let kind = match &self.holder {
-            Holder::Server(_) => USERS,
-            Holder::Peer(_) => PEERS,
+            CertificateSubject::Server(_) => USERS,
+            CertificateSubject::Peer(_) => PEERS,
         };
-        group.certificates.note(kind, Held { trouble, answers, ..self.held.clone() });
+        group.certificates.note(kind, CertificateStatus { trouble, answers, ..self.held.clone() });
     }
 
     fn due(&self) -> SystemTime {
@@ -117,23 +117,27 @@ fn validity(identity: &TlsIdentity) -> Result<CertValidity, CertRoleError> {
     CertValidity::of(identity.chain.first().ok_or(CertRoleError::Unreadable)?)
 }
 
-fn held(identity: &TlsIdentity) -> Result<Held, RenewError> {
+fn held(identity: &TlsIdentity) -> Result<CertificateStatus, CertRenewalError> {
     let pin = |certificate| CaPin::of(certificate).map(|pin| pin.to_string());
     // Its authority comes behind it.
     let [own, authority, ..] = identity.chain.as_slice() else {
         return Err(CertRoleError::Unreadable.into());
     };
-    Ok(Held {
+    Ok(CertificateStatus {
         until_ms: CertValidity::of(own)?.not_after_ms,
         fingerprint: pin(own)?,
         authority: pin(authority)?,
         trusted: identity.client_roots.iter().map(pin).collect::<Result<_, _>>()?,
-        ..Held::default()
+        ..CertificateStatus::default()
     })
 }
 
 /// Tends it until the server stops, and makes another whenever somebody asks for it.
-pub(crate) async fn run(mut certificate: Certificate, group: Arc<Group>, stop: CancellationToken) {
+pub(crate) async fn run(
+    mut certificate: ListenerCertificate,
+    group: Arc<ClusterIdentity>,
+    stop: CancellationToken,
+) {
     let (mut answered, mut pause) = (0, POLL_INTERVAL);
     certificate.tell(&group, None, answered);
     loop {
@@ -180,7 +184,7 @@ mod tests {
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
-    use crate::cluster::handshake::Own;
+    use crate::cluster::handshake::LocalPeer;
 
     const DAY: Duration = Duration::from_secs(86_400);
 
@@ -211,8 +215,9 @@ mod tests {
         }));
         let target = ClusterTarget::user(&address, TrustAnchor::Pin(ca.pin())).expect("a target");
         let mut certificate =
-            Certificate::new(Holder::Server(hosts), reloader, &old).expect("readable");
-        let ca = Authorities::alone(ca);
+            ListenerCertificate::new(CertificateSubject::Server(hosts), reloader, &old)
+                .expect("readable");
+        let ca = CaSet::alone(ca);
         assert!(!certificate.tend(&ca, now - DAY * 2).expect("tended"), "too early");
         assert_eq!(shown(&target).await, old.chain[0].to_vec());
         assert!(certificate.tend(&ca, now).expect("tended"), "less than a third is left");
@@ -242,11 +247,11 @@ mod tests {
             }
         }));
         let dir = tempfile::tempdir().expect("a folder");
-        let own = Own { group: 7, generation: 1, peer: 3, address: address[0].clone() };
-        let links = Links::new(own, old.clone(), dir.path());
-        let holder = Holder::Peer(links.clone());
-        let mut certificate = Certificate::new(holder, reloader, &old).expect("readable");
-        let ca = Authorities::alone(ca);
+        let own = LocalPeer { group: 7, generation: 1, peer: 3, address: address[0].clone() };
+        let links = PeerTransport::new(own, old.clone(), dir.path());
+        let holder = CertificateSubject::Peer(links.clone());
+        let mut certificate = ListenerCertificate::new(holder, reloader, &old).expect("readable");
+        let ca = CaSet::alone(ca);
         assert!(certificate.tend(&ca, now).expect("tended"), "less than a third is left");
         let shows = links.identity().chain[0].to_vec();
         assert_ne!(shows, old.chain[0].to_vec());
@@ -266,15 +271,16 @@ mod tests {
         let mut listener = listen(any, Audience::Peers, &old).await.expect("a port");
         let address = listener.local_addr().to_string();
         let (reloader, dir) = (listener.reloader(), tempfile::tempdir().expect("a folder"));
-        let own = Own { group: 7, generation: 1, peer: 3, address: address.clone() };
-        let links = Links::new(own, old.clone(), dir.path());
+        let own = LocalPeer { group: 7, generation: 1, peer: 3, address: address.clone() };
+        let links = PeerTransport::new(own, old.clone(), dir.path());
         let mut certificate =
-            Certificate::new(Holder::Peer(links), reloader, &old).expect("readable");
+            ListenerCertificate::new(CertificateSubject::Peer(links), reloader, &old)
+                .expect("readable");
         let thief = ClusterTarget::peer(&[address], &stolen).expect("a target");
         let _open = thief.dial().await.expect("connected");
         let mut served = listener.accept().await.expect("a connection");
 
-        let mut both = Authorities::alone(next);
+        let mut both = CaSet::alone(next);
         both.last = Some(ca);
         certificate.renew(&both, now).expect("renewed");
         let mut byte = [0];

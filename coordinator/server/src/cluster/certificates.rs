@@ -16,7 +16,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// A coordinator, and what it shows, or why nobody can tell.
 #[derive(Debug)]
-pub(crate) struct Showing {
+pub(crate) struct PeerCertificates {
     pub(crate) id: String,
     /// For users and agents.
     pub(crate) address: String,
@@ -25,7 +25,7 @@ pub(crate) struct Showing {
 }
 
 /// All that have not left.
-pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<Showing> {
+pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<PeerCertificates> {
     let view = ctx.replicated.local_view();
     let mut peers = view.state.peers.clone();
     if !peers.contains_key(&ctx.group.peer) {
@@ -35,7 +35,7 @@ pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<Showing> {
     }
     let staying = peers.iter().filter(|(_, peer)| !peer.removed);
     let asked = staying.map(|(id, peer)| async move {
-        Showing {
+        PeerCertificates {
             id: format!("{id:016x}"),
             address: peer.addresses.first().cloned().unwrap_or_default(),
             peer_address: peer.address.clone(),

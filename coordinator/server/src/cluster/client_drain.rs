@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::raft_transport::Links;
-use super::router::Leader;
+use super::raft_transport::PeerTransport;
+use super::router::LeaderInfo;
 
 /// Elections are over sooner.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,8 +23,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// the leader by connections of before, and can make none: each certificate is over for it, or not good yet.
 pub(crate) async fn run(
     door: ListenerControl,
-    leaders: watch::Receiver<Leader>,
-    links: Links,
+    leaders: watch::Receiver<LeaderInfo>,
+    links: PeerTransport,
     stop: CancellationToken,
 ) {
     let admit = |are_served| door.admit_roaming(are_served);
@@ -43,7 +43,7 @@ pub(crate) async fn run(
 /// `answers` makes a call of this peer's own to a leader.
 async fn follow<F: Future<Output = bool>>(
     admit: impl Fn(bool),
-    mut leaders: watch::Receiver<Leader>,
+    mut leaders: watch::Receiver<LeaderInfo>,
     silent: &watch::Sender<Option<u64>>,
     answers: impl Fn(u64) -> F,
 ) {
@@ -79,7 +79,7 @@ async fn follow<F: Future<Output = bool>>(
 
 /// Until this peer is cut off from whoever leads, or is not.
 async fn until(
-    leaders: &mut watch::Receiver<Leader>,
+    leaders: &mut watch::Receiver<LeaderInfo>,
     silent: &mut watch::Receiver<Option<u64>>,
     cut: bool,
 ) -> Result<(), watch::error::RecvError> {
@@ -105,7 +105,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_leader_that_answers_nobody_is_as_good_as_none_until_another_leads() {
-        let leader = |peer| Leader { term: 1, peer, is_own: false };
+        let leader = |peer| LeaderInfo { term: 1, peer, is_own: false };
         let (leaders, mut led) = watch::channel(leader(Some(1)));
         let (silent, mut heard) = watch::channel(None);
         until(&mut led, &mut heard, false).await.expect("it is served");
@@ -119,7 +119,7 @@ mod tests {
 
     /// Has a call break that was handed on, and tells whether callers are served by the time that this has been looked into.
     async fn is_served_after_a_broken_call(does_answer: bool) -> bool {
-        let (_leaders, led) = watch::channel(Leader { term: 1, peer: Some(1), is_own: false });
+        let (_leaders, led) = watch::channel(LeaderInfo { term: 1, peer: Some(1), is_own: false });
         let (silent, (served, mut admitted)) = (watch::Sender::new(Some(1)), watch::channel(true));
         let mut heard = silent.subscribe();
         let admit = |are_served| {

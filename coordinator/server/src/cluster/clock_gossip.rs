@@ -8,21 +8,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use runyard_proto::peer::{Envelope, PeerClock};
-use runyard_replication::{Clocks, Truth, describe_skew};
+use runyard_replication::{ClockSkewDetector, ReplicatedState, describe_skew};
 
 /// Between two times that a leader tells a peer of the others.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Adds the time to what goes to a peer.
 #[derive(Debug)]
-pub(super) struct Telling {
-    clocks: Arc<Clocks>,
+pub(super) struct ClockGossipSender {
+    clocks: Arc<ClockSkewDetector>,
     to: u64,
     last: Option<Instant>,
 }
 
-impl Telling {
-    pub(super) fn new(clocks: Arc<Clocks>, to: u64) -> Self {
+impl ClockGossipSender {
+    pub(super) fn new(clocks: Arc<ClockSkewDetector>, to: u64) -> Self {
         Self { clocks, to, last: None }
     }
 
@@ -39,13 +39,13 @@ impl Telling {
 
 /// Takes in what others say of the time, and leaves leading to them while this peer's clock is wrong.
 #[derive(Debug, Clone)]
-pub(super) struct Hearing {
-    replicated: Truth,
+pub(super) struct ClockGossipReceiver {
+    replicated: ReplicatedState,
     is_wrong: Arc<AtomicBool>,
 }
 
-impl Hearing {
-    pub(super) fn new(replicated: Truth) -> Self {
+impl ClockGossipReceiver {
+    pub(super) fn new(replicated: ReplicatedState) -> Self {
         Self { replicated, is_wrong: Arc::default() }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use runyard_proto::peer::DigestRequest;
-use runyard_replication::{Denied, state_digest};
+use runyard_replication::{ProposalError, state_digest};
 use runyard_state::{Command, HaltPeer};
 use runyard_support::VERSION;
 use runyard_transport::retry;
@@ -19,7 +19,7 @@ use runyard_types::Digest;
 use tokio_util::sync::CancellationToken;
 
 use super::context::ClusterContext;
-use super::raft_transport::Links;
+use super::raft_transport::PeerTransport;
 
 /// Between two comparisons, if anything was written in between.
 const INTERVAL: Duration =
@@ -28,7 +28,7 @@ const INTERVAL: Duration =
 const ANSWER_MAX: Duration = Duration::from_secs(300);
 
 /// Compares as long as this peer leads.
-pub(crate) async fn run(ctx: ClusterContext, links: Links, stop: CancellationToken) {
+pub(crate) async fn run(ctx: ClusterContext, links: PeerTransport, stop: CancellationToken) {
     let mut changes = ctx.replicated.watch();
     let mut compared = ctx.replicated.local_view().index;
     loop {
@@ -66,7 +66,7 @@ pub(crate) async fn run(ctx: ClusterContext, links: Links, stop: CancellationTok
 
 /// What comes of a comparison.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum ConsistencyVerdict {
     Equal,
     /// These have another state than most of the group.
     Odd(BTreeSet<u64>),
@@ -75,7 +75,10 @@ enum Verdict {
 }
 
 /// Has all peers make a digest at the same entry.
-async fn compare(ctx: &ClusterContext, links: &Links) -> Result<Option<(u64, Verdict)>, Denied> {
+async fn compare(
+    ctx: &ClusterContext,
+    links: &PeerTransport,
+) -> Result<Option<(u64, ConsistencyVerdict)>, ProposalError> {
     let Some(marked) = ctx.replicated.snapshot_at_marker().await? else { return Ok(None) };
     let (own, index, members) = (ctx.group.peer, marked.index, ctx.replicated.status().members);
     let all = members.voters.iter().chain(&members.learners);
@@ -98,7 +101,7 @@ async fn compare(ctx: &ClusterContext, links: &Links) -> Result<Option<(u64, Ver
 }
 
 /// A peer's digest, if it can be compared with this one's.
-async fn ask(links: &Links, peer: u64, index: u64) -> Option<Digest> {
+async fn ask(links: &PeerTransport, peer: u64, index: u64) -> Option<Digest> {
     let mut client = links.client(peer).ok()?;
     let answer = client.digest(retry::request(DigestRequest { index }, ANSWER_MAX)).await;
     let answer = answer.ok()?.into_inner();
@@ -109,33 +112,33 @@ async fn ask(links: &Links, peer: u64, index: u64) -> Option<Digest> {
 }
 
 /// Only a majority of all who vote is right: so most of the group goes on, whoever is halted.
-fn judge(voters: &[u64], digests: &BTreeMap<u64, Digest>) -> Verdict {
+fn judge(voters: &[u64], digests: &BTreeMap<u64, Digest>) -> ConsistencyVerdict {
     let votes = |digest: &Digest| voters.iter().filter(|p| digests.get(p) == Some(digest)).count();
     let Some(right) = digests.values().max_by_key(|digest| votes(digest)) else {
-        return Verdict::Equal;
+        return ConsistencyVerdict::Equal;
     };
     let odd = digests.iter().filter(|(_, digest)| *digest != right).map(|(peer, _)| *peer);
     let odd: BTreeSet<u64> = odd.collect();
     match votes(right) * 2 > voters.len() {
-        _ if odd.is_empty() => Verdict::Equal,
-        true => Verdict::Odd(odd),
-        false => Verdict::Open,
+        _ if odd.is_empty() => ConsistencyVerdict::Equal,
+        true => ConsistencyVerdict::Odd(odd),
+        false => ConsistencyVerdict::Open,
     }
 }
 
 async fn act(
     ctx: &ClusterContext,
     index: u64,
-    verdict: Verdict,
+    verdict: ConsistencyVerdict,
     halt: impl Fn(u64, u64) -> Command,
 ) {
     match verdict {
-        Verdict::Equal => {}
-        Verdict::Open => tracing::error!(
+        ConsistencyVerdict::Equal => {}
+        ConsistencyVerdict::Open => tracing::error!(
             index,
             "the coordinators have different states, and no majority has the same, so that none can be halted; keep a backup of each, and look at what they answer"
         ),
-        Verdict::Odd(odd) => {
+        ConsistencyVerdict::Odd(odd) => {
             // This one last: it stops before the entry that says so.
             let (own, others): (Vec<u64>, Vec<u64>) =
                 odd.into_iter().partition(|peer| *peer == ctx.group.peer);

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use runyard_leader::soft_state::Live;
+use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::expiry::{DAY_MS, of_group};
-use runyard_pki::identity::Group;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::v1::EndingCertificate;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_state::entity::{Grants, Liveness};
 use runyard_transport::ca::Ca;
 
@@ -15,9 +15,9 @@ const NODE_MS: u64 = 5 * DAY_MS;
 
 /// Until when each certificate holds that this coordinator knows of: kind, name, and its last instant.
 pub(crate) fn ends(
-    replicated: &Truth,
-    live: &Live,
-    group: &Group,
+    replicated: &ReplicatedState,
+    live: &LeaderSoftState,
+    group: &ClusterIdentity,
 ) -> Vec<(&'static str, String, u64)> {
     let authorities = group.authorities();
     // Of two that have one name, a series for each would be refused by whoever collects them.
@@ -30,7 +30,10 @@ pub(crate) fn ends(
 }
 
 /// Nodes that are connected, and until when their certificates hold.
-fn nodes(replicated: &Truth, live: &Live) -> impl Iterator<Item = (String, u64)> {
+fn nodes(
+    replicated: &ReplicatedState,
+    live: &LeaderSoftState,
+) -> impl Iterator<Item = (String, u64)> {
     let view = replicated.local_view();
     let ready = view.state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
     let ends: Vec<_> = ready
@@ -42,9 +45,9 @@ fn nodes(replicated: &Truth, live: &Live) -> impl Iterator<Item = (String, u64)>
 
 /// All that end soon, or were not renewed. Those of nodes are for who may list nodes.
 pub(crate) fn ending(
-    replicated: &Truth,
-    live: &Live,
-    group: &Group,
+    replicated: &ReplicatedState,
+    live: &LeaderSoftState,
+    group: &ClusterIdentity,
     grants: &Grants,
     now_ms: u64,
 ) -> Vec<EndingCertificate> {
@@ -67,21 +70,24 @@ pub(crate) fn ending(
 #[cfg(test)]
 mod tests {
     use runyard_pki::expiry::describe;
-    use runyard_pki::own_certificates::{Held, USERS};
+    use runyard_pki::own_certificates::{CertificateStatus, USERS};
     use runyard_support::wall_ms;
     use runyard_transport::ca::CA_LIFETIME;
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     #[tokio::test]
     async fn f42_an_authority_that_ends_within_a_month_and_a_failed_renewal_are_told_of() {
-        let ctx = Stage::new().await.ctx;
+        let ctx = TestServer::new().await.ctx;
         let now = wall_ms();
         let end = now + u64::try_from(CA_LIFETIME.as_millis()).expect("fits");
         let note = |until_ms, trouble: Option<&str>| {
             let trouble = trouble.map(str::to_owned);
-            ctx.group.certificates.note(USERS, Held { until_ms, trouble, ..Held::default() });
+            ctx.group.certificates.note(
+                USERS,
+                CertificateStatus { until_ms, trouble, ..CertificateStatus::default() },
+            );
         };
         note(now + 300 * DAY_MS, None);
         assert_eq!(

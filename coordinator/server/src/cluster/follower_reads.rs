@@ -3,7 +3,7 @@
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderName, Request, Response};
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_types::DurationMs;
 use tonic::Status;
 use tower::ServiceExt as _;
@@ -23,8 +23,8 @@ const AGE_MS_MAX: u64 = 86_400_000;
 
 /// The services over a core that has sessions with nobody.
 #[derive(Debug, Clone)]
-pub(crate) struct Reads {
-    pub(crate) replicated: Truth,
+pub(crate) struct FollowerReads {
+    pub(crate) replicated: ReplicatedState,
     /// This peer.
     own: u64,
     /// They take this peer's view as it is.
@@ -33,9 +33,14 @@ pub(crate) struct Reads {
     metrics: Router,
 }
 
-impl Reads {
+impl FollowerReads {
     /// `services` and `metrics` must answer from this coordinator's local state; `own` is its peer id.
-    pub(crate) fn new(replicated: Truth, own: u64, services: Router, metrics: Router) -> Self {
+    pub(crate) fn new(
+        replicated: ReplicatedState,
+        own: u64,
+        services: Router,
+        metrics: Router,
+    ) -> Self {
         Self { replicated, own, services, metrics }
     }
 
@@ -109,11 +114,11 @@ mod tests {
 
     use super::*;
     use crate::startup::routes::follower_reads;
-    use crate::testing::{Stage, coordinator};
+    use crate::testing::{TestServer, coordinator};
 
     #[tokio::test]
     async fn a23_one_that_was_removed_answers_nobody_by_what_it_knew() {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         // Two, since the last one can't leave.
         for peer in [8, 9] {
             let address = format!("10.0.0.{peer}:1");
@@ -121,7 +126,7 @@ mod tests {
             let set = SetPeer { peer, address, addresses, version, state_version: 1 };
             stage.propose(Command::SetPeer(set)).await;
         }
-        let reads = Reads { own: 9, ..follower_reads(&stage.ctx) };
+        let reads = FollowerReads { own: 9, ..follower_reads(&stage.ctx) };
         let ask = async || {
             let request = Request::post("/runyard.v1.Runs/List")
                 .header("content-type", "application/grpc")

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
 use super::forwarded_caller;
-use super::raft_transport::Links;
+use super::raft_transport::PeerTransport;
 use super::scoped_response::{is_grpc, unavailable, unavailable_not_executed, until};
 use crate::rpc_policy::{self, TrafficClass};
 
@@ -58,7 +58,7 @@ impl Lane {
 
 /// A leader, and the connections to it.
 #[derive(Debug)]
-struct Known {
+struct LeaderChannels {
     leader: u64,
     address: Option<String>,
     /// What is shown to it.
@@ -71,7 +71,7 @@ struct Known {
     streams: usize,
 }
 
-impl Known {
+impl LeaderChannels {
     fn take(&mut self, lane: Lane) -> Channel {
         let shared = match lane {
             Lane::Pulse | Lane::Bulk | Lane::Rest => return self.channels[lane as usize].clone(),
@@ -86,14 +86,14 @@ impl Known {
 
 /// The way to the leader. Connections to it are kept apart from raft's: bulk holds up no heartbeat.
 #[derive(Debug, Clone)]
-pub(crate) struct Forwarder {
-    links: Links,
+pub(crate) struct LeaderForwarder {
+    links: PeerTransport,
     /// The leader that was last called.
-    known: Arc<Mutex<Option<Known>>>,
+    known: Arc<Mutex<Option<LeaderChannels>>>,
 }
 
-impl Forwarder {
-    pub(crate) fn new(links: Links) -> Self {
+impl LeaderForwarder {
+    pub(crate) fn new(links: PeerTransport) -> Self {
         Self { links, known: Arc::default() }
     }
 
@@ -110,7 +110,7 @@ impl Forwarder {
         let one = || self.links.channel_for(leader, UNREAD_MAX);
         let shared = || Ok::<_, Status>([one()?, one()?, one()?, one()?]);
         let (channels, slow) = ([open()?, open()?, open()?], [shared()?, shared()?, shared()?]);
-        let new = Known { leader, address, identity, channels, slow, streams: 0 };
+        let new = LeaderChannels { leader, address, identity, channels, slow, streams: 0 };
         // Streams that began on the connections before go on there.
         Ok(known.insert(new).take(lane))
     }
@@ -174,7 +174,7 @@ mod tests {
     use runyard_types::Digest;
 
     use super::*;
-    use crate::cluster::handshake::Own;
+    use crate::cluster::handshake::LocalPeer;
 
     const LEADER: u64 = 1;
     const PIECE: usize = 64 << 10;
@@ -182,19 +182,19 @@ mod tests {
 
     /// What a leader saw whose blobs have no end, whose logs rest, and who answers heartbeats.
     #[derive(Debug, Clone, Default)]
-    struct Seen {
+    struct LeaderObservations {
         /// Pieces of blobs that it gave.
         given: Arc<AtomicUsize>,
         /// Connections by which logs were asked for.
         connections: Arc<Mutex<BTreeSet<SocketAddr>>>,
     }
 
-    async fn leader(ca: &Ca) -> (String, Seen) {
+    async fn leader(ca: &Ca) -> (String, LeaderObservations) {
         let identity = ca.issue_peer(LEADER, SystemTime::now()).expect("issued");
         let any = "127.0.0.1:0".parse().expect("an address");
         let listener = listen(any, Audience::Peers, &identity).await.expect("a port");
         let address = listener.local_addr().to_string();
-        let seen = Seen::default();
+        let seen = LeaderObservations::default();
         let (given, connections) = (Arc::clone(&seen.given), Arc::clone(&seen.connections));
         let blobs = move || {
             let counted = Arc::clone(&given);
@@ -222,23 +222,23 @@ mod tests {
     }
 
     /// A follower's way to a leader.
-    struct Way {
+    struct ForwarderFixture {
         _dir: tempfile::TempDir,
-        forwarder: Forwarder,
-        seen: Seen,
+        forwarder: LeaderForwarder,
+        seen: LeaderObservations,
         over: CancellationToken,
     }
 
-    impl Way {
+    impl ForwarderFixture {
         async fn open() -> Self {
             let dir = tempfile::tempdir().expect("a folder");
             let ca = Ca::create("test", SystemTime::now()).expect("a CA");
             let (address, seen) = leader(&ca).await;
-            let own = Own { group: 7, generation: 1, peer: 2, address: String::new() };
+            let own = LocalPeer { group: 7, generation: 1, peer: 2, address: String::new() };
             let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
-            let links = Links::new(own, identity, dir.path());
+            let links = PeerTransport::new(own, identity, dir.path());
             links.book().note(LEADER, &address);
-            let forwarder = Forwarder::new(links);
+            let forwarder = LeaderForwarder::new(links);
             Self { _dir: dir, forwarder, seen, over: CancellationToken::new() }
         }
 
@@ -270,7 +270,7 @@ mod tests {
 
     #[tokio::test]
     async fn downloads_that_nobody_reads_hold_up_nobody() {
-        let way = Way::open().await;
+        let way = ForwarderFixture::open().await;
         // As many on each connection as its window has room for unless it is made for them.
         let mut unread = Vec::new();
         for _ in 0..2 * SLOW_LANES {
@@ -298,7 +298,7 @@ mod tests {
     /// The leader lets go of the oldest where too many knock at once, whoever that is.
     #[tokio::test]
     async fn many_streams_at_once_take_few_connections() {
-        let way = Way::open().await;
+        let way = ForwarderFixture::open().await;
         let asked = join_all((0..200).map(|_| way.call("/runyard.v1.Runs/Logs")));
         let open = tokio::time::timeout(DEADLINE, asked).await.expect("all are answered");
         assert!(open.iter().all(|response| response.status().is_success()));

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// This peer, as it names itself to others.
 #[derive(Debug, Clone)]
-pub(crate) struct Own {
+pub(crate) struct LocalPeer {
     pub(crate) group: u128,
     pub(crate) generation: u64,
     pub(crate) peer: u64,
@@ -16,14 +16,14 @@ pub(crate) struct Own {
 
 /// How far a peer was when it was last heard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct Heard {
+pub(super) struct PeerProgress {
     pub(super) start_count: u64,
     pub(crate) term: u64,
     /// Entries up to here are durable there and committed.
     pub(super) kept_index: u64,
 }
 
-impl From<&RaftStatus> for Heard {
+impl From<&RaftStatus> for PeerProgress {
     /// This peer as it may tell others: nothing that a power cut would take back.
     fn from(status: &RaftStatus) -> Self {
         Self {
@@ -36,7 +36,7 @@ impl From<&RaftStatus> for Heard {
 
 /// Why a peer is not listened to.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refused {
+pub(super) enum PeerHandshakeError {
     #[error("the stream did not begin with a hello")]
     NoHello,
     #[error("the hello is from peer {said:016x}, but its certificate is that of {certified:016x}")]
@@ -55,13 +55,13 @@ pub(super) enum Refused {
         "peer {peer:016x} is behind what it once said (start {}, term {}, entry {} then; start {}, term {}, entry {} now): its disk was put back to an older state, so it may neither vote nor lead. `runyard cluster replace {peer:016x}` puts a new one in its place",
         before.start_count, before.term, before.kept_index, now.start_count, now.term, now.kept_index
     )]
-    Behind { peer: u64, before: Heard, now: Heard },
+    Behind { peer: u64, before: PeerProgress, now: PeerProgress },
 }
 
-impl Own {
+impl LocalPeer {
     /// The hello to a peer.
-    pub(super) fn hello(&self, to: u64, now: Heard) -> Envelope {
-        let Heard { start_count, term, kept_index: durable_index } = now;
+    pub(super) fn hello(&self, to: u64, now: PeerProgress) -> Envelope {
+        let PeerProgress { start_count, term, kept_index: durable_index } = now;
         Envelope {
             group: self.group.to_be_bytes().to_vec().into(),
             generation: self.generation,
@@ -80,29 +80,30 @@ impl Own {
         &self,
         hello: &Envelope,
         certified: u64,
-        before: Option<Heard>,
+        before: Option<PeerProgress>,
         is_removed: bool,
-    ) -> Result<Heard, Refused> {
-        let group: [u8; 16] = hello.group.as_ref().try_into().map_err(|_| Refused::NoHello)?;
+    ) -> Result<PeerProgress, PeerHandshakeError> {
+        let group: [u8; 16] =
+            hello.group.as_ref().try_into().map_err(|_| PeerHandshakeError::NoHello)?;
         let said = u128::from_be_bytes(group);
         if said != self.group {
-            return Err(Refused::OtherGroup { said, own: self.group });
+            return Err(PeerHandshakeError::OtherGroup { said, own: self.group });
         }
         if hello.from != certified {
-            return Err(Refused::OtherPeer { said: hello.from, certified });
+            return Err(PeerHandshakeError::OtherPeer { said: hello.from, certified });
         }
         // Before the addressee: a restored group answers where the old one did, by another peer.
         if hello.generation != self.generation {
             let (peer, said, own) = (certified, hello.generation, self.generation);
-            return Err(Refused::OtherGeneration { peer, said, own });
+            return Err(PeerHandshakeError::OtherGeneration { peer, said, own });
         }
         if hello.to != self.peer {
-            return Err(Refused::OtherAddressee { to: hello.to, own: self.peer });
+            return Err(PeerHandshakeError::OtherAddressee { to: hello.to, own: self.peer });
         }
         if is_removed {
-            return Err(Refused::Removed { peer: certified });
+            return Err(PeerHandshakeError::Removed { peer: certified });
         }
-        let now = Heard {
+        let now = PeerProgress {
             start_count: hello.start_count,
             term: hello.term,
             kept_index: hello.durable_index,
@@ -115,7 +116,7 @@ impl Own {
                     || now.term < before.term
                     || now.kept_index < before.kept_index =>
             {
-                Err(Refused::Behind { peer: certified, before, now })
+                Err(PeerHandshakeError::Behind { peer: certified, before, now })
             }
             // What is durable and not committed may be taken back.
             before => {
@@ -125,7 +126,7 @@ impl Own {
                     true => before.map_or(0, |before| before.term),
                     false => now.term,
                 };
-                Ok(Heard { kept_index, term, ..now })
+                Ok(PeerProgress { kept_index, term, ..now })
             }
         }
     }
@@ -138,20 +139,23 @@ mod tests {
     use super::*;
     use crate::testing::coordinator;
 
-    fn own(peer: u64) -> Own {
-        Own { group: 77, generation: 2, peer, address: "a:7444".into() }
+    fn own(peer: u64) -> LocalPeer {
+        LocalPeer { group: 77, generation: 2, peer, address: "a:7444".into() }
     }
 
     #[test]
     fn f6_a_peer_whose_disk_was_put_back_is_not_listened_to() {
         let (one, two) = (own(1), own(2));
-        let before = Heard { start_count: 3, term: 9, kept_index: 500 };
+        let before = PeerProgress { start_count: 3, term: 9, kept_index: 500 };
         let judge = |start, term, durable| {
-            let now = Heard { start_count: start, term, kept_index: durable };
+            let now = PeerProgress { start_count: start, term, kept_index: durable };
             one.judge(&two.hello(1, now), 2, Some(before), false)
         };
-        assert_eq!(judge(4, 9, 500), Ok(Heard { start_count: 4, term: 9, kept_index: 500 }));
-        assert_eq!(judge(3, 10, 800), Ok(Heard { start_count: 3, term: 10, kept_index: 500 }));
+        assert_eq!(judge(4, 9, 500), Ok(PeerProgress { start_count: 4, term: 9, kept_index: 500 }));
+        assert_eq!(
+            judge(3, 10, 800),
+            Ok(PeerProgress { start_count: 3, term: 10, kept_index: 500 })
+        );
         for (start, term, durable) in [(2, 9, 500), (4, 8, 500), (4, 9, 499)] {
             let refused = judge(start, term, durable).expect_err("it is behind");
             assert!(refused.to_string().contains("put back to an older state"), "{refused}");
@@ -161,15 +165,18 @@ mod tests {
     #[test]
     fn f16_the_hello_of_a_second_stream_may_be_older_than_what_came_by_the_first() {
         let (one, two) = (own(1), own(2));
-        let before = Heard { start_count: 3, term: 9, kept_index: 500 };
+        let before = PeerProgress { start_count: 3, term: 9, kept_index: 500 };
         let judge = |start| {
-            let hello = two.hello(1, Heard { start_count: start, term: 8, kept_index: 400 });
+            let hello = two.hello(1, PeerProgress { start_count: start, term: 8, kept_index: 400 });
             one.judge(&Envelope { is_second: true, ..hello }, 2, Some(before), false)
         };
         assert_eq!(judge(3), Ok(before));
         // Of another start the first stream was not judged.
         for start in [2, 4] {
-            assert!(matches!(judge(start), Err(Refused::Behind { .. })), "start {start}");
+            assert!(
+                matches!(judge(start), Err(PeerHandshakeError::Behind { .. })),
+                "start {start}"
+            );
         }
     }
 
@@ -180,35 +187,41 @@ mod tests {
         // It hears of a new term, says hello, and has no power before its disk has the term.
         let status = RaftStatus { term: kept.term + 1, ..kept.clone() };
         let (one, two) = (own(1), own(2));
-        let said = two.hello(1, Heard::from(&status));
+        let said = two.hello(1, PeerProgress::from(&status));
         let before = one.judge(&said, 2, None, false).expect("a peer");
         let identity = PeerIdentity { incarnation: kept.identity.incarnation + 1, ..kept.identity };
         let back = RaftStatus { identity, ..status };
         let back = RaftStatus { term: kept.term, ..back };
-        one.judge(&two.hello(1, Heard::from(&back)), 2, Some(before), false)
+        one.judge(&two.hello(1, PeerProgress::from(&back)), 2, Some(before), false)
             .expect("it is as before");
     }
 
     #[test]
     fn strangers_are_refused_by_name() {
         let (one, two) = (own(1), own(2));
-        let now = Heard { start_count: 1, term: 1, kept_index: 1 };
+        let now = PeerProgress { start_count: 1, term: 1, kept_index: 1 };
         let hello = two.hello(1, now);
         assert!(one.judge(&hello, 2, None, false).is_ok());
         let refused = |hello: &Envelope, certified, removed| {
             one.judge(hello, certified, None, removed).expect_err("refused")
         };
-        assert_eq!(refused(&Envelope::default(), 2, false), Refused::NoHello);
-        assert!(matches!(refused(&hello, 3, false), Refused::OtherPeer { .. }));
-        assert!(matches!(refused(&two.hello(5, now), 2, false), Refused::OtherAddressee { .. }));
-        assert!(matches!(refused(&hello, 2, true), Refused::Removed { peer: 2 }));
-        let other = Own { group: 78, ..own(2) }.hello(1, now);
-        assert!(matches!(refused(&other, 2, false), Refused::OtherGroup { .. }));
+        assert_eq!(refused(&Envelope::default(), 2, false), PeerHandshakeError::NoHello);
+        assert!(matches!(refused(&hello, 3, false), PeerHandshakeError::OtherPeer { .. }));
+        assert!(matches!(
+            refused(&two.hello(5, now), 2, false),
+            PeerHandshakeError::OtherAddressee { .. }
+        ));
+        assert!(matches!(refused(&hello, 2, true), PeerHandshakeError::Removed { peer: 2 }));
+        let other = LocalPeer { group: 78, ..own(2) }.hello(1, now);
+        assert!(matches!(refused(&other, 2, false), PeerHandshakeError::OtherGroup { .. }));
         for generation in [1, 3] {
             // As one of before a restore calls the peer that was there then.
-            let other = Own { generation, ..own(2) }.hello(9, now);
+            let other = LocalPeer { generation, ..own(2) }.hello(9, now);
             let refused = refused(&other, 2, false);
-            assert!(matches!(refused, Refused::OtherGeneration { peer: 2, .. }), "{refused}");
+            assert!(
+                matches!(refused, PeerHandshakeError::OtherGeneration { peer: 2, .. }),
+                "{refused}"
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use runyard_proto::peer::Envelope;
 use runyard_proto::v1::DiskRoom;
 use tokio::time::Instant;
 
-use crate::admission::disks::Disks;
+use crate::admission::disks::DiskMonitor;
 
 /// Between two times that a peer tells of its disks.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -19,15 +19,15 @@ const FRESH: Duration = Duration::from_secs(10);
 
 /// How a peer is.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(super) struct Health {
+pub(super) struct PeerHealth {
     pub(super) applied_index: u64,
     pub(super) log_disk: Option<DiskRoom>,
     pub(super) blobs_disk: Option<DiskRoom>,
 }
 
-impl Health {
+impl PeerHealth {
     /// That of this peer.
-    pub(super) fn own(status: &RaftStatus, disks: &Disks) -> Self {
+    pub(super) fn own(status: &RaftStatus, disks: &DiskMonitor) -> Self {
         Self {
             applied_index: status.applied,
             log_disk: disks.log(status.disk),
@@ -38,13 +38,13 @@ impl Health {
 
 /// Adds it to what goes to a peer.
 #[derive(Debug)]
-pub(super) struct Telling {
-    disks: Arc<Disks>,
+pub(super) struct HealthGossipSender {
+    disks: Arc<DiskMonitor>,
     last: Option<Instant>,
 }
 
-impl Telling {
-    pub(super) fn new(disks: Arc<Disks>) -> Self {
+impl HealthGossipSender {
+    pub(super) fn new(disks: Arc<DiskMonitor>) -> Self {
         Self { disks, last: None }
     }
 
@@ -52,7 +52,7 @@ impl Telling {
         (envelope.applied_index, envelope.can_lead) = (status.applied, Some(can_lead));
         if self.last.is_none_or(|last| last.elapsed() >= INTERVAL) {
             self.last = Some(Instant::now());
-            let Health { log_disk, blobs_disk, .. } = Health::own(status, &self.disks);
+            let PeerHealth { log_disk, blobs_disk, .. } = PeerHealth::own(status, &self.disks);
             (envelope.log_disk, envelope.blobs_disk) = (log_disk, blobs_disk);
         }
     }
@@ -60,16 +60,16 @@ impl Telling {
 
 /// What the others told last.
 #[derive(Debug, Default)]
-pub(super) struct Told(Mutex<BTreeMap<u64, Last>>);
+pub(super) struct PeerHealthTable(Mutex<BTreeMap<u64, PeerHealthEntry>>);
 
 #[derive(Debug)]
-struct Last {
+struct PeerHealthEntry {
     at: Instant,
-    health: Health,
+    health: PeerHealth,
     can_lead: Option<bool>,
 }
 
-impl Told {
+impl PeerHealthTable {
     pub(super) fn note(&self, peer: u64, envelope: &Envelope, now: Instant) {
         // A program of before does not say.
         if envelope.applied_index == 0 {
@@ -77,9 +77,9 @@ impl Told {
         }
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let can_lead = envelope.can_lead;
-        let last = all.entry(peer).or_insert_with(|| Last {
+        let last = all.entry(peer).or_insert_with(|| PeerHealthEntry {
             at: now,
-            health: Health::default(),
+            health: PeerHealth::default(),
             can_lead,
         });
         (last.at, last.can_lead) = (now, can_lead);
@@ -92,7 +92,7 @@ impl Told {
     }
 
     /// How a peer is, unless it was not heard lately.
-    pub(super) fn of(&self, peer: u64, now: Instant) -> Option<Health> {
+    pub(super) fn of(&self, peer: u64, now: Instant) -> Option<PeerHealth> {
         self.lately(peer, now, |last| last.health.clone())
     }
 
@@ -101,7 +101,12 @@ impl Told {
         self.lately(peer, now, |last| last.can_lead)?
     }
 
-    fn lately<T>(&self, peer: u64, now: Instant, read: impl Fn(&Last) -> T) -> Option<T> {
+    fn lately<T>(
+        &self,
+        peer: u64,
+        now: Instant,
+        read: impl Fn(&PeerHealthEntry) -> T,
+    ) -> Option<T> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(&peer).filter(|last| now.duration_since(last.at) < FRESH).map(read)
     }
@@ -113,7 +118,7 @@ mod tests {
 
     #[test]
     fn what_a_peer_told_is_known_while_it_is_heard() {
-        let (told, now) = (Told::default(), Instant::now());
+        let (told, now) = (PeerHealthTable::default(), Instant::now());
         let room = DiskRoom { state: "ok".into(), free_bytes: 7, rebuilt_ms: 0 };
         let first =
             Envelope { applied_index: 3, log_disk: Some(room.clone()), ..Envelope::default() };
@@ -122,7 +127,7 @@ mod tests {
         let second = Envelope { applied_index: 4, can_lead: Some(true), ..Envelope::default() };
         told.note(2, &second, now);
         assert_eq!(told.can_lead(2, now), Some(true));
-        let health = Health { applied_index: 4, log_disk: Some(room), blobs_disk: None };
+        let health = PeerHealth { applied_index: 4, log_disk: Some(room), blobs_disk: None };
         assert_eq!(told.of(2, now), Some(health));
         told.note(3, &Envelope::default(), now);
         assert_eq!(told.of(3, now), None, "it does not say");

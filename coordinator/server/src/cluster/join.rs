@@ -8,8 +8,8 @@ use std::time::Duration;
 use runyard_datadir::address_book;
 use runyard_datadir::blob_dir::remember;
 use runyard_datadir::error::InitError;
-use runyard_datadir::init::{self, Entry, clear_unfinished};
-use runyard_encryption::SealingKey;
+use runyard_datadir::init::{self, PeerBootstrap, clear_unfinished};
+use runyard_encryption::EncryptionKey;
 use runyard_proto::peer::group_client::GroupClient;
 use runyard_proto::peer::group_server::Group;
 use runyard_proto::peer::{EnterRequest, EnterResponse, KnownPeer};
@@ -27,7 +27,7 @@ use tonic::{Request, Response, Status};
 
 use super::context::ClusterContext;
 use crate::admission;
-use crate::auth::join_token::{Door, Shown, Visitor};
+use crate::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
 use crate::grpc_status::status;
 use crate::proposals::with_key;
 
@@ -39,7 +39,7 @@ const KEY: &str = "entering.key";
 
 /// Why a coordinator did not enter a group.
 #[derive(Debug, thiserror::Error)]
-pub enum EnterError {
+pub enum JoinClusterError {
     #[error(transparent)]
     Init(#[from] InitError),
     #[error("cannot reach the group")]
@@ -54,7 +54,7 @@ pub enum EnterError {
 
 /// What was made of a directory.
 #[derive(Debug)]
-pub struct Entered {
+pub struct JoinedCluster {
     /// The group.
     pub group: String,
     /// This coordinator's id in it.
@@ -66,7 +66,7 @@ pub async fn join(
     dir: &Path,
     token: &JoinToken,
     addresses: &[String],
-) -> Result<Entered, EnterError> {
+) -> Result<JoinedCluster, JoinClusterError> {
     // A token is not spent on a directory that can't be used.
     init::prepare(dir)?;
     clear_unfinished(dir)?;
@@ -89,15 +89,15 @@ pub async fn join(
         async move { group.enter(request).await }
     });
     let answer = answer.await.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => EnterError::Alone,
-        _ => EnterError::Refused(Box::new(status)),
+        tonic::Code::Unimplemented => JoinClusterError::Alone,
+        _ => JoinClusterError::Refused(Box::new(status)),
     })?;
     let answer = answer.into_inner();
     let known: BTreeMap<u64, String> =
         answer.peers.into_iter().map(|known| (known.peer, known.address)).collect();
     // A group that is older than sealing keys comes to this one by itself.
-    let older = SealingKey::of_older_group(&answer.ca_key_der);
-    let sealing_key = SealingKey::parse(&answer.sealing_key).unwrap_or(older);
+    let older = EncryptionKey::of_older_group(&answer.ca_key_der);
+    let sealing_key = EncryptionKey::parse(&answer.sealing_key).unwrap_or(older);
     let ca_pem = match answer.ca_pem {
         // From a version that knows no authorities above one.
         none if none.is_empty() => {
@@ -114,7 +114,7 @@ pub async fn join(
         .map_err(|source| InitError::Secret { path: book, source })?;
     init::found(
         dir,
-        &Entry {
+        &PeerBootstrap {
             group: &answer.group,
             peer: answer.peer,
             generation: answer.generation,
@@ -130,7 +130,7 @@ pub async fn join(
     )?;
     // Left behind, it opens nothing once the coordinator has started.
     let _ = fs_err::remove_file(&path);
-    Ok(Entered { group: answer.group, peer: answer.peer })
+    Ok(JoinedCluster { group: answer.group, peer: answer.peer })
 }
 
 /// The id of a peer that enters with this key: the same each time that it asks.
@@ -141,18 +141,21 @@ fn peer_of(key: &RequestKey) -> u64 {
 
 /// Lets coordinators in.
 #[derive(Debug)]
-pub(crate) struct EnterService {
+pub(crate) struct PeerJoinService {
     ctx: ClusterContext,
-    door: Door,
+    door: JoinTokenVerifier,
     founders: Vec<u64>,
     /// Where this peer is reached: the state may not say it yet.
     address: String,
 }
 
-impl EnterService {
+impl PeerJoinService {
     pub(crate) fn new(ctx: ClusterContext, founders: Vec<u64>, address: String) -> Self {
-        let door =
-            Door::new(ctx.replicated.clone(), Arc::clone(&ctx.auth_failures), TokenKind::PeerJoin);
+        let door = JoinTokenVerifier::new(
+            ctx.replicated.clone(),
+            Arc::clone(&ctx.auth_failures),
+            TokenKind::PeerJoin,
+        );
         Self { ctx, door, founders, address }
     }
 
@@ -161,7 +164,7 @@ impl EnterService {
     fn again(
         &self,
         token: &Token,
-        visitor: Visitor,
+        visitor: JoinRequester,
         key: Option<RequestKey>,
     ) -> Result<Response<EnterResponse>, Status> {
         let view = self.ctx.replicated.local_view();
@@ -209,16 +212,16 @@ impl EnterService {
 }
 
 #[tonic::async_trait]
-impl Group for EnterService {
+impl Group for PeerJoinService {
     async fn enter(
         &self,
         request: Request<EnterRequest>,
     ) -> Result<Response<EnterResponse>, Status> {
-        let visitor = Visitor::of(&request, None);
+        let visitor = JoinRequester::of(&request, None);
         let from = admission::address(request.extensions());
         let key = RequestKey::of(request.metadata(), &request.get_ref().token_id)?;
         let request = request.into_inner();
-        let shown = Shown::read(&request.token_id, &request.token_secret, from)?;
+        let shown = PresentedToken::read(&request.token_id, &request.token_secret, from)?;
         // Looked at before anything is proposed: this call is open to everybody.
         if let Some(token) = self.door.look(&shown)? {
             return self.again(&token, visitor, key);

@@ -15,7 +15,7 @@ use runyard_proto::peer::ReachRequest;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::raft_transport::Links;
+use super::raft_transport::PeerTransport;
 
 /// Between two looks at the folder.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,11 +28,11 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Finds out whether this peer could lead, and who else could.
 #[derive(Debug, Clone)]
-pub(crate) struct Reach(Links);
+pub(crate) struct LeaderEligibility(PeerTransport);
 
-impl Reach {
+impl LeaderEligibility {
     /// That of a peer which has just opened the store in the folder.
-    pub(crate) fn new(links: Links) -> Self {
+    pub(crate) fn new(links: PeerTransport) -> Self {
         links.note_able(Instant::now());
         Self(links)
     }
@@ -78,7 +78,7 @@ impl Reach {
     }
 
     /// The way to the others.
-    pub(crate) fn links(&self) -> &Links {
+    pub(crate) fn links(&self) -> &PeerTransport {
         &self.0
     }
 
@@ -143,7 +143,7 @@ mod tests {
     use runyard_transport::ca::Ca;
 
     use super::*;
-    use crate::cluster::handshake::Own;
+    use crate::cluster::handshake::LocalPeer;
     use crate::testing::coordinator;
 
     #[test]
@@ -157,10 +157,10 @@ mod tests {
     async fn f21_one_whose_clock_is_wrong_is_not_asked_to_lead() {
         let voters = [1, 2, 3];
         let (ctx, dir) = coordinator(voters.map(PeerId).to_vec()).await;
-        let own = Own { group: 7, generation: 1, peer: 1, address: String::new() };
+        let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
-        let links = Links::new(own, identity, dir.path());
+        let links = PeerTransport::new(own, identity, dir.path());
         links.attach(&ctx.replicated, &ctx.disks);
         assert!(links.can_lead(&voters), "it has just started");
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use runyard_consensus::{MembershipChange, PeerId, ProposeError};
 use runyard_leader::membership::{allows_two, replaced_peers, successors};
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_state::{Command, SetSettings};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -115,12 +115,12 @@ fn notify_agents(ctx: &ClusterContext) {
 }
 
 /// Whether a peer was removed, and raft does without it. Until then its vote may be needed, even for its own leave.
-pub(super) fn has_left(replicated: &Truth, peer: u64) -> bool {
+pub(super) fn has_left(replicated: &ReplicatedState, peer: u64) -> bool {
     replicated.local_view().state.peers.get(&peer).is_some_and(|known| known.removed)
         && !replicated.status().members.has(PeerId(peer))
 }
 
-fn next(replicated: &Truth) -> Option<MembershipChange> {
+fn next(replicated: &ReplicatedState) -> Option<MembershipChange> {
     let (view, status) = (replicated.local_view(), replicated.status());
     let members = &status.members;
     let mut peers = view.state.peers.iter();
@@ -137,11 +137,11 @@ fn next(replicated: &Truth) -> Option<MembershipChange> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     #[tokio::test]
     async fn what_an_older_coordinator_could_not_read_never_gets_into_its_log() {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         let index = || stage.ctx.replicated.local_view().index;
         let before = index();
         let refused =

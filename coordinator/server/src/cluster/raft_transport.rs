@@ -17,10 +17,10 @@ use futures::future::join_all;
 use runyard_consensus::{
     OutboundMessage, PeerId, RaftInputSender, RaftRole, RaftTransport, SnapshotDownload,
 };
-use runyard_datadir::address_book::Book;
+use runyard_datadir::address_book::PeerAddressBook;
 use runyard_proto::peer::peer_client::PeerClient;
 use runyard_proto::peer::{self, ReachRequest};
-use runyard_replication::{Clocks, Consensus, Truth};
+use runyard_replication::{ClockSkewDetector, ConsensusHandle, ReplicatedState};
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
 use runyard_transport::retry::{is_cert_time_error, is_transport, is_unconnected};
 use runyard_transport::{ClusterTarget, TlsIdentity, task};
@@ -33,12 +33,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::clock_gossip::Telling;
-use super::handshake::{Heard, Own};
-use super::health::{self, Told};
-use super::rollback_detection::{self, HeardLogs};
+use super::clock_gossip::ClockGossipSender;
+use super::handshake::{LocalPeer, PeerProgress};
+use super::health::{self, PeerHealthTable};
+use super::rollback_detection::{self, PeerProgressStore};
 use super::{removed_members, snapshots};
-use crate::admission::disks::Disks;
+use crate::admission::disks::DiskMonitor;
 
 /// Messages that wait for a peer; a further one is dropped. Raft bounds their bytes by what it has under way.
 const QUEUE_MAX: usize = 1_024;
@@ -58,35 +58,35 @@ const ABLE: Duration = Duration::from_secs(5);
 
 /// What shares a queue and a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Lane {
+enum RaftLane {
     /// All that is short: heartbeats, votes, answers.
     Pulse,
     Entries,
 }
 
 /// By peer: what is to be sent there.
-type Queues = BTreeMap<(u64, Lane), mpsc::Sender<Vec<u8>>>;
+type PeerQueues = BTreeMap<(u64, RaftLane), mpsc::Sender<Vec<u8>>>;
 
 /// The ways to the other peers. Cloned freely.
 #[derive(Clone)]
-pub(crate) struct Links(Arc<Inner>);
+pub(crate) struct PeerTransport(Arc<PeerTransportInner>);
 
-struct Inner {
-    own: Own,
+struct PeerTransportInner {
+    own: LocalPeer,
     identity: ArcSwap<TlsIdentity>,
-    book: Book,
+    book: PeerAddressBook,
     /// Weak: consensus holds its transport.
-    consensus: OnceLock<(RaftInputSender, Weak<Consensus>)>,
+    consensus: OnceLock<(RaftInputSender, Weak<ConsensusHandle>)>,
     /// What this peer's own messages say of the time.
-    clocks: OnceLock<Arc<Clocks>>,
+    clocks: OnceLock<Arc<ClockSkewDetector>>,
     /// What they say of its disks.
-    disks: OnceLock<Arc<Disks>>,
+    disks: OnceLock<Arc<DiskMonitor>>,
     /// When this peer could last lead.
     able: Mutex<Instant>,
     /// How the other peers are.
-    told: Told,
+    told: PeerHealthTable,
     runtime: Handle,
-    queues: Mutex<Queues>,
+    queues: Mutex<PeerQueues>,
     /// Of each peer, what ends with the stream of its heartbeats.
     pulses: Mutex<BTreeMap<u64, CancellationToken>>,
     /// When a peer last took a piece of a snapshot.
@@ -100,7 +100,7 @@ struct Inner {
     /// Peers that a certificate of another time keeps away.
     untimely: Mutex<BTreeSet<u64>>,
     /// What was heard of the others' logs.
-    heard: Arc<HeardLogs>,
+    heard: Arc<PeerProgressStore>,
     /// Cancelled once another peer has said that this one was removed from the group.
     left: CancellationToken,
     /// Cancelled once another peer has said that the disk of this one was put back.
@@ -109,9 +109,9 @@ struct Inner {
     silent: watch::Sender<Option<u64>>,
 }
 
-impl std::fmt::Debug for Links {
+impl std::fmt::Debug for PeerTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Links").field("own", &self.0.own).finish_non_exhaustive()
+        f.debug_struct("PeerTransport").field("own", &self.0.own).finish_non_exhaustive()
     }
 }
 
@@ -119,20 +119,20 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Links {
+impl PeerTransport {
     /// Ways as the peer `own` with its certificate and its directory; they run on the current runtime.
-    pub(crate) fn new(own: Own, identity: TlsIdentity, dir: &Path) -> Self {
-        let heard = Arc::new(HeardLogs::open(dir, own.generation));
-        Self(Arc::new(Inner {
+    pub(crate) fn new(own: LocalPeer, identity: TlsIdentity, dir: &Path) -> Self {
+        let heard = Arc::new(PeerProgressStore::open(dir, own.generation));
+        Self(Arc::new(PeerTransportInner {
             own,
             identity: ArcSwap::from_pointee(identity),
-            book: Book::open(dir),
+            book: PeerAddressBook::open(dir),
             heard,
             consensus: OnceLock::new(),
             clocks: OnceLock::new(),
             disks: OnceLock::new(),
             able: Mutex::new(Instant::now()),
-            told: Told::default(),
+            told: PeerHealthTable::default(),
             runtime: Handle::current(),
             queues: Mutex::default(),
             pulses: Mutex::default(),
@@ -148,7 +148,7 @@ impl Links {
     }
 
     /// Tells whose messages these are. Until then none can be sent.
-    pub(crate) fn attach(&self, replicated: &Truth, disks: &Arc<Disks>) {
+    pub(crate) fn attach(&self, replicated: &ReplicatedState, disks: &Arc<DiskMonitor>) {
         let consensus = replicated.consensus();
         let _ = self.0.disks.set(Arc::clone(disks));
         let _ = self.0.clocks.set(Arc::clone(replicated.clocks()));
@@ -158,7 +158,7 @@ impl Links {
 
     /// `None` before it has started and after it has stopped. Never for consensus's own threads, or within its steps: whoever drops
     /// it last waits for them.
-    pub(super) fn consensus(&self) -> Option<Arc<Consensus>> {
+    pub(super) fn consensus(&self) -> Option<Arc<ConsensusHandle>> {
         self.0.consensus.get()?.1.upgrade()
     }
 
@@ -175,7 +175,7 @@ impl Links {
         self.inlet()
     }
 
-    pub(crate) fn own(&self) -> &Own {
+    pub(crate) fn own(&self) -> &LocalPeer {
         &self.0.own
     }
 
@@ -194,7 +194,7 @@ impl Links {
         self.0.identity.store(Arc::new(identity));
     }
 
-    pub(super) fn book(&self) -> &Book {
+    pub(super) fn book(&self) -> &PeerAddressBook {
         &self.0.book
     }
 
@@ -243,7 +243,7 @@ impl Links {
         }
     }
 
-    /// When this peer could last lead, see [`Reach`](super::leader_eligibility::Reach).
+    /// When this peer could last lead, see [`Reach`](super::leader_eligibility::LeaderEligibility).
     pub(crate) fn able(&self) -> Instant {
         *locked(&self.0.able)
     }
@@ -255,12 +255,13 @@ impl Links {
 
     /// Whether it can now, as far as others are told. One whose clock is wrong would hand over again at once.
     pub(super) fn can_lead(&self, voters: &[u64]) -> bool {
-        let is_right = |clocks: &Arc<Clocks>| clocks.wrong(voters, clocks.now()).is_none();
+        let is_right =
+            |clocks: &Arc<ClockSkewDetector>| clocks.wrong(voters, clocks.now()).is_none();
         self.able().elapsed() < ABLE && self.0.clocks.get().is_none_or(is_right)
     }
 
     /// How the other peers are, as they told.
-    pub(super) fn told(&self) -> &Told {
+    pub(super) fn told(&self) -> &PeerHealthTable {
         &self.0.told
     }
 
@@ -326,7 +327,7 @@ impl Links {
     }
 
     /// What was heard of the others' logs.
-    pub(crate) fn heard(&self) -> &Arc<HeardLogs> {
+    pub(crate) fn heard(&self) -> &Arc<PeerProgressStore> {
         &self.0.heard
     }
 
@@ -358,7 +359,7 @@ impl Links {
 
     /// Says hello to all others before anything else is said. One whose disk was put back learns of it here, before it has a vote.
     pub(crate) async fn greet(&self, status: &runyard_consensus::RaftStatus) {
-        let now = Heard::from(status);
+        let now = PeerProgress::from(status);
         let others = self.0.book.all().into_keys().filter(|peer| *peer != self.0.own.peer);
         let greeted = others.map(|peer| async move {
             let hello = tokio_stream::once(self.0.own.hello(peer, now));
@@ -412,7 +413,7 @@ impl Links {
         drop(tracing::info_span!(parent: None, "raft").in_scope(|| task::spawn(name, work)));
     }
 
-    fn queue(&self, peer: u64, lane: Lane) -> mpsc::Sender<Vec<u8>> {
+    fn queue(&self, peer: u64, lane: RaftLane) -> mpsc::Sender<Vec<u8>> {
         let begin = || {
             let (send, receive) = mpsc::channel(QUEUE_MAX);
             self.spawn("peer-link", self.clone().keep(peer, lane, receive));
@@ -422,7 +423,7 @@ impl Links {
     }
 
     /// Sends what is queued for a peer until the coordinator stops.
-    async fn keep(self, peer: u64, lane: Lane, mut queue: mpsc::Receiver<Vec<u8>>) {
+    async fn keep(self, peer: u64, lane: RaftLane, mut queue: mpsc::Receiver<Vec<u8>>) {
         let (mut pause, mut started) = (RETRY_INTERVAL, self.0.started.subscribe());
         let mut is_told = false;
         // A way is opened when there is something to say.
@@ -444,7 +445,7 @@ impl Links {
                         }
                     }
                     // Of two lanes the one that is always tried.
-                    let is_news = lane == Lane::Pulse
+                    let is_news = lane == RaftLane::Pulse
                         && is_cert_time_error(&status)
                         && self.note_untimely(peer, true);
                     // Said once, and not for as long as it is away. A wrong clock shows only when a connection is made anew.
@@ -455,7 +456,7 @@ impl Links {
                     }
                 }
             }
-            if lane == Lane::Pulse
+            if lane == RaftLane::Pulse
                 && let Some(pulse) = locked(&self.0.pulses).remove(&peer)
             {
                 pulse.cancel();
@@ -475,15 +476,15 @@ impl Links {
 
     async fn stream(
         &self,
-        (peer, lane): (u64, Lane),
+        (peer, lane): (u64, RaftLane),
         first: Vec<u8>,
         queue: &mut mpsc::Receiver<Vec<u8>>,
     ) -> Result<(), Status> {
         let target = self.target(&self.address(peer)?)?;
         // Behind a long entry no ping comes through in time, so that stream ends with the other one.
         let (channel, pulse) = match lane {
-            Lane::Pulse => (target.lazy(), CancellationToken::new()),
-            Lane::Entries => {
+            RaftLane::Pulse => (target.lazy(), CancellationToken::new()),
+            RaftLane::Entries => {
                 let pulse = locked(&self.0.pulses).entry(peer).or_default().clone();
                 (target.lazy_for_long_messages(), pulse)
             }
@@ -491,8 +492,8 @@ impl Links {
         let mut client = PeerClient::new(channel);
         let (send, receive) = mpsc::channel(64);
         let stopping = || Status::cancelled("the coordinator is stopping");
-        let now = Heard::from(&self.consensus().ok_or_else(stopping)?.status());
-        let is_second = lane != Lane::Pulse;
+        let now = PeerProgress::from(&self.consensus().ok_or_else(stopping)?.status());
+        let is_second = lane != RaftLane::Pulse;
         let mut hello = peer::Envelope { is_second, ..self.0.own.hello(peer, now) };
         if is_second {
             // The first stream is judged by it. This one may come later and know of less, which a program of before would
@@ -500,9 +501,9 @@ impl Links {
             hello.durable_index = u64::MAX;
         }
         let clocks = self.0.clocks.get().ok_or_else(stopping)?;
-        let mut time = Telling::new(Arc::clone(clocks), peer);
+        let mut time = ClockGossipSender::new(Arc::clone(clocks), peer);
         let disks = self.0.disks.get().ok_or_else(stopping)?;
-        let mut health = health::Telling::new(Arc::clone(disks));
+        let mut health = health::HealthGossipSender::new(Arc::clone(disks));
         // Ends with the coordinator only; of a stream that broke, its call tells.
         let say = async move {
             let _ = send.send(hello).await;
@@ -542,13 +543,13 @@ impl Links {
     }
 }
 
-impl RaftTransport for Links {
+impl RaftTransport for PeerTransport {
     fn send(&self, envelope: OutboundMessage) {
         if self.0.put_back.is_cancelled() {
             return;
         }
         let peer = envelope.to.0;
-        let lane = if envelope.brings_entries { Lane::Entries } else { Lane::Pulse };
+        let lane = if envelope.brings_entries { RaftLane::Entries } else { RaftLane::Pulse };
         let dropped = self.queue(peer, lane).try_send(envelope.bytes).is_err();
         if dropped {
             self.unreachable(peer);

@@ -47,12 +47,12 @@ pub(super) fn elsewhere(state: &State, own: u64) -> Status {
 
 /// A call that takes a peer out of the group.
 #[derive(Debug)]
-pub(super) struct Removal {
+pub(super) struct PeerRemovalRequest {
     pub(crate) peer: u64,
     call: Parts,
 }
 
-impl Removal {
+impl PeerRemovalRequest {
     /// Reads a call if it is one; the call is whole afterwards.
     pub(super) async fn read(request: &mut Request<Body>) -> Option<Self> {
         if request.uri().path() != REMOVE {
@@ -93,14 +93,16 @@ mod tests {
             call.body(Body::from(framed.clone())).expect("a request")
         };
         let mut request = call(REMOVE);
-        let removal = Removal::read(&mut request).await.expect("it is one");
+        let removal = PeerRemovalRequest::read(&mut request).await.expect("it is one");
         assert_eq!(removal.peer, 255);
         let body = to_bytes(request.into_body(), 1 << 10).await.expect("a body");
         assert_eq!(body, framed);
         let question = removal.as_status();
         assert_eq!(question.uri().path(), STATUS);
         assert_eq!(question.headers()["authorization"], "Bearer x");
-        assert!(Removal::read(&mut call("/runyard.v1.Fleet/RemoveNode")).await.is_none());
+        assert!(
+            PeerRemovalRequest::read(&mut call("/runyard.v1.Fleet/RemoveNode")).await.is_none()
+        );
     }
 
     #[test]

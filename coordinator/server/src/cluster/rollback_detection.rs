@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::handshake::{Heard, Refused};
+use super::handshake::{PeerHandshakeError, PeerProgress};
 
 /// Between two writes of the file. What was heard since the last one is lost with this process.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,32 +23,32 @@ const PUT_BACK: &str = "runyard-put-back";
 
 /// What this coordinator has heard of others' logs. Its own word on its own log is worth nothing there.
 #[derive(Debug)]
-pub(crate) struct HeardLogs {
+pub(crate) struct PeerProgressStore {
     path: PathBuf,
-    known: Mutex<Known>,
+    known: Mutex<PeerProgressState>,
     /// Held by whoever writes the file, so that it never goes back.
     writes: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    kept: Kept,
+struct PeerProgressState {
+    kept: PeerProgressFile,
     /// Whether the file says less.
     is_newer: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Kept {
+struct PeerProgressFile {
     /// The group's. What was heard before a restore or a recovery says nothing of the logs since.
     generation: u64,
-    peers: BTreeMap<u64, Heard>,
+    peers: BTreeMap<u64, PeerProgress>,
     /// Those that were last heard with less than they had before.
     behind: BTreeSet<u64>,
     /// Why this coordinator takes part no more: others have heard more of its log than it has.
     put_back: Option<String>,
 }
 
-impl HeardLogs {
+impl PeerProgressStore {
     /// What is known in the coordinator's directory `dir` of a group of this generation. A file that is not there or not readable
     /// is empty: damage is no reason not to start.
     pub(super) fn open(dir: &Path, generation: u64) -> Self {
@@ -56,18 +56,22 @@ impl HeardLogs {
         let kept = match fs_err::read(&path) {
             Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|error| {
                 tracing::warn!(path = %path.display(), %error, "what was heard of other coordinators is unreadable");
-                Kept::default()
+                PeerProgressFile::default()
             }),
-            Err(_) => Kept::default(),
+            Err(_) => PeerProgressFile::default(),
         };
         let kept = match kept.generation == generation {
             true => kept,
-            false => Kept { generation, ..Kept::default() },
+            false => PeerProgressFile { generation, ..PeerProgressFile::default() },
         };
-        Self { path, known: Mutex::new(Known { kept, is_newer: false }), writes: Mutex::default() }
+        Self {
+            path,
+            known: Mutex::new(PeerProgressState { kept, is_newer: false }),
+            writes: Mutex::default(),
+        }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, PeerProgressState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -75,8 +79,8 @@ impl HeardLogs {
     pub(super) fn greet(
         &self,
         peer: u64,
-        judge: impl FnOnce(Option<Heard>) -> Result<Heard, Refused>,
-    ) -> Result<(), Refused> {
+        judge: impl FnOnce(Option<PeerProgress>) -> Result<PeerProgress, PeerHandshakeError>,
+    ) -> Result<(), PeerHandshakeError> {
         let mut known = self.known();
         let judged = judge(known.kept.peers.get(&peer).copied());
         let mut is_news = false;
@@ -85,7 +89,7 @@ impl HeardLogs {
                 known.kept.behind.remove(&peer);
                 known.kept.peers.insert(peer, *heard);
             }
-            Err(Refused::Behind { .. }) => is_news = known.kept.behind.insert(peer),
+            Err(PeerHandshakeError::Behind { .. }) => is_news = known.kept.behind.insert(peer),
             Err(_) => return judged.map(drop),
         }
         known.is_newer = true;
@@ -172,32 +176,32 @@ pub(super) fn is_refusal(metadata: &MetadataMap) -> bool {
 mod tests {
     use super::*;
 
-    const BEFORE: Heard = Heard { start_count: 3, term: 9, kept_index: 500 };
+    const BEFORE: PeerProgress = PeerProgress { start_count: 3, term: 9, kept_index: 500 };
 
-    fn behind(before: Option<Heard>) -> Result<Heard, Refused> {
-        let now = Heard { kept_index: 400, ..BEFORE };
-        Err(Refused::Behind { peer: 2, before: before.expect("it is known"), now })
+    fn behind(before: Option<PeerProgress>) -> Result<PeerProgress, PeerHandshakeError> {
+        let now = PeerProgress { kept_index: 400, ..BEFORE };
+        Err(PeerHandshakeError::Behind { peer: 2, before: before.expect("it is known"), now })
     }
 
     #[test]
     fn f6_what_was_heard_of_a_peer_outlives_a_restart() {
         let dir = tempfile::tempdir().expect("a folder");
-        let logs = HeardLogs::open(dir.path(), 1);
+        let logs = PeerProgressStore::open(dir.path(), 1);
         logs.greet(2, |_| Ok(BEFORE)).expect("heard");
         logs.note(2, 600);
         logs.note(2, 550);
         logs.save();
 
-        let again = HeardLogs::open(dir.path(), 1);
-        let known = Heard { kept_index: 600, ..BEFORE };
+        let again = PeerProgressStore::open(dir.path(), 1);
+        let known = PeerProgress { kept_index: 600, ..BEFORE };
         let refused = again.greet(2, |before| {
             assert_eq!(before, Some(known));
             behind(before)
         });
         assert!(refused.is_err() && again.is_behind(2));
-        assert!(HeardLogs::open(dir.path(), 1).is_behind(2));
+        assert!(PeerProgressStore::open(dir.path(), 1).is_behind(2));
         // A group that began anew has other logs.
-        let anew = HeardLogs::open(dir.path(), 2);
+        let anew = PeerProgressStore::open(dir.path(), 2);
         anew.greet(2, |before| before.map_or(Ok(BEFORE), |known| panic!("{known:?}")))
             .expect("heard");
     }
@@ -205,12 +209,15 @@ mod tests {
     #[test]
     fn f6_one_whose_disk_was_put_back_remembers_it_until_the_group_begins_anew() {
         let dir = tempfile::tempdir().expect("a folder");
-        let logs = HeardLogs::open(dir.path(), 1);
+        let logs = PeerProgressStore::open(dir.path(), 1);
         logs.note_put_back("it has less");
         logs.save();
-        assert_eq!(HeardLogs::open(dir.path(), 1).put_back().as_deref(), Some("it has less"));
-        assert_eq!(HeardLogs::open(dir.path(), 2).put_back(), None);
+        assert_eq!(
+            PeerProgressStore::open(dir.path(), 1).put_back().as_deref(),
+            Some("it has less")
+        );
+        assert_eq!(PeerProgressStore::open(dir.path(), 2).put_back(), None);
         fs_err::write(dir.path().join("heard.json"), "{").expect("written");
-        assert_eq!(HeardLogs::open(dir.path(), 1).put_back(), None);
+        assert_eq!(PeerProgressStore::open(dir.path(), 1).put_back(), None);
     }
 }

@@ -9,8 +9,8 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response};
 use runyard_consensus::{CoreStatus, RaftRole};
-use runyard_pki::identity::Group;
-use runyard_replication::Truth;
+use runyard_pki::identity::ClusterIdentity;
+use runyard_replication::ReplicatedState;
 use runyard_transport::{ClientIdentity, ConnectInfo};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -19,28 +19,28 @@ use tower::ServiceExt as _;
 
 use super::admin::no_majority;
 use super::context::ClusterContext;
-use super::follower_reads::Reads;
-use super::forward::Forwarder;
+use super::follower_reads::FollowerReads;
+use super::forward::LeaderForwarder;
 use super::forwarded_caller;
 use super::membership::has_left;
-use super::raft_transport::Links;
-use super::removed_members::{self, Removal};
+use super::raft_transport::PeerTransport;
+use super::removed_members::{self, PeerRemovalRequest};
 use super::scoped_response::{is_grpc, refused, unavailable, unavailable_not_executed, until};
-use crate::admission::Load;
-use crate::admission::disks::Disks;
+use crate::admission::AdmissionControl;
+use crate::admission::disks::DiskMonitor;
 use crate::admission::readiness::readiness;
 use crate::http_error::refuse;
 use crate::rpc_policy::gives_back;
 
 /// Who leads, as raft last said.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Leader {
+pub(crate) struct LeaderInfo {
     pub(crate) term: u64,
     pub(crate) peer: Option<u64>,
     pub(crate) is_own: bool,
 }
 
-impl From<&CoreStatus> for Leader {
+impl From<&CoreStatus> for LeaderInfo {
     fn from(status: &CoreStatus) -> Self {
         let peer = status.leader.map(|peer| peer.0);
         Self { term: status.term, peer, is_own: status.role == RaftRole::Leader }
@@ -49,7 +49,7 @@ impl From<&CoreStatus> for Leader {
 
 /// What becomes of a call.
 #[derive(Clone)]
-pub(crate) enum Seat {
+pub(crate) enum RequestRoute {
     /// This peer leads.
     Local(Router),
     /// Another one does.
@@ -58,7 +58,7 @@ pub(crate) enum Seat {
     Unavailable(&'static str),
 }
 
-impl std::fmt::Debug for Seat {
+impl std::fmt::Debug for RequestRoute {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Local(_) => f.write_str("Leads"),
@@ -70,16 +70,16 @@ impl std::fmt::Debug for Seat {
 
 /// Answers all calls by the seat of the moment.
 #[derive(Debug, Clone)]
-pub(crate) struct Switch {
+pub(crate) struct LeaderRouter {
     /// With what ends the calls that were begun under it.
-    seat: Arc<ArcSwap<(Seat, CancellationToken)>>,
-    forwarder: Forwarder,
-    links: Links,
-    reads: Reads,
-    replicated: Truth,
-    admission: Arc<Load>,
-    disks: Arc<Disks>,
-    group: Arc<Group>,
+    seat: Arc<ArcSwap<(RequestRoute, CancellationToken)>>,
+    forwarder: LeaderForwarder,
+    links: PeerTransport,
+    reads: FollowerReads,
+    replicated: ReplicatedState,
+    admission: Arc<AdmissionControl>,
+    disks: Arc<DiskMonitor>,
+    group: Arc<ClusterIdentity>,
     /// For calls that wait for a leader.
     places: Arc<Semaphore>,
 }
@@ -91,13 +91,15 @@ const DISCONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Calls that may wait at once; further ones are sent away.
 const WAITING_MAX: usize = 8_192;
 
-impl Switch {
-    pub(crate) fn new(links: Links, reads: Reads, ctx: &ClusterContext) -> Self {
-        let seat =
-            (Seat::Unavailable("the coordinator is starting; try again"), CancellationToken::new());
+impl LeaderRouter {
+    pub(crate) fn new(links: PeerTransport, reads: FollowerReads, ctx: &ClusterContext) -> Self {
+        let seat = (
+            RequestRoute::Unavailable("the coordinator is starting; try again"),
+            CancellationToken::new(),
+        );
         Self {
             seat: Arc::new(ArcSwap::from_pointee(seat)),
-            forwarder: Forwarder::new(links.clone()),
+            forwarder: LeaderForwarder::new(links.clone()),
             links,
             reads,
             replicated: ctx.replicated.clone(),
@@ -109,7 +111,7 @@ impl Switch {
     }
 
     /// Takes another seat: calls begun under the one before are cut.
-    pub(crate) fn take(&self, seat: Seat) {
+    pub(crate) fn take(&self, seat: RequestRoute) {
         tracing::info!(?seat, "calls are answered anew");
         let before = self.seat.swap(Arc::new((seat, CancellationToken::new())));
         before.1.cancel();
@@ -158,7 +160,7 @@ impl Switch {
             _ => {}
         }
         let mut removal = None;
-        let leads = matches!(self.seat.load().0, Seat::Local(_));
+        let leads = matches!(self.seat.load().0, RequestRoute::Local(_));
         if !is_handed_on && !leads {
             // What passes through costs memory here, too. Agents are heard all the same.
             if is_user
@@ -167,7 +169,7 @@ impl Switch {
             {
                 return if is_grpc { status.into_http() } else { refuse(status) };
             }
-            removal = Removal::read(&mut request).await;
+            removal = PeerRemovalRequest::read(&mut request).await;
             // An old answer would not do either: it may never get newer.
             if let Some(removed_member_response) =
                 self.removed_member_response(removal.as_ref(), is_grpc).await
@@ -182,7 +184,7 @@ impl Switch {
         let seat = self.settled().await;
         let (seat, over) = (&seat.0, &seat.1);
         match seat {
-            Seat::Local(router) => {
+            RequestRoute::Local(router) => {
                 let answer = router.clone().oneshot(request);
                 tokio::select! {
                     // Dropped, the call is as if its caller had left.
@@ -196,11 +198,11 @@ impl Switch {
                 }
             }
             // Two peers that take each other for the leader must not play ball with a call.
-            Seat::Forward(_) if is_handed_on => unavailable_not_executed(
+            RequestRoute::Forward(_) if is_handed_on => unavailable_not_executed(
                 is_grpc,
                 "this coordinator does not lead any more; try again",
             ),
-            Seat::Forward(leader) => {
+            RequestRoute::Forward(leader) => {
                 let response = self.forwarder.forward(*leader, request, over).await;
                 if removed_members::is_refusal(response.headers()) {
                     self.links.note_left();
@@ -214,8 +216,10 @@ impl Switch {
                     false => response,
                 }
             }
-            Seat::Unavailable(why) if is_handed_on => unavailable_not_executed(is_grpc, why),
-            Seat::Unavailable(why) => {
+            RequestRoute::Unavailable(why) if is_handed_on => {
+                unavailable_not_executed(is_grpc, why)
+            }
+            RequestRoute::Unavailable(why) => {
                 let removed_member_response =
                     self.removed_member_response(removal.as_ref(), is_grpc).await;
                 removed_member_response.unwrap_or_else(|| {
@@ -229,14 +233,14 @@ impl Switch {
     }
 
     /// The seat of the moment, or the next one if nobody leads now and somebody soon will.
-    async fn settled(&self) -> Arc<(Seat, CancellationToken)> {
+    async fn settled(&self) -> Arc<(RequestRoute, CancellationToken)> {
         let (give_up, mut place) = (Instant::now() + NEXT_LEADER_TIMEOUT, None);
         loop {
             let seat = self.seat.load_full();
             let is_vacant = match seat.0 {
-                Seat::Local(_) => false,
-                Seat::Forward(leader) => self.links.is_gone(leader),
-                Seat::Unavailable(_) => true,
+                RequestRoute::Local(_) => false,
+                RequestRoute::Forward(leader) => self.links.is_gone(leader),
+                RequestRoute::Unavailable(_) => true,
             };
             if !is_vacant {
                 return seat;
@@ -257,7 +261,7 @@ impl Switch {
     /// What this peer answers by itself, because it knows of a removal that is done: perhaps its own.
     async fn removed_member_response(
         &self,
-        removal: Option<&Removal>,
+        removal: Option<&PeerRemovalRequest>,
         is_grpc: bool,
     ) -> Option<Response<Body>> {
         let own = self.links.own().peer;
@@ -289,7 +293,10 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 const HAND_OVER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Lets another peer lead, if there is one that can.
-pub(crate) async fn hand_over(replicated: &Truth, leader: &mut watch::Receiver<Leader>) {
+pub(crate) async fn hand_over(
+    replicated: &ReplicatedState,
+    leader: &mut watch::Receiver<LeaderInfo>,
+) {
     let others = replicated.status().members.voters.len() > 1;
     if !others || !leader.borrow().is_own {
         return;
@@ -326,23 +333,23 @@ mod tests {
 
     use super::*;
     use crate::cluster::follower_reads::STALE;
-    use crate::cluster::handshake::Own;
-    use crate::context::Core;
+    use crate::cluster::handshake::LocalPeer;
+    use crate::context::ServerContext;
     use crate::startup::routes;
-    use crate::testing::{Stage, coordinator};
+    use crate::testing::{TestServer, coordinator};
 
     /// That of one of two, the other of which was never heard.
-    async fn switch() -> (Switch, tempfile::TempDir) {
+    async fn switch() -> (LeaderRouter, tempfile::TempDir) {
         let (ctx, dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         (switch_of(&ctx, dir.path()), dir)
     }
 
-    fn switch_of(ctx: &Core, dir: &Path) -> Switch {
-        let own = Own { group: 7, generation: 1, peer: 1, address: String::new() };
+    fn switch_of(ctx: &ServerContext, dir: &Path) -> LeaderRouter {
+        let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
-        let links = Links::new(own, identity, dir);
-        Switch::new(links, routes::follower_reads(ctx), &ctx.cluster_context())
+        let links = PeerTransport::new(own, identity, dir);
+        LeaderRouter::new(links, routes::follower_reads(ctx), &ctx.cluster_context())
     }
 
     fn call() -> Request<Body> {
@@ -353,14 +360,14 @@ mod tests {
     #[tokio::test]
     async fn f12_a_call_that_finds_no_leader_is_answered_by_the_next_one() {
         let (switch, _dir) = switch().await;
-        for before in [Seat::Unavailable("nobody leads"), Seat::Forward(2)] {
+        for before in [RequestRoute::Unavailable("nobody leads"), RequestRoute::Forward(2)] {
             switch.take(before);
             // Its process has ended, which is known before another one leads.
             switch.links.note_gone(2);
             let next = async {
-                switch.take(Seat::Unavailable("this one takes over"));
+                switch.take(RequestRoute::Unavailable("this one takes over"));
                 tokio::task::yield_now().await;
-                switch.take(Seat::Local(Router::new().fallback(async || "led")));
+                switch.take(RequestRoute::Local(Router::new().fallback(async || "led")));
             };
             // The call comes first.
             let (answer, ()) = tokio::join!(biased; switch.answer(call()), next);
@@ -371,14 +378,14 @@ mod tests {
 
     #[tokio::test]
     async fn each_tells_of_itself_whoever_leads_and_whoever_asks_needs_a_token() {
-        let (stage, dir) = (Stage::new().await, tempfile::tempdir().expect("a folder"));
+        let (stage, dir) = (TestServer::new().await, tempfile::tempdir().expect("a folder"));
         let switch = switch_of(&stage.ctx, dir.path());
         let ask = async |token: &str| {
             let call = Request::get("/metrics").header("authorization", format!("Bearer {token}"));
             switch.answer(call.body(Body::empty()).expect("a request")).await
         };
         // The one that it follows does not answer.
-        for seat in [Seat::Forward(2), Seat::Unavailable("nobody leads")] {
+        for seat in [RequestRoute::Forward(2), RequestRoute::Unavailable("nobody leads")] {
             switch.take(seat);
             let told = ask(&stage.token).await;
             assert_eq!(told.status(), 200);

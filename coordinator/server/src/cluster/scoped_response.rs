@@ -52,17 +52,17 @@ pub(super) fn until(response: Response<Body>, over: &CancellationToken) -> Respo
     }
     let is_grpc = is_grpc(response.headers());
     let over = Box::pin(over.clone().cancelled_owned());
-    response.map(|inner| Body::new(Until { inner, over, is_grpc, ended: false }))
+    response.map(|inner| Body::new(LeaderScopedBody { inner, over, is_grpc, ended: false }))
 }
 
-struct Until {
+struct LeaderScopedBody {
     inner: Body,
     over: Pin<Box<WaitForCancellationFutureOwned>>,
     is_grpc: bool,
     ended: bool,
 }
 
-impl Until {
+impl LeaderScopedBody {
     fn cut(&mut self, why: &str) -> Result<Frame<Bytes>, axum::Error> {
         self.ended = true;
         self.inner = Body::empty();
@@ -75,7 +75,7 @@ impl Until {
     }
 }
 
-impl hyper::body::Body for Until {
+impl hyper::body::Body for LeaderScopedBody {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -4,14 +4,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_pki::identity::Group;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::peer::peer_server::Peer;
 use runyard_proto::peer::{
     Announced, Announcement, CertificatesRequest, Delivered, DigestRequest, Envelope, ReachRequest,
     Reached, RenewRequest, Renewed, ShownCertificates, SnapshotChunk, SnapshotRequest, StateDigest,
 };
 use runyard_proto::v1::{AuditEntry, AuditRequest};
-use runyard_replication::{Truth, state_digest};
+use runyard_replication::{ReplicatedState, state_digest};
 use runyard_state::{Command, SetPeer};
 use runyard_support::VERSION;
 use runyard_transport::{ClientIdentity, ConnectInfo};
@@ -20,13 +20,13 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::clock_gossip::Hearing;
+use super::clock_gossip::ClockGossipReceiver;
 use super::context::ClusterContext;
-use super::handshake::Refused;
+use super::handshake::PeerHandshakeError;
 use super::membership::has_left;
-use super::raft_transport::Links;
+use super::raft_transport::PeerTransport;
 use super::{removed_members, rollback_detection, snapshots};
-use crate::audit::Audit;
+use crate::audit::AuditLog;
 use crate::audit::stream::of_folder;
 use crate::grpc_status::status;
 
@@ -36,17 +36,17 @@ const MARK_MAX: Duration = Duration::from_secs(30);
 /// The service on the peers' port.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerService {
-    links: Links,
-    replicated: Truth,
-    clock: Hearing,
-    audit: Arc<Audit>,
-    group: Arc<Group>,
+    links: PeerTransport,
+    replicated: ReplicatedState,
+    clock: ClockGossipReceiver,
+    audit: Arc<AuditLog>,
+    group: Arc<ClusterIdentity>,
 }
 
 impl PeerService {
-    pub(crate) fn new(links: Links, ctx: &ClusterContext) -> Self {
+    pub(crate) fn new(links: PeerTransport, ctx: &ClusterContext) -> Self {
         let (replicated, audit, group) = (ctx.replicated.clone(), &ctx.audit, &ctx.group);
-        let clock = Hearing::new(replicated.clone());
+        let clock = ClockGossipReceiver::new(replicated.clone());
         Self { links, replicated, clock, audit: Arc::clone(audit), group: Arc::clone(group) }
     }
 
@@ -57,12 +57,12 @@ impl PeerService {
             return Err(Status::permission_denied("only peers of the group are answered here"));
         };
         if has_left(&self.replicated, *id) {
-            return Err(refuse(&Refused::Removed { peer: *id }));
+            return Err(refuse(&PeerHandshakeError::Removed { peer: *id }));
         }
         Ok(*id)
     }
 
-    fn greet(&self, hello: &Envelope, peer: u64) -> Result<(), Refused> {
+    fn greet(&self, hello: &Envelope, peer: u64) -> Result<(), PeerHandshakeError> {
         let is_removed = has_left(&self.replicated, peer);
         let judge = |before| self.links.own().judge(hello, peer, before, is_removed);
         self.links.heard().greet(peer, judge)?;
@@ -72,11 +72,11 @@ impl PeerService {
     }
 }
 
-fn refuse(why: &Refused) -> Status {
+fn refuse(why: &PeerHandshakeError) -> Status {
     tracing::error!(%why, "a peer is refused");
     match why {
-        Refused::Removed { .. } => removed_members::refusal(why.to_string()),
-        Refused::Behind { .. } => rollback_detection::refusal(why.to_string()),
+        PeerHandshakeError::Removed { .. } => removed_members::refusal(why.to_string()),
+        PeerHandshakeError::Behind { .. } => rollback_detection::refusal(why.to_string()),
         _ => Status::permission_denied(why.to_string()),
     }
 }
@@ -102,7 +102,8 @@ impl Peer for PeerService {
     ) -> Result<Response<Delivered>, Status> {
         let peer = self.caller(&request)?;
         let mut envelopes = request.into_inner();
-        let hello = envelopes.message().await?.ok_or_else(|| refuse(&Refused::NoHello))?;
+        let hello =
+            envelopes.message().await?.ok_or_else(|| refuse(&PeerHandshakeError::NoHello))?;
         self.greet(&hello, peer).map_err(|why| refuse(&why))?;
         if !hello.is_second {
             // What it answered before may have been lost with the last stream.
@@ -115,7 +116,7 @@ impl Peer for PeerService {
             let inlet = inlet.ok_or_else(|| Status::unavailable("it takes no part"))?;
             // It may have left since it said hello, and not know it: nobody sends it anything.
             if has_left(&self.replicated, peer) {
-                return Err(refuse(&Refused::Removed { peer }));
+                return Err(refuse(&PeerHandshakeError::Removed { peer }));
             }
             if !hello.is_second {
                 self.links.heard().note(peer, envelope.kept_index);

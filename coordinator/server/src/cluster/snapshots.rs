@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::raft_transport::Links;
+use super::raft_transport::PeerTransport;
 
 /// Bytes in one message. What broke off goes on behind the last whole one.
 const CHUNK: usize = 64 << 10;
@@ -27,7 +27,7 @@ const TRIES: u32 = 10;
 
 /// Fetches a snapshot that a leader offered; each try goes on where the one before broke off, also in an earlier life of this
 /// coordinator.
-pub(super) async fn fetch(links: Links, from: u64, mut download: SnapshotDownload) {
+pub(super) async fn fetch(links: PeerTransport, from: u64, mut download: SnapshotDownload) {
     let (index, bytes) = (download.mark().index, download.mark().bytes);
     let taken_up = spawn_blocking(move || {
         if let Err(error) = download.take_up() {
@@ -63,7 +63,7 @@ pub(super) async fn fetch(links: Links, from: u64, mut download: SnapshotDownloa
 }
 
 async fn transfer(
-    links: &Links,
+    links: &PeerTransport,
     from: u64,
     download: SnapshotDownload,
 ) -> (Option<SnapshotDownload>, Result<(), Status>) {
@@ -110,7 +110,7 @@ async fn transfer(
 
 /// Serves one from `offset` on.
 pub(super) fn serve(
-    links: Links,
+    links: PeerTransport,
     to: u64,
     request: &SnapshotRequest,
 ) -> Result<mpsc::Receiver<Result<SnapshotChunk, Status>>, Status> {
@@ -135,7 +135,7 @@ pub(super) fn serve(
 }
 
 fn read(
-    links: &Links,
+    links: &PeerTransport,
     to: u64,
     file: &SnapshotFile,
     mut offset: u64,
@@ -154,7 +154,7 @@ fn read(
 }
 
 /// Tells raft when a peer that was offered a snapshot does not take it: until then it gets nothing else.
-pub(super) async fn watch(links: Links, peer: u64) {
+pub(super) async fn watch(links: PeerTransport, peer: u64) {
     let offered = Instant::now();
     loop {
         let last = links.fetched(peer).map_or(offered, |at| at.max(offered));

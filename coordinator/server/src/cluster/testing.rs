@@ -7,13 +7,17 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::ServerConfig;
-use crate::startup::{ServerError, Started, start};
+use crate::startup::{RunningServer, ServerError, start};
 
 /// What is waited for comes within this on any machine, or never.
 pub(super) const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Starts one that others know by the address `host`.
-pub(super) async fn serve(home: &Path, blobs: &Path, host: &str) -> Result<Started, ServerError> {
+pub(super) async fn serve(
+    home: &Path,
+    blobs: &Path,
+    host: &str,
+) -> Result<RunningServer, ServerError> {
     let config = ServerConfig {
         dir: home.to_owned(),
         listen: "127.0.0.1:0".parse().expect("an address"),

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::LocalStore;
-use runyard_pki::identity::Group;
-use runyard_replication::Truth;
+use runyard_pki::identity::ClusterIdentity;
+use runyard_replication::ReplicatedState;
 use runyard_state::entity::{ClusterSettings, ReleaseVersion};
 use runyard_state::{Command, STATE_VERSION, SetSettings, SetVersion, State};
 use runyard_support::{VERSION, replace};
@@ -24,27 +24,28 @@ const KEPT_MAX: usize = 3;
 #[error(
     "version {VERSION} starts here for the first time, and the state can't be kept as it is before that; nothing was changed, and the version of before goes on as ever"
 )]
-pub struct KeepError(#[source] std::io::Error);
+pub struct PreUpgradeBackupError(#[source] std::io::Error);
 
 /// Before a version of the program does anything with a state on which another one worked, a backup of it is kept.
 /// Where none worked before, there is nothing to go back to.
 pub(crate) fn pre_upgrade_backup(
-    replicated: &Truth,
+    replicated: &ReplicatedState,
     store: &LocalStore,
-    group: &Group,
+    group: &ClusterIdentity,
     dir: &Path,
-) -> Result<(), KeepError> {
+) -> Result<(), PreUpgradeBackupError> {
     let ran = dir.join(RAN);
     let before = match fs_err::read_to_string(&ran) {
         Ok(text) => Some(text.trim().to_owned()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        Err(error) => return Err(KeepError(error)),
+        Err(error) => return Err(PreUpgradeBackupError(error)),
     };
     if before.as_deref() == Some(VERSION) {
         return Ok(());
     }
     if let Some(before) = before {
-        let kept = save(replicated, store, group, &dir.join(KEPT)).map_err(KeepError)?;
+        let kept =
+            save(replicated, store, group, &dir.join(KEPT)).map_err(PreUpgradeBackupError)?;
         tracing::info!(
             %before, now = VERSION, kept = %kept.display(),
             "another version of runyard works here from now on; the state of before is kept aside"
@@ -53,13 +54,13 @@ pub(crate) fn pre_upgrade_backup(
     replace(&ran, &ran.with_extension("new"), |file| {
         std::io::Write::write_all(file, VERSION.as_bytes())
     })
-    .map_err(KeepError)
+    .map_err(PreUpgradeBackupError)
 }
 
 fn save(
-    replicated: &Truth,
+    replicated: &ReplicatedState,
     store: &LocalStore,
-    group: &Group,
+    group: &ClusterIdentity,
     folder: &Path,
 ) -> std::io::Result<PathBuf> {
     fs_err::create_dir_all(folder)?;
@@ -82,7 +83,7 @@ fn save(
 }
 
 /// A group that has done nothing yet has no way back to lose: it begins with the version of who founds it.
-pub(crate) async fn begin(replicated: &Truth) {
+pub(crate) async fn begin(replicated: &ReplicatedState) {
     let view = replicated.local_view();
     let is_new = view.state.events.is_empty() && view.state.tokens.is_empty();
     if !is_new || view.state.version >= STATE_VERSION {
@@ -105,8 +106,8 @@ pub(crate) fn known(state: &State) -> (u32, u32) {
 /// Raises the state's version to the newest that a coordinator knows; refused with the name of one that does not. From then on
 /// agents older than `oldest_agent` get no new work, if one is named.
 pub(crate) async fn finalize(
-    replicated: &Truth,
-    group: &Group,
+    replicated: &ReplicatedState,
+    group: &ClusterIdentity,
     principal: String,
     oldest_agent: Option<&str>,
 ) -> Result<(), Status> {

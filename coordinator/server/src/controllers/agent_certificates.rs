@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_leader::requeue::Pass;
+use runyard_leader::requeue::Requeue;
 use runyard_proto::agent::{RenewNow, ToAgent, to_agent};
 
 use super::context::ControllerContext;
@@ -16,14 +16,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Has agents renew their certificates that don't know yet, or still, whom to believe: with a new one they learn it. Each is
 /// asked once in a session, and begins another when it has.
-pub(crate) async fn pass(ctx: ControllerContext) -> Result<Pass, tonic::Status> {
+pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, tonic::Status> {
     let (view, held) = (ctx.replicated.local_view(), ctx.group.authorities());
     if view.state.authorities.is_none() {
-        return Ok(Pass::OnChange);
+        return Ok(Requeue::OnChange);
     }
     // Who renewed now would get those of before: `follow` has yet to take up the new ones.
     if held.newer_of(&view.state).is_some() {
-        return Ok(Pass::After(NEXT_AGENTS));
+        return Ok(Requeue::After(NEXT_AGENTS));
     }
     let pins = held.pins();
     let behind = ctx.live.ask_to_renew(&pins, AGENTS_AT_ONCE);
@@ -32,5 +32,5 @@ pub(crate) async fn pass(ctx: ControllerContext) -> Result<Pass, tonic::Status> 
         // There was room a moment ago; one that lacks it now is asked in its next session.
         let _ = session.try_send(Box::new(message));
     }
-    Ok(Pass::After(if behind.is_empty() { POLL_INTERVAL } else { NEXT_AGENTS }))
+    Ok(Requeue::After(if behind.is_empty() { POLL_INTERVAL } else { NEXT_AGENTS }))
 }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_history::archive::write::append;
-use runyard_leader::requeue::Pass;
-use runyard_leader::retention::{Kept, Leaving, leaving};
-use runyard_replication::Denied;
+use runyard_leader::requeue::Requeue;
+use runyard_leader::retention::{ArchiveBatch, RetentionPolicy, leaving};
+use runyard_replication::ProposalError;
 use runyard_state::Command;
 use runyard_support::wall_ms;
 use tonic::Status;
@@ -17,12 +17,13 @@ use tonic::Status;
 use super::context::ControllerContext;
 use crate::grpc_status;
 
-const KEPT: Kept = Kept { tasks: 4_000, tasks_batch: 1_000, events_batch: 10_000 };
+const KEPT: RetentionPolicy =
+    RetentionPolicy { tasks: 4_000, tasks_batch: 1_000, events_batch: 10_000 };
 /// Between two tries while something is in the way.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Moves what is old, one part of a project after the other. One that can't go now does not hold up the others.
-pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let mut stuck = BTreeSet::new();
     let mut view = ctx.replicated.local_view();
     while let Some(leaving) = leaving(&view.state, &stuck, KEPT) {
@@ -35,11 +36,11 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
     }
     let again = (!stuck.is_empty()).then_some(RETRY_INTERVAL);
     let again = again.into_iter().chain(deleted::drop_all(&ctx, &view.state).await?).min();
-    Ok(again.map_or(Pass::OnChange, Pass::After))
+    Ok(again.map_or(Requeue::OnChange, Requeue::After))
 }
 
 /// Whether it has left the state.
-async fn move_out(ctx: &ControllerContext, leaving: Leaving) -> Result<bool, Status> {
+async fn move_out(ctx: &ControllerContext, leaving: ArchiveBatch) -> Result<bool, Status> {
     let leaving = Arc::new(leaving);
     let (store, part) = (Arc::clone(&ctx.store), Arc::clone(&leaving));
     let written = tokio::task::spawn_blocking(move || {
@@ -63,7 +64,7 @@ async fn move_out(ctx: &ControllerContext, leaving: Leaving) -> Result<bool, Sta
             Ok(true)
         }
         // One of them was retried meanwhile.
-        Err(Denied::Refused(refusal)) => {
+        Err(ProposalError::Refused(refusal)) => {
             tracing::info!(%project, %refusal, "finished runs stay in the state for now");
             Ok(false)
         }
@@ -83,12 +84,12 @@ mod tests {
         ArchiveRuns, CancelRun, RemoveDeployment, RevisionStep, STATE_VERSION, SealChannel,
         SealSegment,
     };
-    use runyard_test_state::{Env, submission, task};
+    use runyard_test_state::{StateFixture, submission, task};
     use runyard_types::{AttemptKey, Digest, Outcome, ProjectName, RunName, Uid, WorkerKey};
 
     use super::*;
     use crate::api::runs::RunsService;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     /// A thousand tasks.
     const GRID: &str = "version: 1\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { a: [A], b: [B] } } }\n";
@@ -97,7 +98,7 @@ mod tests {
     fn old_attempts_of_a_replica_that_is_started_anew_again_and_again_leave() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(dir.path()).expect("a store");
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.model();
@@ -128,7 +129,7 @@ mod tests {
     }
 
     /// Seals what a worker wrote, all of it.
-    fn seal(env: &mut Env, store: &LocalStore, attempt: &AttemptKey, text: &'static str) {
+    fn seal(env: &mut StateFixture, store: &LocalStore, attempt: &AttemptKey, text: &'static str) {
         let mut writer = SegmentWriter::new(0).expect("a writer");
         let data = text.as_bytes().into();
         let record = SegmentRecord { offset: 0, at_ms: 7, stderr: false, data, cut_bytes: 0 };
@@ -154,7 +155,7 @@ mod tests {
     async fn the_logs_of_replicas_that_left_for_the_archive_are_read_as_before() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(dir.path().join("blobs")).expect("a store");
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.model();
@@ -180,7 +181,7 @@ mod tests {
         assert!(env.state.tasks.is_empty(), "the whole replica has left");
 
         drop(store);
-        let stage = Stage::going_on(env.state, dir).await;
+        let stage = TestServer::going_on(env.state, dir).await;
         let runs = RunsService::new(stage.ctx.clone());
         for (target, wanted) in [
             ("digits@1", "last\n"),
@@ -198,7 +199,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_project_that_cannot_be_archived_does_not_hold_up_the_others() {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         let project = |name: &str| ProjectName::new(name).expect("a name");
         let (lost, sound) = (project("lost"), project("sound"));
         // The list of its segments is gone from the store.
@@ -238,6 +239,6 @@ mod tests {
         let first: RunName = "grid-1".parse().expect("a run");
         assert!(state.is_archived(&sound, &first), "{:?}", state.archives);
         assert!(state.run(&lost, &first).is_some());
-        assert_eq!((next, state.runs.size()), (Pass::After(RETRY_INTERVAL), 5));
+        assert_eq!((next, state.runs.size()), (Requeue::After(RETRY_INTERVAL), 5));
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_backup::{Next, create_scheduled, next_due, prune};
+use runyard_backup::{BackupAction, create_scheduled, next_due, prune};
 use runyard_state::entity::BackupSchedule;
 use runyard_state::{Command, RecordBackup};
 use runyard_support::wall_ms;
@@ -40,9 +40,9 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
         let wait = match next_due(&schedule, made, TimestampMs(wall_ms())) {
             // An older program could not read what would be noted of it.
             _ if !saves_itself => POLL_INTERVAL,
-            Next::Never => POLL_INTERVAL,
-            Next::In(wait) => wait.min(POLL_INTERVAL),
-            Next::Make(due) => {
+            BackupAction::Never => POLL_INTERVAL,
+            BackupAction::In(wait) => wait.min(POLL_INTERVAL),
+            BackupAction::Make(due) => {
                 let again =
                     failed.map_or(not_before, |at: Instant| not_before.max(at + RETRY_INTERVAL));
                 if Instant::now() >= again {
@@ -126,10 +126,10 @@ mod tests {
     use runyard_state::{STATE_VERSION, SetVersion};
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
-    async fn stage() -> Stage {
-        let stage = Stage::new().await;
+    async fn stage() -> TestServer {
+        let stage = TestServer::new().await;
         let principal = "ada".to_owned();
         stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
         stage

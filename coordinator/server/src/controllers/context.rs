@@ -5,33 +5,33 @@ use std::sync::Arc;
 use runyard_blobs::LocalStore;
 use runyard_history::context::HistoryContext;
 use runyard_history::read_model::store::ReadModel;
-use runyard_leader::soft_state::Live;
-use runyard_pki::identity::Group;
+use runyard_leader::soft_state::LeaderSoftState;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::CheckReport;
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 
-use crate::agents::callbacks::Tickets;
-use crate::agents::connectivity::Neighbours;
+use crate::agents::callbacks::PendingCallbacks;
+use crate::agents::connectivity::ConnectivityMonitor;
 use crate::agents::context::{ConnectivityContext, InputLookupContext, ReportContext};
-use crate::agents::input_lookup::Surveys;
-use crate::metrics::counters::Tally;
+use crate::agents::input_lookup::FingerprintLookups;
+use crate::metrics::counters::EventCounters;
 
 /// The handles that the leader's controllers use.
 #[derive(Debug, Clone)]
 pub(crate) struct ControllerContext {
-    pub(crate) replicated: Truth,
-    pub(crate) live: Arc<Live>,
+    pub(crate) replicated: ReplicatedState,
+    pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
     /// Who waits for what an agent finds on its host.
-    pub(crate) checkups: Arc<Tickets<CheckReport>>,
+    pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
     /// What mounts hold.
-    pub(crate) surveys: Arc<Surveys>,
+    pub(crate) surveys: Arc<FingerprintLookups>,
     /// Whether nodes reach each other.
-    pub(crate) connectivity: Arc<Neighbours>,
+    pub(crate) connectivity: Arc<ConnectivityMonitor>,
     pub(crate) read_model: Arc<ReadModel>,
-    pub(crate) group: Arc<Group>,
+    pub(crate) group: Arc<ClusterIdentity>,
     /// What has happened since it began.
-    pub(crate) counters: Arc<Tally>,
+    pub(crate) counters: Arc<EventCounters>,
 }
 
 impl ControllerContext {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use runyard_blobs::RelPath;
 use runyard_leader::deploy::deploy;
-use runyard_leader::requeue::Pass;
-use runyard_replication::Denied;
+use runyard_leader::requeue::Requeue;
+use runyard_replication::ProposalError;
 use runyard_state::entity::Run;
 use runyard_types::Digest;
 use tonic::Status;
@@ -15,18 +15,19 @@ use super::context::ControllerContext;
 /// What a warm-up file may hold.
 const WARM_UP_BYTES_MAX: u64 = 256 << 10;
 
-pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let now = ctx.replicated.elapsed(&view.state);
     let (commands, due) =
         deploy(&ctx.live, &view.state, now, &|run, root, path| read_text(&ctx, run, root, path));
     for command in commands {
         // One at a time: a refused one is a decision that came too late.
-        if let Err(Denied::Refused(refusal)) = ctx.replicated.propose(command).await {
+        if let Err(ProposalError::Refused(refusal)) = ctx.replicated.propose(command).await {
             tracing::debug!(%refusal, "a step of a deployment was refused");
         }
     }
-    Ok(due.map_or(Pass::OnChange, |ms| Pass::After(Duration::from_millis(ms.clamp(10, 1_000)))))
+    Ok(due
+        .map_or(Requeue::OnChange, |ms| Requeue::After(Duration::from_millis(ms.clamp(10, 1_000)))))
 }
 
 fn read_text(

@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_leader::expressions::TaskEnv;
 use runyard_leader::promotion::promotion;
-use runyard_leader::requeue::Pass;
+use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::model_root;
 use runyard_leader::{content_key, permissions};
 use runyard_pipeline::{ErrorRows, Gate, IfNone, Missing, ModelAt, Stage, StageKind};
-use runyard_replication::{Denied, View};
+use runyard_replication::{ProposalError, StateView};
 use runyard_state::entity::{GateVerdict, OutputRoot, ResolvedSource, Run, Task, TaskState};
 use runyard_state::{AddReferenceTask, Command, DecideGate, FailTask, State};
 use runyard_support::shortened;
@@ -22,7 +22,7 @@ use runyard_types::{Cause, Digest, StageName, TaskKey};
 use tokio::sync::watch;
 use tonic::Status;
 
-use self::child_process::{Answer, Files, Job, Rule, SideJob, ask};
+use self::child_process::{GateJob, GateJobResult, GateJobRule, GateSideInput, ResultFiles, ask};
 use self::stored_rows::{stored, with_judge};
 use super::IDLE;
 use super::context::ControllerContext;
@@ -40,13 +40,13 @@ const SUMMARY_BYTES_MAX: usize = 4 << 10;
 /// The output under which results are published.
 const RESULTS: &str = "results";
 
-pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let ctx = &ctx;
     let mut changes = ctx.replicated.watch();
     let mut view = ctx.replicated.local_view();
     let (mut under_way, mut steps) = (BTreeSet::new(), FuturesUnordered::new());
     let mut waiting = open_gates(&view.state, &under_way).into_iter();
-    let mut next = Pass::OnChange;
+    let mut next = Requeue::OnChange;
     loop {
         while steps.len() < TOGETHER_MAX
             && let Some(key) = waiting.next()
@@ -61,9 +61,9 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
                 under_way.remove(&key);
                 let found = found.unwrap_or_else(|error| {
                     tracing::warn!(gate = %key, %error, "a gate's step failed and is tried again");
-                    Pass::After(IDLE)
+                    Requeue::After(IDLE)
                 });
-                next = if found == Pass::OnChange { next } else { found };
+                next = if found == Requeue::OnChange { next } else { found };
             }
             // Others may have come, or have what they waited for.
             () = next_look(&mut changes), if !steps.is_empty() => {
@@ -90,15 +90,19 @@ async fn next_look(changes: &mut watch::Receiver<u64>) {
 }
 
 /// Takes a gate a step further, if it need not wait; when it is to be looked at again though nothing changes.
-async fn advance(ctx: &ControllerContext, view: &Arc<View>, key: &TaskKey) -> Result<Pass, Status> {
+async fn advance(
+    ctx: &ControllerContext,
+    view: &Arc<StateView>,
+    key: &TaskKey,
+) -> Result<Requeue, Status> {
     let task = view.state.tasks.get(key);
     let found = task.and_then(|task| Some((task, gate_of(&view.state, task)?)));
-    let Some((task, (run, gate))) = found else { return Ok(Pass::OnChange) };
+    let Some((task, (run, gate))) = found else { return Ok(Requeue::OnChange) };
     let known = match with_judge(ctx, view, &run.project, gate).await {
         Ok(known) => known,
         Err(status) => {
             tracing::debug!(gate = %key, %status, "a gate waits for its champion's rows");
-            return Ok(Pass::After(IDLE));
+            return Ok(Requeue::After(IDLE));
         }
     };
     let promotes = gate.promote.is_some();
@@ -113,15 +117,15 @@ async fn advance(ctx: &ControllerContext, view: &Arc<View>, key: &TaskKey) -> Re
             .map_err(|_| Status::internal("preparing a gate was cut off"))?
     };
     let command = match prepared {
-        Ok(Step::Wait) => return Ok(Pass::OnChange),
-        Ok(Step::Reference(command)) => *command,
-        Ok(Step::Judge(job)) => match ask(&ctx.group.program, job).await {
+        Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
+        Ok(GateStep::Reference(command)) => *command,
+        Ok(GateStep::Judge(job)) => match ask(&ctx.group.program, job).await {
             // The alias moved while it was judged: against the new one, in the next pass.
             Ok(_)
                 if against_root(&ctx.replicated.local_view().state, run, gate)
                     != against_root(&view.state, run, gate) =>
             {
-                return Ok(Pass::OnChange);
+                return Ok(Requeue::OnChange);
             }
             Ok(answer) => decide(ctx, &view.state, run, gate, key, answer).await?,
             Err(reason) => fail(key, Cause::Error, reason),
@@ -129,10 +133,12 @@ async fn advance(ctx: &ControllerContext, view: &Arc<View>, key: &TaskKey) -> Re
         Err(reason) => fail(key, Cause::Failure, reason),
     };
     match ctx.replicated.propose(command).await {
-        Err(Denied::Refused(refusal)) => tracing::debug!(%refusal, "a gate's step was refused"),
+        Err(ProposalError::Refused(refusal)) => {
+            tracing::debug!(%refusal, "a gate's step was refused")
+        }
         proposed => drop(proposed.map_err(status)?),
     }
-    Ok(Pass::OnChange)
+    Ok(Requeue::OnChange)
 }
 
 fn fail(task: &TaskKey, cause: Cause, reason: String) -> Command {
@@ -152,11 +158,11 @@ fn against_root(state: &State, run: &Run, gate: &Gate) -> Option<Digest> {
     model_root(state, &run.project, &gate.against.as_ref()?.model).ok()
 }
 
-enum Step {
+enum GateStep {
     Wait,
     /// The champion must be judged by this run's evaluation first.
     Reference(Box<Command>),
-    Judge(Box<Job>),
+    Judge(Box<GateJob>),
 }
 
 fn prepare(
@@ -165,7 +171,7 @@ fn prepare(
     run: &Run,
     gate: &Gate,
     task: &Task,
-) -> Result<Step, String> {
+) -> Result<GateStep, String> {
     let evaluation = run
         .pipeline
         .stage(gate.results.as_str())
@@ -178,13 +184,13 @@ fn prepare(
     // It may have to wait for its champion, and is looked at at each change: so the rows come last.
     candidates.iter().try_for_each(|task| results(task).map(drop))?;
     let champion = match &gate.against {
-        None => SideOrNot::Nothing,
+        None => GateSideLookup::Nothing,
         Some(against) => match model_root(state, &run.project, &against.model) {
             Err((_, reason)) if against.if_none == IfNone::Block => return Err(reason),
-            Err(_) => SideOrNot::Nothing,
+            Err(_) => GateSideLookup::Nothing,
             Ok(root) => {
                 let side = |evaluation_key, files| {
-                    SideOrNot::Side(SideJob {
+                    GateSideLookup::Side(GateSideInput {
                         label: label_of(state, run, against),
                         model: root.to_string(),
                         evaluation_key,
@@ -205,19 +211,19 @@ fn prepare(
                     }
                     (None, Some(input)) => {
                         match reference(ctx, state, run, evaluation, input.as_str(), root)? {
-                            Reference::Wait => return Ok(Step::Wait),
-                            Reference::Add(command) => {
-                                return Ok(Step::Reference(Box::new(command)));
+                            ReferenceLookup::Wait => return Ok(GateStep::Wait),
+                            ReferenceLookup::Add(command) => {
+                                return Ok(GateStep::Reference(Box::new(command)));
                             }
-                            Reference::Broken(reason) => SideOrNot::Broken(reason),
-                            Reference::Rows(key, files) => side(key, files),
+                            ReferenceLookup::Broken(reason) => GateSideLookup::Broken(reason),
+                            ReferenceLookup::Rows(key, files) => side(key, files),
                         }
                     }
                 }
             }
         },
     };
-    let candidate = SideJob {
+    let candidate = GateSideInput {
         label: format!("{}", run.name),
         model: swapped.and_then(|input| input_root(first, input.as_str())).unwrap_or_default(),
         evaluation_key: evaluation_key(
@@ -230,8 +236,8 @@ fn prepare(
         )?,
         files: rows(ctx, &candidates)?,
     };
-    Ok(Step::Judge(Box::new(Job {
-        rule: Rule::of(gate),
+    Ok(GateStep::Judge(Box::new(GateJob {
+        rule: GateJobRule::of(gate),
         id: options.id.clone(),
         error_rows: match options.error_rows {
             ErrorRows::Zero => "zero",
@@ -245,9 +251,9 @@ fn prepare(
         },
         candidate,
         champion: match champion {
-            SideOrNot::Side(side) => Some(Ok(side)),
-            SideOrNot::Broken(reason) => Some(Err(reason)),
-            SideOrNot::Nothing => None,
+            GateSideLookup::Side(side) => Some(Ok(side)),
+            GateSideLookup::Broken(reason) => Some(Err(reason)),
+            GateSideLookup::Nothing => None,
         },
         // The same gate of the same run draws the same resamples.
         seed: u64::from_le_bytes(first_eight(&Digest::of(task.key.to_string().as_bytes()))),
@@ -255,9 +261,9 @@ fn prepare(
     })))
 }
 
-enum SideOrNot {
+enum GateSideLookup {
     Nothing,
-    Side(SideJob),
+    Side(GateSideInput),
     Broken(String),
 }
 
@@ -331,11 +337,11 @@ fn evaluation_key(
     Ok(content_key::components(run, stage, task, &inputs, &env, &code).key().to_string())
 }
 
-enum Reference {
+enum ReferenceLookup {
     Wait,
     Add(Command),
     Broken(String),
-    Rows(String, Files),
+    Rows(String, ResultFiles),
 }
 
 /// The champion's rows by this run's evaluation: restored where equal work was done, else run.
@@ -346,9 +352,9 @@ fn reference(
     evaluation: &Stage,
     input: &str,
     root: Digest,
-) -> Result<Reference, String> {
+) -> Result<ReferenceLookup, String> {
     if evaluation.matrix.is_some() {
-        return Ok(Reference::Broken(format!(
+        return Ok(ReferenceLookup::Broken(format!(
             "stage {} has a matrix, and a champion can only be judged by a stage without one; compare inside one task",
             evaluation.name
         )));
@@ -358,7 +364,7 @@ fn reference(
         let suffix = if number == 1 { "champion".to_owned() } else { format!("champion-{number}") };
         let name = StageName::new(&format!("{}.{suffix}", evaluation.name))
             .map_err(|error| error.to_string())?;
-        return Ok(Reference::Add(Command::AddReferenceTask(AddReferenceTask {
+        return Ok(ReferenceLookup::Add(Command::AddReferenceTask(AddReferenceTask {
             project: run.project.clone(),
             run: run.name.clone(),
             stage: evaluation.name.clone(),
@@ -368,13 +374,13 @@ fn reference(
         })));
     };
     match task.state {
-        TaskState::Waiting | TaskState::Queued | TaskState::Active => Ok(Reference::Wait),
+        TaskState::Waiting | TaskState::Queued | TaskState::Active => Ok(ReferenceLookup::Wait),
         TaskState::Succeeded => {
             let key = evaluation_key(ctx, state, run, evaluation, task, Some(input))?;
-            Ok(Reference::Rows(key, rows(ctx, &[task])?))
+            Ok(ReferenceLookup::Rows(key, rows(ctx, &[task])?))
         }
         TaskState::Failed | TaskState::Error | TaskState::Cancelled | TaskState::Skipped => {
-            Ok(Reference::Broken(format!(
+            Ok(ReferenceLookup::Broken(format!(
                 "the champion could not be evaluated ({}): {}; see `runyard logs {}`",
                 task.state.as_str(),
                 task.reason,
@@ -413,7 +419,7 @@ fn results(task: &Task) -> Result<&OutputRoot, String> {
 }
 
 /// The results files of some tasks.
-pub(super) fn rows(ctx: &ControllerContext, tasks: &[&Task]) -> Result<Files, String> {
+pub(super) fn rows(ctx: &ControllerContext, tasks: &[&Task]) -> Result<ResultFiles, String> {
     let mut files = Vec::new();
     let mut left = ROWS_BYTES_MAX;
     for task in tasks {
@@ -437,7 +443,7 @@ async fn decide(
     run: &Run,
     gate: &Gate,
     key: &TaskKey,
-    answer: Answer,
+    answer: GateJobResult,
 ) -> Result<Command, Status> {
     let store = ctx.store.clone();
     let project = key.project.clone();
@@ -469,39 +475,41 @@ async fn decide(
 #[cfg(test)]
 mod tests {
     use runyard_state::entity::{GateDecision, GateOutcome};
-    use runyard_test_state::{Env, task};
+    use runyard_test_state::{StateFixture, task};
     use runyard_types::ProjectName;
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
 
     #[tokio::test]
     async fn a_gate_reads_no_rows_while_it_waits_for_those_of_its_champion() {
-        let stage = Stage::new().await;
-        let mut env = Env::new();
+        let stage = TestServer::new().await;
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.model();
         env.submit(GATED);
         env.work("digits-1/train", "n1", "model");
         // The store has none of it: whoever reads it fails.
         env.work("digits-1/eval", "n1", RESULTS);
-        let step = |env: &Env| {
+        let step = |env: &StateFixture| {
             let gate = &env.state.tasks[&task("digits-1/gate")];
             let (run, rule) = gate_of(&env.state, gate).expect("a gate");
             prepare(&stage.ctx.controller_context(), &env.state, run, rule, gate)
         };
-        let Ok(Step::Reference(command)) = step(&env) else { panic!("the champion has no rows") };
+        let Ok(GateStep::Reference(command)) = step(&env) else {
+            panic!("the champion has no rows")
+        };
         env.ok(*command);
-        assert!(matches!(step(&env), Ok(Step::Wait)), "its evaluation has not begun");
+        assert!(matches!(step(&env), Ok(GateStep::Wait)), "its evaluation has not begun");
         env.work("digits-1/eval.champion", "n1", RESULTS);
         assert!(step(&env).is_err(), "now they are read");
     }
 
     #[test]
     fn a22_how_often_an_evaluation_set_was_used_counts_no_other_project() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         let other: ProjectName = "vision".parse().expect("a name");
         env.submit(GATED);
         env.submit(GATED);
@@ -526,7 +534,7 @@ mod tests {
 
     #[test]
     fn a_champion_is_found_by_what_it_is() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.submit(
             "version: 1\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n",
         );
@@ -541,7 +549,7 @@ mod tests {
                 root,
             })
         };
-        let found = |env: &Env, input: &str, root| {
+        let found = |env: &StateFixture, input: &str, root| {
             let run = "digits-1".parse().expect("a run");
             let project = runyard_types::ProjectName::default_project();
             let run = env.state.run(&project, &run).expect("it is there");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use runyard_leader::liveness::{RESET_MS, forget, monitor, unapplied_reports};
-use runyard_leader::requeue::Pass;
+use runyard_leader::requeue::Requeue;
 use runyard_state::State;
 use runyard_state::entity::Liveness;
 use tonic::Status;
@@ -16,7 +16,7 @@ use crate::grpc_status::status;
 /// Between two looks at all nodes, unless one of them may be unheard for too long before.
 const POLL_INTERVAL_MS: u64 = 1_000;
 
-pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let now = ctx.replicated.elapsed(&view.state);
     let commands = monitor(&ctx.live, &view.state, now);
@@ -31,7 +31,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
     lost_logs::close_removed(&ctx.report_context(), &view.state).await;
     forget(&ctx.live, &view.state);
     let idle = view.state.nodes.is_empty() && view.state.unsettled.is_empty();
-    Ok(if idle { Pass::OnChange } else { Pass::After(next_look(&ctx, &view.state)) })
+    Ok(if idle { Requeue::OnChange } else { Requeue::After(next_look(&ctx, &view.state)) })
 }
 
 /// In how long the next node may be unheard for too long.

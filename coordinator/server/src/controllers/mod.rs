@@ -22,7 +22,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use runyard_leader::requeue::Pass;
+use runyard_leader::requeue::Requeue;
 use runyard_transport::task;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -37,7 +37,7 @@ const IDLE: Duration = Duration::from_secs(1);
 /// Starts all reconcilers.
 pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &CancellationToken) {
     let ms = Duration::from_millis;
-    let loops: [(&'static str, Duration, Step); 9] = [
+    let loops: [(&'static str, Duration, ReconcileFn); 9] = [
         ("resolve", ms(2), |ctx| Box::pin(resolve::pass(ctx))),
         ("place", ms(3), |ctx| Box::pin(placement::pass(ctx))),
         ("gate", ms(20), |ctx| Box::pin(gate::pass(ctx))),
@@ -61,16 +61,17 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
 }
 
 /// One pass: what it found to do is done or proposed when it returns.
-type Step = fn(
-    ControllerContext,
-) -> std::pin::Pin<Box<dyn Future<Output = Result<Pass, tonic::Status>> + Send>>;
+type ReconcileFn =
+    fn(
+        ControllerContext,
+    ) -> std::pin::Pin<Box<dyn Future<Output = Result<Requeue, tonic::Status>> + Send>>;
 
 /// Runs the passes: at once after a rest, and between two of them no less than `every`, so that what changes in
 /// quick succession costs one pass.
 async fn run(
     name: &'static str,
     every: Duration,
-    step: Step,
+    step: ReconcileFn,
     ctx: ControllerContext,
     stop: CancellationToken,
 ) {
@@ -93,16 +94,16 @@ async fn run(
             Ok(Ok(next)) => next,
             Ok(Err(error)) => {
                 tracing::warn!(reconciler = name, %error, "a pass failed and is tried again");
-                Pass::After(IDLE)
+                Requeue::After(IDLE)
             }
             // Nobody else would do its work while this peer leads.
             Err(panic) => {
                 let panic = task::panic_text(&*panic);
                 tracing::error!(reconciler = name, panic, "a pass panicked and is tried again");
-                Pass::After(IDLE)
+                Requeue::After(IDLE)
             }
         };
-        if next != Pass::Idle {
+        if next != Requeue::Idle {
             tokio::select! {
                 // Both cancel-safe: a token and a clock.
                 () = stop.cancelled() => return,
@@ -119,11 +120,11 @@ async fn wait(
     changes: &mut watch::Receiver<u64>,
     reports: &mut watch::Receiver<u64>,
     stop: &CancellationToken,
-    next: Pass,
+    next: Requeue,
 ) -> Option<()> {
     let sleep = match next {
-        Pass::After(wait) => wait,
-        Pass::OnChange | Pass::Idle => Duration::from_secs(3600),
+        Requeue::After(wait) => wait,
+        Requeue::OnChange | Requeue::Idle => Duration::from_secs(3600),
     };
     tokio::select! {
         // All cancel-safe: they observe a value, a token and a clock.

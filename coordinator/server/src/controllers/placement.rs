@@ -2,18 +2,18 @@
 
 use std::time::Instant;
 
-use runyard_leader::requeue::Pass;
+use runyard_leader::requeue::Requeue;
 use runyard_leader::scheduling::placement::place;
 use tonic::Status;
 
 use super::context::ControllerContext;
 use crate::grpc_status::status;
 
-pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let begun = Instant::now();
     let (entries, next) = place(&ctx.live, &view.state, ctx.replicated.elapsed(&view.state));
-    if next != Pass::Idle {
+    if next != Requeue::Idle {
         ctx.counters.timings.scheduled(begun.elapsed());
     }
     for commands in entries {

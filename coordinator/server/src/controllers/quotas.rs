@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_leader::requeue::Pass;
+use runyard_leader::requeue::Requeue;
 use runyard_state::{Command, RecordStorageUsage};
 use runyard_types::ByteSize;
 use tonic::Status;
@@ -13,12 +13,12 @@ use crate::grpc_status::status;
 /// How often it is looked while nothing else changes.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
-    let (mut next, mut notes) = (Pass::OnChange, Vec::new());
+    let (mut next, mut notes) = (Requeue::OnChange, Vec::new());
     for (project, quota) in view.state.quotas.iter() {
         let Some(most) = quota.stored else { continue };
-        next = Pass::After(INTERVAL);
+        next = Requeue::After(INTERVAL);
         let stored = ByteSize(ctx.store.stored_bytes(project));
         if (stored >= most) != view.state.full.contains(project) {
             notes

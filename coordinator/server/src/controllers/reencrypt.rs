@@ -1,7 +1,7 @@
 //! The controller that re-encrypts secrets after a key rotation.
 
 use runyard_encryption::{open_secret, seal};
-use runyard_leader::requeue::Pass;
+use runyard_leader::requeue::Requeue;
 use runyard_state::{Command, ReencryptSecret};
 use tonic::Status;
 
@@ -36,9 +36,9 @@ pub(crate) async fn reencrypt_all(ctx: &ControllerContext) -> Result<bool, Statu
 }
 
 /// Goes on where a leader before was lost over it.
-pub(crate) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     if ctx.replicated.local_view().state.sealing.is_some() {
         while reencrypt_all(&ctx).await? {}
     }
-    Ok(Pass::OnChange)
+    Ok(Requeue::OnChange)
 }

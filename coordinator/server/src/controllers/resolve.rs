@@ -7,9 +7,9 @@ mod previous_inputs;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_leader::content_key::{self, Components};
-use runyard_leader::requeue::Pass;
-use runyard_leader::resolve::{Failed, Outlook, outlook, variables};
+use runyard_leader::content_key::{self, CacheKeyInputs};
+use runyard_leader::requeue::Requeue;
+use runyard_leader::resolve::{ResolveFailure, TaskReadiness, outlook, variables};
 use runyard_leader::stage_spec;
 use runyard_pipeline::Stage;
 use runyard_proto::v1::CodeFile;
@@ -18,8 +18,8 @@ use runyard_state::{Command, Resolution, ResolveTasks, State};
 use runyard_types::{Cause, TaskKey, encode};
 use tonic::Status;
 
-use self::mounts::{Held, Mounts};
-use self::previous_inputs::Latest;
+use self::mounts::{FingerprintStatus, MountPolicy};
+use self::previous_inputs::CacheKeyHistory;
 use super::context::ControllerContext;
 use crate::grpc_status::status;
 use crate::stage_cache;
@@ -29,11 +29,11 @@ const BATCH: usize = 256;
 /// What one task's resolution, and a batch of them, may take: half of what an entry may.
 const ITEM_BYTES_MAX: usize = 512 << 10;
 
-pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
+pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     ctx.surveys.keep_waiting(&view.state);
     if view.state.resolvable.is_empty() {
-        return Ok(Pass::Idle);
+        return Ok(Requeue::Idle);
     }
     let worker = ctx.clone();
     let state = Arc::clone(&view.state);
@@ -48,7 +48,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Pass, Status> {
             .map_err(status)?;
     }
     ctx.surveys.keep_waiting(&ctx.replicated.local_view().state);
-    Ok(Pass::OnChange)
+    Ok(Requeue::OnChange)
 }
 
 /// Cuts the resolutions into entries that the log takes; one that is too large by itself fails its task.
@@ -91,18 +91,24 @@ pub(crate) fn dry_run(
         .resolvable
         .iter()
         .filter(|(project, name, _)| *project == run.project && *name == run.name);
-    let mut latest = Latest::default();
+    let mut latest = CacheKeyHistory::default();
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
         let mut code = Some(content_key::code_files_of(files, stage));
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
-            let known = Known { code: &mut code, latest: &mut latest, mounts: Mounts::AsBefore };
+            let known = ResolveContext {
+                code: &mut code,
+                latest: &mut latest,
+                mounts: MountPolicy::AsBefore,
+            };
             let decided = decide(ctx, state, run, stage, task, known);
             let resolution = match decided {
-                Ok(Decision::Is(resolution) | Decision::Runs(resolution, _)) => resolution,
+                Ok(ResolveDecision::Is(resolution) | ResolveDecision::Runs(resolution, _)) => {
+                    resolution
+                }
                 // It asks for no survey.
-                Ok(Decision::Later) => continue,
+                Ok(ResolveDecision::Later) => continue,
                 Err((cause, reason)) => Resolution::Fail { cause, reason },
             };
             items.push((task.key.clone(), resolution));
@@ -112,7 +118,7 @@ pub(crate) fn dry_run(
 }
 
 fn resolve_all(ctx: &ControllerContext, state: &State) -> Vec<(TaskKey, Resolution)> {
-    let mut latest = Latest::default();
+    let mut latest = CacheKeyHistory::default();
     let items = resolutions(ctx, state, &mut latest);
     latest.store(ctx);
     items
@@ -121,7 +127,7 @@ fn resolve_all(ctx: &ControllerContext, state: &State) -> Vec<(TaskKey, Resoluti
 fn resolutions(
     ctx: &ControllerContext,
     state: &State,
-    latest: &mut Latest,
+    latest: &mut CacheKeyHistory,
 ) -> Vec<(TaskKey, Resolution)> {
     let mut items = Vec::new();
     for (project, name, stage_name) in state.resolvable.iter() {
@@ -136,15 +142,15 @@ fn resolutions(
             else {
                 continue;
             };
-            let known = Known { code: &mut code, latest, mounts: Mounts::Surveyed };
+            let known = ResolveContext { code: &mut code, latest, mounts: MountPolicy::Surveyed };
             let resolution = match decide(ctx, state, run, stage, task, known) {
-                Ok(Decision::Is(resolution)) => resolution,
-                Ok(Decision::Runs(resolution, components)) => {
+                Ok(ResolveDecision::Is(resolution)) => resolution,
+                Ok(ResolveDecision::Runs(resolution, components)) => {
                     latest.set(ctx, &task.key, &components);
                     resolution
                 }
                 // All of a stage read the same mounts and have the same image.
-                Ok(Decision::Later) => break,
+                Ok(ResolveDecision::Later) => break,
                 Err((cause, reason)) => Resolution::Fail { cause, reason },
             };
             items.push((task.key.clone(), resolution));
@@ -156,20 +162,20 @@ fn resolutions(
     items
 }
 
-type Code = Option<BTreeMap<String, String>>;
+type CodeDigests = Option<BTreeMap<String, String>>;
 
 /// What is known beyond the state.
-struct Known<'a> {
-    code: &'a mut Code,
-    latest: &'a mut Latest,
-    mounts: Mounts,
+struct ResolveContext<'a> {
+    code: &'a mut CodeDigests,
+    latest: &'a mut CacheKeyHistory,
+    mounts: MountPolicy,
 }
 
 /// What becomes of a task.
-enum Decision {
+enum ResolveDecision {
     Is(Resolution),
     /// It runs, with these components.
-    Runs(Resolution, Components),
+    Runs(Resolution, CacheKeyInputs),
     /// What its mounts hold, or which image it gets, is being looked into.
     Later,
 }
@@ -180,29 +186,29 @@ fn decide(
     run: &Run,
     stage: &Stage,
     task: &Task,
-    Known { code, latest, mounts }: Known<'_>,
-) -> Result<Decision, Failed> {
-    let done = |resolution| Ok(Decision::Is(resolution));
+    ResolveContext { code, latest, mounts }: ResolveContext<'_>,
+) -> Result<ResolveDecision, ResolveFailure> {
+    let done = |resolution| Ok(ResolveDecision::Is(resolution));
     let mut inputs = match outlook(state, run, stage, task)? {
-        Outlook::Is(resolution) => return done(resolution),
-        Outlook::Runs(inputs) => inputs,
+        TaskReadiness::Is(resolution) => return done(resolution),
+        TaskReadiness::Runs(inputs) => inputs,
     };
     // One that is not taken from the cache now may leave its result for others.
     let mut held = match stage.cache {
         true => mounts.fill(ctx, latest, task, &mut inputs),
-        false => Held::Unknown(String::new()),
+        false => FingerprintStatus::Unknown(String::new()),
     };
     if let Some(image) = &stage.image {
         let found = images::resolve(ctx, latest, mounts, (state, run, task), image);
         let (input, known) = found.map_err(|why| (Cause::Error, why))?;
-        if known == Held::Underway {
-            return Ok(Decision::Later);
+        if known == FingerprintStatus::Underway {
+            return Ok(ResolveDecision::Later);
         }
         inputs.push(input);
         held = held.and(known);
     }
-    if held == Held::Underway {
-        return Ok(Decision::Later);
+    if held == FingerprintStatus::Underway {
+        return Ok(ResolveDecision::Later);
     }
     if stage_spec::runs_on_coordinator(stage) {
         return done(Resolution::Begin { inputs });
@@ -222,10 +228,10 @@ fn decide(
     let files = code.as_ref().unwrap_or(&empty);
     let components = content_key::components(run, stage, task, &inputs, &variables, files);
     let key = components.key();
-    let usable = stage.cache && !run.no_cache && !matches!(held, Held::Unknown(_));
+    let usable = stage.cache && !run.no_cache && !matches!(held, FingerprintStatus::Unknown(_));
     let cached = usable.then(|| stage_cache::find(&ctx.store, &run.project, &key)).flatten();
     let reason = match (cached, &held) {
-        (Some(cached), Held::Assumed(mounts)) => {
+        (Some(cached), FingerprintStatus::Assumed(mounts)) => {
             format!(
                 "restored if {mounts} still holds what it held for {}, else run",
                 cached.attempt
@@ -245,16 +251,16 @@ fn decide(
         |input: &ResolvedInput| !matches!(input.source, ResolvedSource::Mount { found: None, .. });
     let content_key = inputs.iter().all(known).then_some(key);
     let queued = Resolution::Queue { content_key, inputs, env: variables, reason };
-    Ok(Decision::Runs(queued, components))
+    Ok(ResolveDecision::Runs(queued, components))
 }
 
 fn miss_reason(
-    (ctx, latest): (&ControllerContext, &mut Latest),
+    (ctx, latest): (&ControllerContext, &mut CacheKeyHistory),
     run: &Run,
     stage: &Stage,
     task: &Task,
-    now: &Components,
-    held: &Held,
+    now: &CacheKeyInputs,
+    held: &FingerprintStatus,
 ) -> String {
     if run.no_cache {
         return "the run asked for no cache".to_owned();
@@ -262,7 +268,7 @@ fn miss_reason(
     if !stage.cache {
         return "the stage has `cache: false`".to_owned();
     }
-    if let Held::Unknown(why) = held {
+    if let FingerprintStatus::Unknown(why) = held {
         return why.clone();
     }
     match latest.get(ctx, &task.key) {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::{IDLE, Step, run};
-use crate::testing::Stage;
+use super::{IDLE, ReconcileFn, run};
+use crate::testing::TestServer;
 
 #[tokio::test]
 async fn a_pass_that_panics_is_made_again() {
     static PASSES: AtomicU32 = AtomicU32::new(0);
-    let stage = Stage::new().await;
-    let breaks_once: Step = |_| {
+    let stage = TestServer::new().await;
+    let breaks_once: ReconcileFn = |_| {
         Box::pin(async {
             assert!(PASSES.fetch_add(1, Ordering::Relaxed) > 0, "broken on purpose");
             std::future::pending().await
@@ -33,8 +33,8 @@ async fn a_pass_that_panics_is_made_again() {
 /// A gate may be judged for minutes; as long as a pass holds the blob store, no other coordinator can lead.
 #[tokio::test]
 async fn f12_a_pass_ends_with_the_leadership_however_long_it_would_take() {
-    let stage = Stage::new().await;
-    let endless: Step = |ctx| {
+    let stage = TestServer::new().await;
+    let endless: ReconcileFn = |ctx| {
         Box::pin(async move {
             let _held = ctx;
             std::future::pending().await

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use runyard_replication::Truth;
+use runyard_replication::ReplicatedState;
 use runyard_state::{EventKind, EventNumber, State};
 use runyard_telemetry::{Histogram, PrometheusEncoder};
 use runyard_types::{AttemptKey, Cause, Outcome, Parent, TaskKey, TimestampMs};
 use tokio_util::sync::CancellationToken;
 
-use super::latency::Timings;
+use super::latency::LatencyMetrics;
 use crate::stage_cache;
 
 /// Between two times that it counts: events stay in the state for much longer.
@@ -26,13 +26,13 @@ const STAGES_MAX: usize = 100;
 
 /// Counts that only rise.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
-    counts: Mutex<Counts>,
-    pub(crate) timings: Timings,
+pub(crate) struct EventCounters {
+    counts: Mutex<EventCounts>,
+    pub(crate) timings: LatencyMetrics,
 }
 
 #[derive(Debug, Default)]
-struct Counts {
+struct EventCounts {
     /// The newest event that is in.
     seen: EventNumber,
     /// By how they ended.
@@ -49,14 +49,18 @@ struct Counts {
     /// From ready to placed.
     queued: Histogram,
     /// Of tasks, from placed to their end.
-    took: BTreeMap<Ended, Histogram>,
+    took: BTreeMap<FinishedTaskLabels, Histogram>,
 }
 
 /// Pipeline, stage and state of tasks that came to their end.
-type Ended = [String; 3];
+type FinishedTaskLabels = [String; 3];
 
 /// Counts until the coordinator stops.
-pub(crate) async fn follow(counters: Arc<Tally>, replicated: Truth, stop: CancellationToken) {
+pub(crate) async fn follow(
+    counters: Arc<EventCounters>,
+    replicated: ReplicatedState,
+    stop: CancellationToken,
+) {
     counters.begin_at(&replicated.local_view().state);
     let mut changes = replicated.watch();
     while !stop.is_cancelled() {
@@ -74,8 +78,8 @@ pub(crate) async fn follow(counters: Arc<Tally>, replicated: Truth, stop: Cancel
     }
 }
 
-impl Tally {
-    fn counts(&self) -> MutexGuard<'_, Counts> {
+impl EventCounters {
+    fn counts(&self) -> MutexGuard<'_, EventCounts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -136,7 +140,7 @@ impl Tally {
     }
 }
 
-impl Counts {
+impl EventCounts {
     fn take(&mut self, kind: &EventKind, at: TimestampMs, state: &State) {
         let seconds = |since: TimestampMs| at.since(since).0 as f64 / 1_000.0;
         match kind {
@@ -214,13 +218,13 @@ fn is_given_back(state: &State, task: &TaskKey, attempt: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use runyard_state::{Command, EvictAttempt, STATE_VERSION, SetVersion};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
 
     use super::*;
 
     #[test]
     fn who_left_its_place_is_not_counted_among_the_errors() {
-        let (counters, mut env) = (Tally::default(), Env::new());
+        let (counters, mut env) = (EventCounters::default(), StateFixture::new());
         env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
         env.node("n1", &[]);
         env.submit("version: 1\nname: w\nstages:\n  a: { run: x }\n  b: { run: x }\n");

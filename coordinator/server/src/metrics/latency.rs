@@ -1,6 +1,6 @@
 //! How long this coordinator takes for what others wait for, and what goes through it, for `/metrics`.
 //!
-//! What [`Tally`](super::counters::Tally) counts is the same for all coordinators. This is each one's own.
+//! What [`Tally`](super::counters::EventCounters) counts is the same for all coordinators. This is each one's own.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -13,14 +13,14 @@ use tonic::Code;
 
 /// From its start on.
 #[derive(Debug, Default)]
-pub(crate) struct Timings {
-    inner: Mutex<Inner>,
+pub(crate) struct LatencyMetrics {
+    inner: Mutex<LatencyMetricsInner>,
     /// Of chunks and packs.
     pub(crate) traffic: Arc<BlobTraffic>,
 }
 
 #[derive(Debug, Clone)]
-struct Inner {
+struct LatencyMetricsInner {
     written: Histogram,
     scheduled: Histogram,
     /// By service.
@@ -31,7 +31,7 @@ struct Inner {
     log_dropped: u64,
 }
 
-impl Default for Inner {
+impl Default for LatencyMetricsInner {
     fn default() -> Self {
         Self {
             written: Histogram::short(),
@@ -44,8 +44,8 @@ impl Default for Inner {
     }
 }
 
-impl Timings {
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+impl LatencyMetrics {
+    fn inner(&self) -> MutexGuard<'_, LatencyMetricsInner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn what_was_dropped_of_logs_is_told_apart() {
-        let timings = Timings::default();
+        let timings = LatencyMetrics::default();
         timings.sealed(100, 0);
         timings.sealed(50, 30);
         let mut all = PrometheusEncoder::default();

@@ -8,28 +8,29 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{Base, begin};
-use crate::cluster::leader_eligibility::Reach;
-use crate::cluster::router::{Leader, Seat, Switch};
+use super::{BaseContext, begin};
+use crate::cluster::leader_eligibility::LeaderEligibility;
+use crate::cluster::router::{LeaderInfo, LeaderRouter, RequestRoute};
 use crate::cluster::{consistency_check, membership};
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// Between two tries to take over.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Takes the seat that raft gives to this peer, until the coordinator stops.
 pub(crate) async fn run(
-    base: Base,
-    switch: Switch,
-    reach: Reach,
-    mut leaders: watch::Receiver<Leader>,
+    base: BaseContext,
+    switch: LeaderRouter,
+    reach: LeaderEligibility,
+    mut leaders: watch::Receiver<LeaderInfo>,
     stop: CancellationToken,
 ) {
     loop {
         let now = *leaders.borrow_and_update();
         match now.peer {
             Some(_) if now.is_own => {
-                switch.take(Seat::Unavailable("this coordinator is taking over; try again"));
+                switch
+                    .take(RequestRoute::Unavailable("this coordinator is taking over; try again"));
                 let term = stop.child_token();
                 tokio::select! {
                     // Dropped, whatever was begun ends with its token.
@@ -40,8 +41,8 @@ pub(crate) async fn run(
                 term.cancel();
                 base.resign(now.term);
             }
-            Some(leader) => switch.take(Seat::Forward(leader)),
-            None => switch.take(Seat::Unavailable(
+            Some(leader) => switch.take(RequestRoute::Forward(leader)),
+            None => switch.take(RequestRoute::Unavailable(
                 "no coordinator leads now; try again, or take an old answer with --stale",
             )),
         }
@@ -54,7 +55,13 @@ pub(crate) async fn run(
 }
 
 /// Leads in the term `number` until it is dropped.
-async fn lead(base: &Base, number: u64, switch: &Switch, reach: &Reach, term: &CancellationToken) {
+async fn lead(
+    base: &BaseContext,
+    number: u64,
+    switch: &LeaderRouter,
+    reach: &LeaderEligibility,
+    term: &CancellationToken,
+) {
     let refused = OnceLock::new();
     let links = reach.links();
     // One that takes long because there is much to read is given its time.
@@ -77,12 +84,12 @@ async fn lead(base: &Base, number: u64, switch: &Switch, reach: &Reach, term: &C
             term.clone(),
         )),
     ));
-    switch.take(Seat::Local(router));
+    switch.take(RequestRoute::Local(router));
     match reach.give_way(|| links.able()).await {}
 }
 
 /// Tries until it works; notes when it first did not.
-async fn take_over(base: &Base, number: u64, refused: &OnceLock<Instant>) -> Core {
+async fn take_over(base: &BaseContext, number: u64, refused: &OnceLock<Instant>) -> ServerContext {
     let mut tries = 0_u32;
     loop {
         match base.take_over(number).await {

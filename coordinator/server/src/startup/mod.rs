@@ -15,19 +15,21 @@ use runyard_consensus::{
     ClusterId, FatalError, FatalHook, OsDisk, PeerId, RaftConfig, RaftRole, StartError,
 };
 use runyard_datadir::blob_dir::{forget, has_blobs, remembered};
-use runyard_datadir::directory::{self, Identity};
+use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_datadir::error::InitError;
-use runyard_datadir::shared_blob_dir::{SharedError, Sharer};
+use runyard_datadir::shared_blob_dir::{SharedBlobDirError, SharedDirSetup};
 use runyard_history::read_model::store::ReadModel;
 use runyard_history::read_model_updater;
 use runyard_leader::node_timeouts::NodeTimeouts;
-use runyard_leader::soft_state::Live;
-use runyard_pki::authority::Authorities;
-use runyard_pki::error::AuthorityError;
+use runyard_leader::soft_state::LeaderSoftState;
+use runyard_pki::authority::CaSet;
+use runyard_pki::error::CaSetError;
 use runyard_pki::expiry;
-use runyard_pki::identity::Group;
-use runyard_pki::keyring::Sealer;
-use runyard_replication::{Consensus, Machine, Published, Truth, too_new};
+use runyard_pki::identity::ClusterIdentity;
+use runyard_pki::keyring::EncryptionKeyStore;
+use runyard_replication::{
+    ConsensusHandle, PublishedState, RaftStateMachine, ReplicatedState, too_new,
+};
 use runyard_state::entity::TokenKind;
 use runyard_state::{Command, CreateToken};
 use runyard_support::{error_chain, wall_ms};
@@ -39,28 +41,30 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::peer_listener::Way;
+use self::peer_listener::PeerListener;
 use self::routes::routes;
-use crate::admission::Load;
-use crate::admission::disks::Disks;
+use crate::admission::AdmissionControl;
+use crate::admission::disks::DiskMonitor;
 use crate::admission::memory::limit;
-use crate::audit::Audit;
-use crate::auth::failure_limiter::Guesses;
+use crate::audit::AuditLog;
+use crate::auth::failure_limiter::AuthFailureLimiter;
 use crate::cluster::authority_updates;
-use crate::cluster::blob_migration::Moving;
-use crate::cluster::certificate_renewal::{self, Certificate, Holder, RenewError};
-use crate::cluster::raft_transport::Links;
-use crate::cluster::router::Leader;
-use crate::cluster::versions::{self, KeepError};
+use crate::cluster::blob_migration::BlobMigration;
+use crate::cluster::certificate_renewal::{
+    self, CertRenewalError, CertificateSubject, ListenerCertificate,
+};
+use crate::cluster::raft_transport::PeerTransport;
+use crate::cluster::router::LeaderInfo;
+use crate::cluster::versions::{self, PreUpgradeBackupError};
 use crate::config::ServerConfig;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::controllers;
-use crate::metrics::counters::{self, Tally};
+use crate::metrics::counters::{self, EventCounters};
 
 /// What notes who asked this coordinator for what.
-pub(crate) fn audit(dir: &Path) -> Result<Audit, InitError> {
+pub(crate) fn audit(dir: &Path) -> Result<AuditLog, InitError> {
     let dir = dir.join("audit");
-    Audit::open(dir.clone()).map_err(InitError::io(&dir))
+    AuditLog::open(dir.clone()).map_err(InitError::io(&dir))
 }
 
 /// How long the log's replay may take before the start is given up.
@@ -88,7 +92,7 @@ pub enum ServerError {
     #[error("the coordinator in {} is one of several; start it with --blobs DIR, the folder that they share: it is remembered from then on", dir.display())]
     OneOfSeveral { dir: PathBuf },
     #[error(transparent)]
-    Shared(#[from] SharedError),
+    Shared(#[from] SharedBlobDirError),
     #[error("this coordinator can't lead yet: {0}")]
     NotLeading(String),
     #[error("cannot open the blob store in {}", dir.display())]
@@ -102,13 +106,13 @@ pub enum ServerError {
     #[error("cannot make the server's certificate")]
     Certificate(#[from] runyard_transport::ca::CaError),
     #[error(transparent)]
-    Renew(#[from] RenewError),
+    Renew(#[from] CertRenewalError),
     #[error(transparent)]
-    Authority(#[from] AuthorityError),
+    Authority(#[from] CaSetError),
     #[error("serving broke off")]
     Serve(#[source] tonic::transport::Error),
     #[error(transparent)]
-    Keep(#[from] KeepError),
+    Keep(#[from] PreUpgradeBackupError),
     #[error("a background thread was lost while {0}")]
     Lost(&'static str),
 }
@@ -128,7 +132,7 @@ impl ServerError {
 
 /// A coordinator that serves.
 #[derive(Debug)]
-pub struct Started {
+pub struct RunningServer {
     /// The address that was bound, with its port.
     pub address: SocketAddr,
     /// The same for other peers, if it is one of several.
@@ -139,12 +143,12 @@ pub struct Started {
     /// Its caller wants it to stop.
     asked: CancellationToken,
     stopped: Arc<OnceLock<String>>,
-    base: Base,
+    base: BaseContext,
 }
 
 /// Why a coordinator has stopped in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum ShutdownReason {
     /// Its caller wanted it to.
     Stopped,
     /// It has to be started again: its blobs lie elsewhere now.
@@ -153,29 +157,29 @@ pub enum Ended {
 
 /// What a coordinator has whether it leads or not.
 #[derive(Debug, Clone)]
-pub(crate) struct Base {
-    replicated: Truth,
+pub(crate) struct BaseContext {
+    replicated: ReplicatedState,
     read_model: Arc<ReadModel>,
-    group: Arc<Group>,
+    group: Arc<ClusterIdentity>,
     /// Open in every peer, so that the next leader knows most of it; only the leader writes.
     store: Arc<LocalStore>,
-    identity: Arc<Identity>,
-    audit: Arc<Audit>,
-    admission: Arc<Load>,
-    disks: Arc<Disks>,
-    auth_failures: Arc<Guesses>,
-    counters: Arc<Tally>,
-    blob_migration: Arc<Moving>,
+    identity: Arc<ServerIdentity>,
+    audit: Arc<AuditLog>,
+    admission: Arc<AdmissionControl>,
+    disks: Arc<DiskMonitor>,
+    auth_failures: Arc<AuthFailureLimiter>,
+    counters: Arc<EventCounters>,
+    blob_migration: Arc<BlobMigration>,
     node_timeouts: NodeTimeouts,
-    links: Option<Links>,
+    links: Option<PeerTransport>,
     /// Where other peers reach this one, if there are to be any.
     peer_address: Option<String>,
 }
 
-impl Base {
+impl BaseContext {
     /// What the leader of a term works with, or a coordinator alone. It knows every write that was acknowledged, by
     /// whomever.
-    pub(crate) async fn take_over(&self, term: u64) -> Result<Core, ServerError> {
+    pub(crate) async fn take_over(&self, term: u64) -> Result<ServerContext, ServerError> {
         let (begun, store) = (Instant::now(), Arc::clone(&self.store));
         let state = async {
             let read = self.replicated.linearizable_view().await;
@@ -199,10 +203,10 @@ impl Base {
     }
 
     /// What a peer reads the state with that does not lead: it has sessions with nobody, and writes no blobs.
-    fn ctx(&self) -> Core {
-        Core {
+    fn ctx(&self) -> ServerContext {
+        ServerContext {
             replicated: self.replicated.clone(),
-            live: Arc::new(Live::new().with_timeouts(self.node_timeouts)),
+            live: Arc::new(LeaderSoftState::new().with_timeouts(self.node_timeouts)),
             store: Arc::clone(&self.store),
             tails: Arc::default(),
             checkups: Arc::default(),
@@ -236,10 +240,13 @@ async fn on_store<T: Send + 'static>(
 
 /// Starts a coordinator, which serves when this returns: one that is alone, or one that shares a folder of blobs and so is one
 /// of several, or may be.
-pub async fn start(config: ServerConfig, asked: CancellationToken) -> Result<Started, ServerError> {
+pub async fn start(
+    config: ServerConfig,
+    asked: CancellationToken,
+) -> Result<RunningServer, ServerError> {
     let is_told = config.blobs.is_some();
     let (to, why) = match Box::pin(try_start(config.clone(), asked.clone(), None)).await {
-        Err(ServerError::Shared(SharedError::Copy { dir, source, .. })) if !is_told => {
+        Err(ServerError::Shared(SharedBlobDirError::Copy { dir, source, .. })) if !is_told => {
             (dir, error_chain(&*source))
         }
         started => return started,
@@ -255,7 +262,7 @@ async fn try_start(
     config: ServerConfig,
     asked: CancellationToken,
     stayed: Option<(PathBuf, String)>,
-) -> Result<Started, ServerError> {
+) -> Result<RunningServer, ServerError> {
     let stop = asked.child_token();
     let shared = match &config.blobs {
         // It is remembered, and the next start may have another working directory.
@@ -269,12 +276,12 @@ async fn try_start(
     let (identity, ca) = directory::load(&config.dir)?;
     directory::check_writable(&config.dir)?;
     let sealing_key = directory::sealing_key(&config.dir, &ca)?;
-    let mut authorities = Authorities::kept(&config.dir, ca, &identity.group, &sealing_key)?;
-    let sealer = Sealer::new(sealing_key, config.dir.clone());
-    let published = Published::new();
-    let (leader, leaders) = watch::channel(Leader::default());
+    let mut authorities = CaSet::kept(&config.dir, ca, &identity.group, &sealing_key)?;
+    let sealer = EncryptionKeyStore::new(sealing_key, config.dir.clone());
+    let published = PublishedState::new();
+    let (leader, leaders) = watch::channel(LeaderInfo::default());
     let mut way = match &shared {
-        Some(_) => Some(Way::open(&config, &identity, &authorities).await?),
+        Some(_) => Some(PeerListener::open(&config, &identity, &authorities).await?),
         None => None,
     };
     let stopped = Arc::new(OnceLock::new());
@@ -293,7 +300,7 @@ async fn try_start(
         PeerId(identity.peer),
     );
     settings.on_fatal = on_fatal(settings.on_fatal, &stopped, &stop);
-    let counters = Arc::<Tally>::default();
+    let counters = Arc::<EventCounters>::default();
     let counted = Arc::clone(&counters);
     settings.on_write = Some(Arc::new(move |took| counted.timings.written(took)));
     if let Some(way) = &way {
@@ -304,7 +311,7 @@ async fn try_start(
                 published.begin_term();
             }
             published.note_leader(status.leader.is_some());
-            leader.send_replace(Leader::from(status));
+            leader.send_replace(LeaderInfo::from(status));
         }));
     }
     let consensus = start_consensus(settings, Arc::clone(&published)).await?;
@@ -333,7 +340,7 @@ async fn try_start(
     let has_blobs = has_blobs(&published.view().state);
     let (home, group, peer) = (config.dir.clone(), identity.group.clone(), identity.peer);
     let opened = tokio::task::spawn_blocking(move || {
-        let sharer = Sharer { home: &home, group: &group, is_alone, has_blobs };
+        let sharer = SharedDirSetup { home: &home, group: &group, is_alone, has_blobs };
         open_store(&sharer, shared, peer)
     });
     let store = match opened.await.map_err(|_| ServerError::Lost("opening the blob store"))? {
@@ -352,10 +359,11 @@ async fn try_start(
     hosts.push("localhost".to_owned());
     let tls = authorities.issue_server(&hosts, SystemTime::now())?;
     let listener = listen_with_limits(config.listen, Audience::UsersAndAgents, &tls, room).await?;
-    let certificate = Certificate::new(Holder::Server(hosts), listener.reloader(), &tls)?;
+    let certificate =
+        ListenerCertificate::new(CertificateSubject::Server(hosts), listener.reloader(), &tls)?;
     let address = listener.local_addr();
     let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());
-    let group = Arc::new(Group {
+    let group = Arc::new(ClusterIdentity {
         authorities: ArcSwap::from_pointee(authorities),
         sealer,
         id: identity.group.clone(),
@@ -373,19 +381,19 @@ async fn try_start(
     });
     let read_model =
         read_model.await.map(Arc::new).map_err(|_| ServerError::Lost("opening the read model"))?;
-    let base = Base {
-        replicated: Truth::new(consensus, published),
+    let base = BaseContext {
+        replicated: ReplicatedState::new(consensus, published),
         group: Arc::clone(&group),
         store: Arc::new(store),
         identity: Arc::new(identity),
         audit: Arc::new(self::audit(&config.dir)?),
-        admission: Arc::new(Load::within(memory_max)),
-        disks: Arc::new(Disks::with(&read_model)),
+        admission: Arc::new(AdmissionControl::within(memory_max)),
+        disks: Arc::new(DiskMonitor::with(&read_model)),
         read_model,
         auth_failures: Arc::default(),
         counters,
         blob_migration: Arc::new(
-            Moving::new(config.dir.clone(), config.peer_listen, stop.clone()).after(stayed),
+            BlobMigration::new(config.dir.clone(), config.peer_listen, stop.clone()).after(stayed),
         ),
         node_timeouts: config.node_timeouts,
         links: way.as_ref().map(|way| way.links.clone()),
@@ -438,12 +446,12 @@ async fn try_start(
             .await
     });
     tracing::info!(%address, group = base.group.id, "serving");
-    Ok(Started { address, peer_address, serving, tracker, stop, asked, stopped, base })
+    Ok(RunningServer { address, peer_address, serving, tracker, stop, asked, stopped, base })
 }
 
 /// The store in the folder that is shared, or else the coordinator's own. Blocks for the disk.
 fn open_store(
-    sharer: &Sharer<'_>,
+    sharer: &SharedDirSetup<'_>,
     shared: Option<PathBuf>,
     peer: u64,
 ) -> Result<LocalStore, ServerError> {
@@ -466,10 +474,10 @@ fn open_store(
 /// With the newest snapshot; what the log has behind it is being applied.
 async fn start_consensus(
     settings: RaftConfig,
-    published: Arc<Published>,
-) -> Result<Consensus, ServerError> {
+    published: Arc<PublishedState>,
+) -> Result<ConsensusHandle, ServerError> {
     let dir = settings.dir.clone();
-    let machine = Machine::of(settings.peer.0, published);
+    let machine = RaftStateMachine::of(settings.peer.0, published);
     let started = tokio::task::spawn_blocking(move || {
         runyard_consensus::start(settings, Arc::new(OsDisk), machine)
             .map_err(|source| ServerError::Consensus { dir, source: Box::new(source) })
@@ -479,10 +487,10 @@ async fn start_consensus(
 
 /// Waits until all that was in the log is applied.
 async fn replayed(
-    consensus: Consensus,
+    consensus: ConsensusHandle,
     dir: &Path,
     stopped: &Arc<OnceLock<String>>,
-) -> Result<Consensus, ServerError> {
+) -> Result<ConsensusHandle, ServerError> {
     let waited = tokio::task::spawn_blocking(move || (consensus.wait_ready(REPLAY_MAX), consensus));
     let waited = waited.await.map_err(|_| ServerError::Lost("replaying the log"))?;
     match (waited, stopped.get()) {
@@ -494,8 +502,8 @@ async fn replayed(
 
 /// Begins what a leader does, until `term` is cancelled; the service for users and agents.
 pub(crate) async fn begin(
-    ctx: &Core,
-    base: &Base,
+    ctx: &ServerContext,
+    base: &BaseContext,
     tracker: &TaskTracker,
     term: &CancellationToken,
 ) -> axum::Router {
@@ -507,9 +515,9 @@ pub(crate) async fn begin(
     routes(ctx, base)
 }
 
-impl Started {
+impl RunningServer {
     #[cfg(test)]
-    pub(crate) fn ctx(&self) -> Core {
+    pub(crate) fn ctx(&self) -> ServerContext {
         self.base.ctx()
     }
 
@@ -519,7 +527,7 @@ impl Started {
     }
 
     /// Serves until the stop token is cancelled, or it has to begin anew; then lets calls end.
-    pub async fn wait(self) -> Result<Ended, ServerError> {
+    pub async fn wait(self) -> Result<ShutdownReason, ServerError> {
         let Self { serving, tracker, stop, asked, stopped, base, .. } = self;
         let mut serving = serving;
         tokio::select! {
@@ -538,8 +546,10 @@ impl Started {
         base.replicated.close().await;
         match stopped.get() {
             Some(why) => Err(ServerError::Stopped(why.clone())),
-            None if base.blob_migration.is_done() && !asked.is_cancelled() => Ok(Ended::BeginsAnew),
-            None => Ok(Ended::Stopped),
+            None if base.blob_migration.is_done() && !asked.is_cancelled() => {
+                Ok(ShutdownReason::BeginsAnew)
+            }
+            None => Ok(ShutdownReason::Stopped),
         }
     }
 }
@@ -563,7 +573,11 @@ fn on_fatal(
 }
 
 /// Ends a coordinator in order once another one says that its disk was put back.
-async fn stop_if_put_back(links: Links, stopped: Arc<OnceLock<String>>, stop: CancellationToken) {
+async fn stop_if_put_back(
+    links: PeerTransport,
+    stopped: Arc<OnceLock<String>>,
+    stop: CancellationToken,
+) {
     if stop.run_until_cancelled(links.until_put_back()).await.is_some()
         && let Some(why) = links.put_back()
     {
@@ -574,7 +588,7 @@ async fn stop_if_put_back(links: Links, stopped: Arc<OnceLock<String>>, stop: Ca
 }
 
 /// The admin's token of `server init`, known from the first start on.
-async fn put_first_token(ctx: &Core, (id, hash): &(String, Digest)) {
+async fn put_first_token(ctx: &ServerContext, (id, hash): &(String, Digest)) {
     if ctx.replicated.local_view().state.tokens.contains_key(id) {
         return;
     }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use runyard_consensus::OsDisk;
-use runyard_datadir::directory::{self, Identity};
-use runyard_pki::authority::Authorities;
+use runyard_datadir::directory::{self, ServerIdentity};
+use runyard_pki::authority::CaSet;
 use runyard_proto::peer::peer_server::PeerServer;
 use runyard_transport::limits::{MESSAGE_BYTES_MAX, server};
 use runyard_transport::{Audience, ListenerControl, TlsListener, listen, task};
@@ -13,14 +13,16 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{Base, ServerError, leadership, routes};
+use super::{BaseContext, ServerError, leadership, routes};
 use crate::audit::shared_copies;
 use crate::cluster::announce::announce;
-use crate::cluster::certificate_renewal::{self, Certificate, Holder, RenewError};
-use crate::cluster::handshake::Own;
-use crate::cluster::leader_eligibility::Reach;
-use crate::cluster::raft_transport::Links;
-use crate::cluster::router::{Leader, Switch, hand_over};
+use crate::cluster::certificate_renewal::{
+    self, CertRenewalError, CertificateSubject, ListenerCertificate,
+};
+use crate::cluster::handshake::LocalPeer;
+use crate::cluster::leader_eligibility::LeaderEligibility;
+use crate::cluster::raft_transport::PeerTransport;
+use crate::cluster::router::{LeaderInfo, LeaderRouter, hand_over};
 use crate::cluster::service::PeerService;
 use crate::cluster::{blob_follower, client_drain};
 use crate::config::ServerConfig;
@@ -29,23 +31,23 @@ use crate::config::ServerConfig;
 const FORWARDED_MAX: u32 = 1 << 16;
 
 /// The port and the ways between peers.
-pub(super) struct Way {
+pub(super) struct PeerListener {
     pub(super) listener: TlsListener,
-    certificate: Certificate,
-    pub(super) links: Links,
+    certificate: ListenerCertificate,
+    pub(super) links: PeerTransport,
 }
 
-impl Way {
+impl PeerListener {
     pub(super) async fn open(
         config: &ServerConfig,
-        identity: &Identity,
-        authorities: &Authorities,
+        identity: &ServerIdentity,
+        authorities: &CaSet,
     ) -> Result<Self, ServerError> {
         let tls = authorities.issue_peer(identity.peer, SystemTime::now())?;
         let listener = listen(config.peer_listen, Audience::Peers, &tls).await?;
         let address = listener.local_addr();
         let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());
-        let own = Own {
+        let own = LocalPeer {
             group: directory::group_number(&identity.group),
             generation: runyard_consensus::identity(&directory::raft_dir(&config.dir), &OsDisk)
                 .map_err(|source| ServerError::Consensus {
@@ -56,13 +58,17 @@ impl Way {
             peer: identity.peer,
             address: format!("{host}:{}", address.port()),
         };
-        let links = Links::new(own, tls.clone(), &config.dir);
-        let certificate = Certificate::new(Holder::Peer(links.clone()), listener.reloader(), &tls)?;
+        let links = PeerTransport::new(own, tls.clone(), &config.dir);
+        let certificate = ListenerCertificate::new(
+            CertificateSubject::Peer(links.clone()),
+            listener.reloader(),
+            &tls,
+        )?;
         Ok(Self { listener, certificate, links })
     }
 
     /// Shows certificates of these, which are newer than what lay beside the log.
-    pub(super) fn go_by(&mut self, authorities: &Authorities) -> Result<(), RenewError> {
+    pub(super) fn go_by(&mut self, authorities: &CaSet) -> Result<(), CertRenewalError> {
         self.certificate.renew(authorities, SystemTime::now())
     }
 
@@ -74,16 +80,17 @@ impl Way {
     /// If another peer says that the disk of this one was put back.
     pub(super) async fn serve(
         self,
-        base: &Base,
-        leaders: watch::Receiver<Leader>,
+        base: &BaseContext,
+        leaders: watch::Receiver<LeaderInfo>,
         tracker: &TaskTracker,
         door: ListenerControl,
         stop: CancellationToken,
     ) -> Result<(axum::Router, CancellationToken), ServerError> {
         let Self { listener, certificate, links } = self;
         let closing = CancellationToken::new();
-        let (reads, reach) = (routes::follower_reads(&base.ctx()), Reach::new(links.clone()));
-        let switch = Switch::new(links.clone(), reads, &base.ctx().cluster_context());
+        let (reads, reach) =
+            (routes::follower_reads(&base.ctx()), LeaderEligibility::new(links.clone()));
+        let switch = LeaderRouter::new(links.clone(), reads, &base.ctx().cluster_context());
         let service = PeerService::new(links.clone(), &base.ctx().cluster_context());
         let service = PeerServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let peers = tonic::service::Routes::new(service).into_axum_router();

@@ -14,7 +14,7 @@ use runyard_proto::v1::workers_server::WorkersServer;
 use runyard_transport::flow_control;
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
 
-use super::Base;
+use super::BaseContext;
 use crate::agents::enrol::EnrolService;
 use crate::agents::service::AgentService;
 use crate::api::fleet::FleetService;
@@ -22,15 +22,15 @@ use crate::api::models::ModelsService;
 use crate::api::runs::RunsService;
 use crate::api::workers::WorkersService;
 use crate::auth::{blob_access, middleware};
-use crate::cluster::follower_reads::Reads;
-use crate::cluster::join::EnterService;
-use crate::context::Core;
+use crate::cluster::follower_reads::FollowerReads;
+use crate::cluster::join::PeerJoinService;
+use crate::context::ServerContext;
 use crate::web::{self, router_of_metrics};
 
 /// Builds the services with which a follower answers reads from its local state.
-pub(crate) fn follower_reads(ctx: &Core) -> Reads {
+pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
     let replicated = ctx.replicated.clone();
-    let ctx = Core { replicated: replicated.stale(), ..ctx.clone() };
+    let ctx = ServerContext { replicated: replicated.stale(), ..ctx.clone() };
     let runs = RunsServer::new(RunsService::new(ctx.clone()));
     let routes = tonic::service::Routes::new(runs);
     let routes = routes
@@ -38,28 +38,28 @@ pub(crate) fn follower_reads(ctx: &Core) -> Reads {
         .add_service(ModelsServer::new(ModelsService::new(ctx.clone())))
         .add_service(blobs(&ctx));
     let services = middleware::calls(&ctx.auth_context(), routes.into_axum_router());
-    Reads::new(replicated, ctx.group.peer, services, router_of_metrics(ctx))
+    FollowerReads::new(replicated, ctx.group.peer, services, router_of_metrics(ctx))
 }
 
 /// All of it, before which stands the one door.
-pub(super) fn routes(ctx: &Core, base: &Base) -> axum::Router {
+pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
     let mut services = services(ctx);
     if let Some(address) = &base.peer_address {
         let enter =
-            EnterService::new(ctx.cluster_context(), base.identity.founders(), address.clone());
+            PeerJoinService::new(ctx.cluster_context(), base.identity.founders(), address.clone());
         services = services.add_service(GroupServer::new(enter));
     }
     with_auth(ctx, services)
 }
 
 /// gRPC and HTTP, with the one door before them.
-pub(crate) fn with_auth(ctx: &Core, services: tonic::service::Routes) -> axum::Router {
+pub(crate) fn with_auth(ctx: &ServerContext, services: tonic::service::Routes) -> axum::Router {
     web::router(ctx.clone())
         .merge(middleware::calls(&ctx.auth_context(), services.into_axum_router()))
 }
 
 /// The bytes of projects, for those who may have them.
-pub(crate) fn blobs(ctx: &Core) -> BlobsServer<BlobService> {
+pub(crate) fn blobs(ctx: &ServerContext) -> BlobsServer<BlobService> {
     let (replicated, live, store) =
         (ctx.replicated.clone(), Arc::clone(&ctx.live), Arc::clone(&ctx.store));
     let authorise = Arc::new(move |metadata: &_, extensions: &_, project: &_, access| {
@@ -71,7 +71,7 @@ pub(crate) fn blobs(ctx: &Core) -> BlobsServer<BlobService> {
 }
 
 /// What users and agents call.
-pub(crate) fn services(ctx: &Core) -> tonic::service::Routes {
+pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
     tonic::service::Routes::from(axum::Router::new())
         .add_service(
             RunsServer::new(RunsService::new(ctx.clone()))

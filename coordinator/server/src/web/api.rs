@@ -16,14 +16,14 @@ use runyard_types::ProjectName;
 use serde::Deserialize;
 use tonic::Status;
 
-use super::json::{Answer, list, message};
+use super::json::{JsonResult, list, message};
 use super::login::request;
 use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
 use crate::api::runs::RunsService;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status;
-use crate::http_error::Refused;
+use crate::http_error::ApiError;
 
 /// Runs in one page of a list.
 const PAGE: u32 = 1_000;
@@ -31,7 +31,7 @@ const PAGE: u32 = 1_000;
 /// Which project; `default` where none is named.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Scope {
+pub(super) struct ProjectQuery {
     #[serde(default)]
     project: String,
 }
@@ -57,16 +57,16 @@ pub(super) fn project(text: &str) -> Result<ProjectName, Status> {
     ProjectName::new(text).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-pub(super) async fn status(State(ctx): State<Core>, headers: HeaderMap) -> Answer {
+pub(super) async fn status(State(ctx): State<ServerContext>, headers: HeaderMap) -> JsonResult {
     let answer = FleetService::new(ctx).status(request(&headers, StatusRequest {})?).await?;
     message("runyard.v1.StatusResponse", answer.get_ref())
 }
 
 pub(super) async fn runs(
-    State(ctx): State<Core>,
+    State(ctx): State<ServerContext>,
     headers: HeaderMap,
     Query(filter): Query<RunFilter>,
-) -> Answer {
+) -> JsonResult {
     if !filter.pipeline.is_empty() || !filter.state.is_empty() {
         return search(&ctx, filter).await;
     }
@@ -77,7 +77,7 @@ pub(super) async fn runs(
 }
 
 /// Runs by pipeline or state: found in the read model, shown from the state unless that let them go.
-async fn search(ctx: &Core, filter: RunFilter) -> Answer {
+async fn search(ctx: &ServerContext, filter: RunFilter) -> JsonResult {
     let own = project(&filter.project)?;
     let view = ctx.replicated.linearizable_view().await.map_err(grpc_status::status)?;
     let limit = if filter.limit == 0 { PAGE } else { filter.limit.min(PAGE) };
@@ -106,9 +106,9 @@ async fn search(ctx: &Core, filter: RunFilter) -> Answer {
 }
 
 /// What a caller is told about the read model.
-pub(super) fn read_model(error: ReadModelError) -> Refused {
+pub(super) fn read_model(error: ReadModelError) -> ApiError {
     let text = error.to_string();
-    Refused(match error {
+    ApiError(match error {
         ReadModelError::Compacted { .. } => Status::out_of_range(text),
         ReadModelError::Cursor(_) => Status::invalid_argument(text),
         ReadModelError::NotReady | ReadModelError::Full => Status::unavailable(text),
@@ -122,54 +122,54 @@ pub(super) fn read_model(error: ReadModelError) -> Refused {
 }
 
 pub(super) async fn run(
-    State(ctx): State<Core>,
+    State(ctx): State<ServerContext>,
     headers: HeaderMap,
     Path(run): Path<String>,
-    Query(scope): Query<Scope>,
-) -> Answer {
+    Query(scope): Query<ProjectQuery>,
+) -> JsonResult {
     let ask = request(&headers, GetRunRequest { project: scope.project, run })?;
     message("runyard.v1.Run", RunsService::new(ctx).get(ask).await?.get_ref())
 }
 
-pub(super) async fn nodes(State(ctx): State<Core>, headers: HeaderMap) -> Answer {
+pub(super) async fn nodes(State(ctx): State<ServerContext>, headers: HeaderMap) -> JsonResult {
     let answer = FleetService::new(ctx).list_nodes(request(&headers, ListNodesRequest {})?).await?;
     list("runyard.v1.ListNodesResponse", answer.get_ref())
 }
 
 pub(super) async fn node(
-    State(ctx): State<Core>,
+    State(ctx): State<ServerContext>,
     headers: HeaderMap,
     Path(name): Path<String>,
-) -> Answer {
+) -> JsonResult {
     let answer =
         FleetService::new(ctx).get_node(request(&headers, GetNodeRequest { name })?).await?;
     message("runyard.v1.Node", answer.get_ref())
 }
 
 pub(super) async fn models(
-    State(ctx): State<Core>,
+    State(ctx): State<ServerContext>,
     headers: HeaderMap,
-    Query(scope): Query<Scope>,
-) -> Answer {
+    Query(scope): Query<ProjectQuery>,
+) -> JsonResult {
     let ask = request(&headers, ListModelsRequest { project: scope.project })?;
     list("runyard.v1.ListModelsResponse", ModelsService::new(ctx).list_models(ask).await?.get_ref())
 }
 
 pub(super) async fn model(
-    State(ctx): State<Core>,
+    State(ctx): State<ServerContext>,
     headers: HeaderMap,
     Path(name): Path<String>,
-    Query(scope): Query<Scope>,
-) -> Answer {
+    Query(scope): Query<ProjectQuery>,
+) -> JsonResult {
     let ask = request(&headers, GetModelRequest { project: scope.project, name })?;
     message("runyard.v1.Model", ModelsService::new(ctx).get_model(ask).await?.get_ref())
 }
 
 pub(super) async fn deployments(
-    State(ctx): State<Core>,
+    State(ctx): State<ServerContext>,
     headers: HeaderMap,
-    Query(scope): Query<Scope>,
-) -> Answer {
+    Query(scope): Query<ProjectQuery>,
+) -> JsonResult {
     let ask = request(&headers, ListDeploymentsRequest { project: scope.project })?;
     list(
         "runyard.v1.ListDeploymentsResponse",
@@ -178,11 +178,11 @@ pub(super) async fn deployments(
 }
 
 pub(super) async fn deployment(
-    State(ctx): State<Core>,
+    State(ctx): State<ServerContext>,
     headers: HeaderMap,
     Path(name): Path<String>,
-    Query(scope): Query<Scope>,
-) -> Answer {
+    Query(scope): Query<ProjectQuery>,
+) -> JsonResult {
     let ask = request(&headers, GetDeploymentRequest { project: scope.project, name })?;
     message("runyard.v1.Deployment", ModelsService::new(ctx).get_deployment(ask).await?.get_ref())
 }

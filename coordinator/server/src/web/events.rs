@@ -14,16 +14,16 @@ use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 
-use super::json::{Answer, value};
+use super::json::{JsonResult, value};
 use super::login::request;
 use super::{api, sse};
 use crate::api::runs::{RunsService, event_view};
 use crate::auth::authentication;
-use crate::auth::authorization::{self, Pass};
+use crate::auth::authorization::{self, AuthzContext};
 use crate::auth::credentials::credentials;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
-use crate::http_error::{API_VERSION, Refused};
+use crate::http_error::{API_VERSION, ApiError};
 
 /// Events in one page of a list.
 const PAGE: u32 = 1_000;
@@ -43,10 +43,10 @@ pub(super) struct EventFilter {
 
 /// A page of events, oldest first, and where to go on.
 pub(super) async fn list(
-    State(ctx): State<Core>,
+    State(ctx): State<ServerContext>,
     headers: HeaderMap,
     Query(filter): Query<EventFilter>,
-) -> Answer {
+) -> JsonResult {
     let principal = authentication::user_by_header(
         &ctx.replicated.local_view().state,
         &credentials(&headers)?,
@@ -74,7 +74,7 @@ pub(super) async fn list(
     Ok(Json(json!({ "api_version": API_VERSION, "index": index, "items": items, "next": next })))
 }
 
-async fn newest(ctx: Core, headers: &HeaderMap, filter: EventFilter) -> Answer {
+async fn newest(ctx: ServerContext, headers: &HeaderMap, filter: EventFilter) -> JsonResult {
     let index = ctx.replicated.local_view().index;
     let ask = v1::EventsRequest {
         project: filter.project,
@@ -90,7 +90,7 @@ async fn newest(ctx: Core, headers: &HeaderMap, filter: EventFilter) -> Answer {
     Ok(Json(json!({ "api_version": API_VERSION, "index": index, "items": items })))
 }
 
-fn shown(event: &v1::Event) -> Result<Value, Refused> {
+fn shown(event: &v1::Event) -> Result<Value, ApiError> {
     value("runyard.v1.Event", event)
 }
 
@@ -112,11 +112,11 @@ fn behind(last: EventNumber) -> EventNumber {
 /// New events as they come, from the present or from where a browser was cut off. A bookmark's number says
 /// that nothing of its index follows.
 pub(super) async fn stream(
-    State(ctx): State<Core>,
-    Extension(pass): Extension<Pass>,
+    State(ctx): State<ServerContext>,
+    Extension(pass): Extension<AuthzContext>,
     headers: HeaderMap,
     Query(filter): Query<EventFilter>,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let seen = headers.get("last-event-id").and_then(|value| value.to_str().ok());
     let from = match (seen, filter.from.as_str()) {
         (Some(seen), _) => behind(number(seen)?),

@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::http_error;
 
 /// Only our own files, only from here, no frame around them, and no text that becomes markup.
@@ -36,7 +36,11 @@ pub(super) async fn headers(mut response: Response) -> Response {
 /// Refuses requests that a foreign page made a browser send.
 ///
 /// A request with a bearer token is let through: no browser adds one by itself, so whoever sends it knows it.
-pub(super) async fn check(State(ctx): State<Core>, request: Request, next: Next) -> Response {
+pub(super) async fn check(
+    State(ctx): State<ServerContext>,
+    request: Request,
+    next: Next,
+) -> Response {
     if !request.headers().contains_key(AUTHORIZATION)
         && let Err(refused) = judge(
             &ctx.group.cluster_addresses(&ctx.replicated.local_view().state),

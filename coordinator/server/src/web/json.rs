@@ -8,25 +8,25 @@ use axum::response::Response;
 use serde_json::Value;
 use tonic::Status;
 
-use crate::http_error::{API_VERSION, Refused, error};
+use crate::http_error::{API_VERSION, ApiError, error};
 
 /// What a handler answers with.
-pub(super) type Answer = Result<Json<Value>, Refused>;
+pub(super) type JsonResult = Result<Json<Value>, ApiError>;
 
 /// One message as JSON.
-pub(super) fn value(name: &str, message: &impl prost::Message) -> Result<Value, Refused> {
+pub(super) fn value(name: &str, message: &impl prost::Message) -> Result<Value, ApiError> {
     runyard_proto::to_json(name, message).map_err(|error| {
-        Refused(Status::internal(format!("cannot show the answer as JSON: {error}")))
+        ApiError(Status::internal(format!("cannot show the answer as JSON: {error}")))
     })
 }
 
 /// One message as an answer.
-pub(super) fn message(name: &str, message: &impl prost::Message) -> Answer {
+pub(super) fn message(name: &str, message: &impl prost::Message) -> JsonResult {
     value(name, message).map(Json)
 }
 
 /// A list of messages; a list's message has its `index` and `items`.
-pub(super) fn list(name: &str, message: &impl prost::Message) -> Answer {
+pub(super) fn list(name: &str, message: &impl prost::Message) -> JsonResult {
     let mut value = value(name, message)?;
     if let Some(fields) = value.as_object_mut() {
         fields.insert("api_version".to_owned(), API_VERSION.into());

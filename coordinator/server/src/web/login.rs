@@ -14,8 +14,8 @@ use tonic::{Request, Status};
 
 use crate::auth::authentication;
 use crate::auth::credentials::{COOKIE_NAME, credentials};
-use crate::context::Core;
-use crate::http_error::{API_VERSION, Refused};
+use crate::context::ServerContext;
+use crate::http_error::{API_VERSION, ApiError};
 
 /// How long a browser keeps it.
 const COOKIE_SECONDS: u32 = 12 * 3_600;
@@ -23,7 +23,7 @@ const COOKIE_SECONDS: u32 = 12 * 3_600;
 /// What the form sends.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Login {
+pub(super) struct LoginForm {
     token: String,
 }
 
@@ -40,10 +40,10 @@ pub(super) fn request<T>(headers: &HeaderMap, message: T) -> Result<Request<T>, 
 
 /// Turns a token into a cookie.
 pub(super) async fn login(
-    State(ctx): State<Core>,
+    State(ctx): State<ServerContext>,
     extensions: Extensions,
-    Json(login): Json<Login>,
-) -> Result<Response, Refused> {
+    Json(login): Json<LoginForm>,
+) -> Result<Response, ApiError> {
     let token = login.token.trim();
     let user = authentication::admit(&ctx.auth_context(), &extensions, &format!("Bearer {token}"))?;
     let body = Json(json!({ "api_version": API_VERSION, "principal": user.name }));
@@ -51,7 +51,7 @@ pub(super) async fn login(
 }
 
 /// Makes the browser forget the cookie. The token stays valid elsewhere.
-pub(super) async fn logout() -> Result<Response, Refused> {
+pub(super) async fn logout() -> Result<Response, ApiError> {
     Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie("", 0)?)]).into_response())
 }
 

@@ -12,12 +12,12 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::login::request;
-use super::utf8::Utf8;
+use super::utf8::Utf8Decoder;
 use super::{api, sse};
 use crate::api::runs::RunsService;
-use crate::auth::authorization::Pass;
-use crate::context::Core;
-use crate::http_error::Refused;
+use crate::auth::authorization::AuthzContext;
+use crate::context::ServerContext;
+use crate::http_error::ApiError;
 
 /// Which part of a log.
 #[derive(Debug, Default, Deserialize)]
@@ -35,12 +35,12 @@ pub(super) struct LogFilter {
 
 /// The records of a run, stage, task, attempt or worker. An event's id is `WORKER@END`, the offset behind it.
 pub(super) async fn stream(
-    State(ctx): State<Core>,
-    Extension(pass): Extension<Pass>,
+    State(ctx): State<ServerContext>,
+    Extension(pass): Extension<AuthzContext>,
     headers: HeaderMap,
     Path(target): Path<String>,
     Query(filter): Query<LogFilter>,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let project = api::project(&filter.project)?;
     let seen = headers.get("last-event-id").and_then(|value| value.to_str().ok()).and_then(seen);
     let is_worker = WorkerKey::parse(&project, &target).is_ok();
@@ -69,9 +69,9 @@ pub(super) async fn stream(
             Some(attempt.placed_at.0)
         }
     };
-    let mut lines = Lines {
-        resume: seen.map(|(worker, offset)| Resume::new(worker, offset, &placed)),
-        ..Lines::default()
+    let mut lines = LogEventEncoder {
+        resume: seen.map(|(worker, offset)| LogResumePoint::new(worker, offset, &placed)),
+        ..LogEventEncoder::default()
     };
     sse::answer(&ctx, pass, source, move |record| lines.show(record, &placed))
 }
@@ -83,7 +83,7 @@ fn seen(id: &str) -> Option<(String, u64)> {
 
 /// Where a browser was when it was cut off.
 #[derive(Debug)]
-struct Resume {
+struct LogResumePoint {
     worker: String,
     offset: u64,
     /// When that worker was placed; workers are shown in that order.
@@ -91,7 +91,7 @@ struct Resume {
     reached: bool,
 }
 
-impl Resume {
+impl LogResumePoint {
     fn new(worker: String, offset: u64, placed: impl Fn(&str) -> Option<u64>) -> Self {
         Self { placed: placed(&worker), worker, offset, reached: false }
     }
@@ -125,13 +125,13 @@ impl Resume {
 
 /// Records as events.
 #[derive(Debug, Default)]
-struct Lines {
-    resume: Option<Resume>,
+struct LogEventEncoder {
+    resume: Option<LogResumePoint>,
     worker: String,
-    utf8: Utf8,
+    utf8: Utf8Decoder,
 }
 
-impl Lines {
+impl LogEventEncoder {
     fn show(&mut self, record: LogRecord, placed: impl Fn(&str) -> Option<u64>) -> Option<Event> {
         let (id, data) = self.json(record, placed)?;
         Some(Event::default().event("record").id(id).data(data.to_string()))
@@ -148,7 +148,7 @@ impl Lines {
         };
         if record.worker != self.worker {
             self.worker.clone_from(&record.worker);
-            self.utf8 = Utf8::default();
+            self.utf8 = Utf8Decoder::default();
         }
         let mut text = self.utf8.push(&record.data);
         if record.end || record.cut_bytes > 0 {
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_cut_stream_goes_on_without_gap_or_double() {
-        let mut whole = Lines::default();
+        let mut whole = LogEventEncoder::default();
         let shown: Vec<_> =
             records().into_iter().filter_map(|record| whole.json(record, placed)).collect();
         let text = |shown: &[(String, serde_json::Value)]| {
@@ -213,8 +213,10 @@ mod tests {
         assert_eq!(text(&shown), expected);
         for cut in 0..shown.len() {
             let (worker, offset) = seen(&shown[cut].0).expect("an id");
-            let mut rest =
-                Lines { resume: Some(Resume::new(worker, offset, placed)), ..Lines::default() };
+            let mut rest = LogEventEncoder {
+                resume: Some(LogResumePoint::new(worker, offset, placed)),
+                ..LogEventEncoder::default()
+            };
             let after: Vec<_> =
                 records().into_iter().filter_map(|record| rest.json(record, placed)).collect();
             assert_eq!(
@@ -228,9 +230,9 @@ mod tests {
 
     #[test]
     fn a_new_attempt_is_shown_from_its_beginning() {
-        let mut lines = Lines {
-            resume: Some(Resume::new("d-1/a.1:0".to_owned(), 8, placed)),
-            ..Lines::default()
+        let mut lines = LogEventEncoder {
+            resume: Some(LogResumePoint::new("d-1/a.1:0".to_owned(), 8, placed)),
+            ..LogEventEncoder::default()
         };
         let new = records().into_iter().filter(|record| record.worker == WORKERS[1]);
         assert_eq!(new.filter_map(|record| lines.json(record, placed)).count(), 5);

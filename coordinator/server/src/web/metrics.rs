@@ -17,7 +17,7 @@ use runyard_types::{TimestampMs, WorkerKey};
 
 use crate::build_info::COMMIT;
 use crate::cluster::expiry;
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// The age from which a device's sample says nothing about now, in milliseconds.
 const SAMPLE_AGE_MS_MAX: u64 = 30_000;
@@ -27,19 +27,22 @@ const PLACE: &str = "place";
 
 /// What is wanted beyond the usual.
 #[derive(Debug, Default, serde::Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct MetricsQuery {
     /// `dcgm`: GPUs also under the names that dcgm-exporter gives.
     #[serde(default)]
     names: String,
 }
 
 /// All families.
-pub(super) async fn metrics(State(ctx): State<Core>, Query(wanted): Query<Wanted>) -> Response {
+pub(super) async fn metrics(
+    State(ctx): State<ServerContext>,
+    Query(wanted): Query<MetricsQuery>,
+) -> Response {
     let text = text(&ctx, &wanted);
     ([(CONTENT_TYPE, runyard_telemetry::CONTENT_TYPE)], text).into_response()
 }
 
-pub(super) fn text(ctx: &Core, wanted: &Wanted) -> String {
+pub(super) fn text(ctx: &ServerContext, wanted: &MetricsQuery) -> String {
     let view = ctx.replicated.local_view();
     let state = &view.state;
     let mut all = PrometheusEncoder::default();
@@ -58,7 +61,7 @@ pub(super) fn text(ctx: &Core, wanted: &Wanted) -> String {
     all.into_text()
 }
 
-fn cluster(ctx: &Core, state: &Truth, wanted: &Wanted, all: &mut PrometheusEncoder) {
+fn cluster(ctx: &ServerContext, state: &Truth, wanted: &MetricsQuery, all: &mut PrometheusEncoder) {
     halted(state, all);
     backups(state, all);
     runs(state, all);
@@ -74,7 +77,7 @@ fn cluster(ctx: &Core, state: &Truth, wanted: &Wanted, all: &mut PrometheusEncod
     allocations(state, all);
 }
 
-fn raft(ctx: &Core, all: &mut PrometheusEncoder) {
+fn raft(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     let status = ctx.replicated.status();
     let leads = f64::from(u8::from(status.role == RaftRole::Leader));
     for (name, help, value) in [
@@ -97,7 +100,7 @@ fn raft(ctx: &Core, all: &mut PrometheusEncoder) {
     all.histogram("runyard_raft_apply_seconds", help).durations(&[], &ctx.replicated.took());
 }
 
-fn disks(ctx: &Core, all: &mut PrometheusEncoder) {
+fn disks(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_disk_free_bytes",
         "What the disks have left that this coordinator needs: of its log, and of the blobs.",
@@ -111,7 +114,7 @@ fn disks(ctx: &Core, all: &mut PrometheusEncoder) {
     }
 }
 
-fn read_model(ctx: &Core, all: &mut PrometheusEncoder) {
+fn read_model(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_read_model_rebuilt_timestamp_seconds",
         "When this coordinator last found the files of its lists and searches broken, and built them anew. If that comes again, look at its disk.",
@@ -122,7 +125,7 @@ fn read_model(ctx: &Core, all: &mut PrometheusEncoder) {
     }
 }
 
-fn clocks(ctx: &Core, all: &mut PrometheusEncoder) {
+fn clocks(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     let clocks = ctx.replicated.clocks();
     let mut family = all.gauge(
         "runyard_clock_offset_seconds",
@@ -142,7 +145,7 @@ fn halted(state: &Truth, all: &mut PrometheusEncoder) {
     .sample(&[], halted as f64);
 }
 
-fn certificates(ctx: &Core, all: &mut PrometheusEncoder) {
+fn certificates(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_certificate_expiry_timestamp_seconds",
         "When certificates end: the authority's, this coordinator's own, and, from the leader, those of nodes. All but the authority's are renewed with a third of their time left.",
@@ -201,7 +204,7 @@ fn stages(state: &Truth, all: &mut PrometheusEncoder) {
     }
 }
 
-fn queue(ctx: &Core, state: &Truth, all: &mut PrometheusEncoder) {
+fn queue(ctx: &ServerContext, state: &Truth, all: &mut PrometheusEncoder) {
     let now = ctx.replicated.elapsed(state);
     // The project that everybody has is shown even when nothing waits, so that an alert can tell 0 from absent.
     let default = runyard_types::ProjectName::default_project();
@@ -262,7 +265,7 @@ fn fleet(state: &Truth, all: &mut PrometheusEncoder) {
 }
 
 /// How nodes reach each other, as gangs need it.
-fn links(ctx: &Core, state: &Truth, all: &mut PrometheusEncoder) {
+fn links(ctx: &ServerContext, state: &Truth, all: &mut PrometheusEncoder) {
     let apart = state.nodes.values().filter(|node| !node.apart.is_empty()).count();
     all.gauge(
         "runyard_nodes_apart",
@@ -290,7 +293,7 @@ fn liveness(node: &Node, now_ms: u64) -> &'static str {
 }
 
 /// Devices that were heard of lately.
-fn gpus(ctx: &Core, state: &Truth) -> Vec<GpuMetrics> {
+fn gpus(ctx: &ServerContext, state: &Truth) -> Vec<GpuMetrics> {
     let is_heard = |node: &&std::sync::Arc<Node>| {
         let silence = ctx.live.silence(&node.name);
         silence.is_some_and(|heard| heard.silent_ms <= SAMPLE_AGE_MS_MAX)

@@ -21,14 +21,14 @@ use axum::routing::{MethodRouter, get, post};
 use axum::{Router, middleware};
 
 use crate::auth;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::metrics::METRICS;
 
 /// The largest body taken, in bytes: a token in JSON.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
 /// All routes that are not gRPC's. Which role each needs stands in `access::rules`; one without a row there is closed.
-fn routes() -> [(&'static str, MethodRouter<Core>); 21] {
+fn routes() -> [(&'static str, MethodRouter<ServerContext>); 21] {
     [
         ("/healthz", get(health::alive)),
         ("/readyz", get(health::ready)),
@@ -57,16 +57,16 @@ fn routes() -> [(&'static str, MethodRouter<Core>); 21] {
 /// Probes come by any address.
 const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 
-pub(crate) fn router(ctx: Core) -> Router {
+pub(crate) fn router(ctx: ServerContext) -> Router {
     router_of(ctx, |_| true)
 }
 
 /// What one that does not lead answers by itself, behind the same door.
-pub(crate) fn router_of_metrics(ctx: Core) -> Router {
+pub(crate) fn router_of_metrics(ctx: ServerContext) -> Router {
     router_of(ctx, |path| path == METRICS)
 }
 
-fn router_of(ctx: Core, is_wanted: impl Fn(&str) -> bool) -> Router {
+fn router_of(ctx: ServerContext, is_wanted: impl Fn(&str) -> bool) -> Router {
     let (mut open, mut guarded) = (Router::new(), Router::new());
     for (path, handler) in routes().into_iter().filter(|(path, _)| is_wanted(path)) {
         let handler = auth::middleware::route(&ctx.auth_context(), path, handler);

@@ -12,10 +12,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
-use crate::auth::authorization::Pass;
+use crate::auth::authorization::AuthzContext;
 use crate::auth::revocation::POLL_INTERVAL;
-use crate::context::Core;
-use crate::http_error::Refused;
+use crate::context::ServerContext;
+use crate::http_error::ApiError;
 
 /// Pages that may watch or read at once; a browser opens a few each.
 const STREAMS_MAX: usize = 512;
@@ -25,17 +25,17 @@ const WAITING_MAX: usize = 64;
 static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
 /// What a service streams.
-pub(super) type Source<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(super) type SseSource<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Shows each message of a source as an event, then `end`, or `failed` with the reason.
 ///
 /// A browser reconnects by itself after a lost connection; after `end` and `failed` the page closes.
 pub(super) fn answer<T: Send + 'static>(
-    ctx: &Core,
-    pass: Pass,
-    mut source: Source<T>,
+    ctx: &ServerContext,
+    pass: AuthzContext,
+    mut source: SseSource<T>,
     mut show: impl FnMut(T) -> Option<Event> + Send + 'static,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiError> {
     let permit = STREAMS.try_acquire().map_err(|_| {
         Status::resource_exhausted(format!(
             "{STREAMS_MAX} streams are open; close some pages, or use `runyard logs`"
@@ -74,7 +74,7 @@ pub(super) fn answer<T: Send + 'static>(
 }
 
 /// Why the caller may have no more, once that is so; also while he takes nothing.
-async fn refused(ctx: &Core, pass: &Pass) -> Status {
+async fn refused(ctx: &ServerContext, pass: &AuthzContext) -> Status {
     let mut look = tokio::time::interval(POLL_INTERVAL);
     loop {
         look.tick().await;
@@ -96,11 +96,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     #[tokio::test]
     async fn a23_who_reads_nothing_keeps_no_stream_that_he_may_not_have() {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         // The source has more than the reader takes, and knows when it is dropped.
         let (open, mut is_open) = mpsc::channel::<()>(1);
         let source = tokio_stream::iter(std::iter::repeat_with(move || {

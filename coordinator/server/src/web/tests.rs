@@ -11,9 +11,9 @@ use runyard_history::read_model_updater;
 use runyard_types::NodeName;
 use tokio_util::sync::CancellationToken;
 
-use super::metrics::{self, Wanted};
+use super::metrics::{self, MetricsQuery};
 use super::page::{HTML, SCRIPT, STYLE};
-use crate::testing::{Answered, HOST, Stage, coordinator};
+use crate::testing::{HOST, TestResponse, TestServer, coordinator};
 
 const EVIL: &str = "<script>alert(1)</script><img src=x onerror=alert(2)>";
 
@@ -78,7 +78,7 @@ fn a33_the_page_makes_no_markup_out_of_text() {
 
 #[tokio::test]
 async fn a33_hostile_names_come_as_json_under_a_strict_policy() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let run = stage.submit(EVIL).await;
     let answer = stage.get(&format!("/api/v1/runs/{run}")).await;
     assert_eq!(answer.json()["git"]["subject"], EVIL, "nothing is lost, only never run");
@@ -114,10 +114,12 @@ async fn a33_hostile_names_come_as_json_under_a_strict_policy() {
 
 #[tokio::test]
 async fn a34_foreign_hosts_and_origins_are_refused_even_with_the_cookie() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let cookie = format!("__Host-runyard={}", stage.token);
     let ask = async |method, path, host, origin| {
-        Answered::of(stage.send(browser(method, path, host, origin, &cookie)).await).await.status
+        TestResponse::of(stage.send(browser(method, path, host, origin, &cookie)).await)
+            .await
+            .status
     };
     assert_eq!(ask("GET", "/api/v1/runs", HOST, None).await, 200);
     assert_eq!(ask("GET", "/api/v1/runs", HOST, Some("https://gpu.example:7443")).await, 200);
@@ -146,13 +148,13 @@ async fn a34_foreign_hosts_and_origins_are_refused_even_with_the_cookie() {
 
 #[tokio::test]
 async fn a34_a_login_is_a_cookie_that_scripts_and_other_sites_never_have() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let login = async |body: String| {
         let request = Request::post("/login")
             .header("host", HOST)
             .header("origin", format!("https://{HOST}"))
             .header("content-type", "application/json");
-        Answered::of(stage.send(request.body(Body::from(body)).expect("a request")).await).await
+        TestResponse::of(stage.send(request.body(Body::from(body)).expect("a request")).await).await
     };
     for wrong in [
         "runyard_0123456789abcdef_0123456789abcdef0123456789abcdef01234567",
@@ -178,13 +180,13 @@ async fn a34_a_login_is_a_cookie_that_scripts_and_other_sites_never_have() {
     );
 
     let status = async |cookie: &str| {
-        Answered::of(stage.send(browser("GET", "/api/v1/status", HOST, None, cookie)).await)
+        TestResponse::of(stage.send(browser("GET", "/api/v1/status", HOST, None, cookie)).await)
             .await
             .status
     };
     assert_eq!(status(&pair).await, 200);
     assert_eq!(status("").await, 401);
-    let out = Answered::of(
+    let out = TestResponse::of(
         stage.send(browser("POST", "/logout", HOST, Some("https://gpu.example:7443"), &pair)).await,
     )
     .await;
@@ -195,7 +197,7 @@ async fn a34_a_login_is_a_cookie_that_scripts_and_other_sites_never_have() {
 
 #[tokio::test]
 async fn lists_say_their_version_and_index_and_refuse_in_json() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let run = stage.submit("a change").await;
     for (path, field) in [
         ("/api/v1/runs?all=true", "runs"),
@@ -219,7 +221,8 @@ async fn lists_say_their_version_and_index_and_refuse_in_json() {
     let grpc = Request::post("/runyard.v1.Later/Call")
         .header("content-type", "application/grpc")
         .header("host", HOST);
-    let answer = Answered::of(stage.send(grpc.body(Body::empty()).expect("a request")).await).await;
+    let answer =
+        TestResponse::of(stage.send(grpc.body(Body::empty()).expect("a request")).await).await;
     assert_eq!(
         (answer.status, answer.header("grpc-status")),
         (200, "12"),
@@ -229,7 +232,7 @@ async fn lists_say_their_version_and_index_and_refuse_in_json() {
 
 #[tokio::test]
 async fn the_read_model_answers_searches_once_it_follows() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let run = stage.submit("a change").await;
     let early = stage.get("/api/v1/runs?state=queued").await;
     assert_eq!(
@@ -272,7 +275,7 @@ async fn the_read_model_answers_searches_once_it_follows() {
 
 #[tokio::test]
 async fn streams_give_new_events_with_numbers_and_end_with_the_token() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let from = stage.ctx.replicated.local_view().index;
     stage.submit(EVIL).await;
     let request = Request::get("/api/v1/events/stream")
@@ -305,19 +308,19 @@ async fn streams_give_new_events_with_numbers_and_end_with_the_token() {
 
 #[tokio::test]
 async fn metrics_need_a_token_and_are_sound_prometheus() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     stage.submit("a change").await;
     add_node(&stage).await;
     let request =
         Request::get("/metrics").header("host", HOST).body(Body::empty()).expect("a request");
-    assert_eq!(Answered::of(stage.send(request).await).await.status, 401);
+    assert_eq!(TestResponse::of(stage.send(request).await).await.status, 401);
     // Whatever is committed is applied when this is answered.
     stage.ctx.replicated.linearizable_view().await.expect("it leads");
     let answer = stage.get("/metrics").await;
     assert_eq!(answer.header("content-type"), "text/plain; version=0.0.4; charset=utf-8");
     assert_eq!(
         answer.text,
-        metrics::text(&stage.ctx, &Wanted::default()),
+        metrics::text(&stage.ctx, &MetricsQuery::default()),
         "the same each time while nothing changes"
     );
     let samples = lint(&answer.text);
@@ -364,7 +367,7 @@ async fn metrics_need_a_token_and_are_sound_prometheus() {
 #[tokio::test]
 async fn of_the_cluster_only_the_leader_tells() {
     let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
-    let text = metrics::text(&ctx, &Wanted::default());
+    let text = metrics::text(&ctx, &MetricsQuery::default());
     let samples = lint(&text);
     assert!(samples["runyard_raft_leader"].abs() < 1e-9);
     let told = |family: &str| text.contains(&format!("# TYPE {family} "));
@@ -377,7 +380,7 @@ async fn of_the_cluster_only_the_leader_tells() {
 }
 
 /// A node with two devices, one of which tells little.
-async fn add_node(stage: &Stage) {
+async fn add_node(stage: &TestServer) {
     use runyard_state::entity::{NodeDevice, TokenKind};
     use runyard_state::{Command, CreateToken, JoinNode, NodeHello};
     use runyard_types::{ByteSize, CpuMilli, Digest};

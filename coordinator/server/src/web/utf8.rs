@@ -2,11 +2,11 @@
 
 /// Decodes UTF-8 piece by piece; a character that is cut in two waits for its second half.
 #[derive(Debug, Default)]
-pub(super) struct Utf8 {
+pub(super) struct Utf8Decoder {
     pending: Vec<u8>,
 }
 
-impl Utf8 {
+impl Utf8Decoder {
     /// The text that is complete with these bytes; what is no UTF-8 becomes U+FFFD.
     pub(super) fn push(&mut self, bytes: &[u8]) -> String {
         self.pending.extend_from_slice(bytes);
@@ -52,7 +52,7 @@ mod tests {
     fn every_cut_gives_the_same_text() {
         let bytes = "a ö € 🙂 z".as_bytes();
         for cut in 0..=bytes.len() {
-            let mut utf8 = Utf8::default();
+            let mut utf8 = Utf8Decoder::default();
             let mut text = utf8.push(&bytes[..cut]);
             assert!(utf8.waiting() < 4);
             text += &utf8.push(&bytes[cut..]);
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn what_is_no_text_is_marked_and_never_held_back_for_good() {
-        let mut utf8 = Utf8::default();
+        let mut utf8 = Utf8Decoder::default();
         assert_eq!(utf8.push(b"a\xffb"), "a\u{fffd}b");
         assert_eq!(utf8.push(b"\x80\x80\x80\x80"), "\u{fffd}".repeat(4));
         assert_eq!((utf8.push(b"c\xe2\x82"), utf8.waiting()), ("c".to_owned(), 2));

@@ -16,7 +16,7 @@ use runyard_proto::v1::{
     AuditEntry, AuditRequest, CreateTokenRequest, Event, EventsRequest, GetNodeRequest,
     GetRunRequest, Node, SetUserRequest,
 };
-use runyard_server::{ServerConfig, Started, init, start};
+use runyard_server::{RunningServer, ServerConfig, init, start};
 use runyard_transport::ca::Ca;
 use runyard_transport::token::{JoinToken, UserToken};
 use runyard_transport::{
@@ -42,7 +42,7 @@ pub(crate) struct Group {
     pub(crate) admin: UserToken,
     dir: tempfile::TempDir,
     stop: CancellationToken,
-    started: Option<Started>,
+    started: Option<RunningServer>,
 }
 
 impl Group {

@@ -15,7 +15,7 @@ use runyard_proto::v1::{
     CancelRequest, CreateTokenRequest, GetRunRequest, ListRunsRequest, StatusRequest,
     SubmitRequest, WhyRequest,
 };
-use runyard_server::{ServerConfig, Started, init, start};
+use runyard_server::{RunningServer, ServerConfig, init, start};
 use runyard_transport::identity::AgentKey;
 use runyard_transport::token::{JoinToken, UserToken};
 use runyard_transport::{AuthInterceptor, TrustAnchor, connect_agent, connect_user, fetch_ca};
@@ -34,7 +34,7 @@ type Authed = InterceptedService<Channel, AuthInterceptor>;
 
 /// A served coordinator.
 struct Coordinator {
-    started: Option<Started>,
+    started: Option<RunningServer>,
     stop: CancellationToken,
     address: String,
     ca: String,

@@ -8,7 +8,7 @@ use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_client::{Client, Env, is_retryable, retry};
 use runyard_errors::{Context as _, Error, Kind, Result};
 use runyard_proto::v1::BackupRequest;
-use runyard_server::Summary;
+use runyard_server::BackupSummary;
 use tonic::Status;
 use ulid::Ulid;
 
@@ -28,7 +28,7 @@ impl Drop for Aside {
 }
 
 /// Saves the state to `file`, which only its owner can read.
-pub(super) async fn save(file: &Path, env: &Env) -> Result<Summary> {
+pub(super) async fn save(file: &Path, env: &Env) -> Result<BackupSummary> {
     let failed = || format!("cannot write `{}`", file.display());
     let name = file.file_name().ok_or_else(|| Error::usage(failed()))?.to_string_lossy();
     // Of one that was killed, the file stays; and in a container, the next one has the same process id.

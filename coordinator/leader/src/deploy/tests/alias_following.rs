@@ -17,9 +17,9 @@ const STEP_MS: u64 = 10_000;
 const LONG: u32 = 40;
 
 /// A deployment of a model with some versions, and what the world makes of them.
-struct Play {
+struct DeployFixture {
     state: State,
-    live: Live,
+    live: LeaderSoftState,
     index: u64,
     seed: u64,
     /// The versions that can't start now.
@@ -30,7 +30,7 @@ struct Play {
     has_room: bool,
 }
 
-impl Play {
+impl DeployFixture {
     fn new(seed: u64) -> Self {
         let mut state = state(&deployment(0, Vec::new()));
         let version = |number: u32| ModelVersion {
@@ -211,7 +211,7 @@ fn model() -> (runyard_types::ProjectName, ModelName) {
 /// What serves is being left, and the alias has no better one to go back to: it stays where the person has put it.
 #[test]
 fn a_move_by_hand_is_tried_once_and_again_when_it_is_made_again() {
-    let mut play = Play::new(0);
+    let mut play = DeployFixture::new(0);
     for version in [1, 2] {
         play.promote(version);
         play.rest();
@@ -231,7 +231,7 @@ fn a_move_by_hand_is_tried_once_and_again_when_it_is_made_again() {
 #[test]
 fn a_deployment_comes_to_rest_when_nobody_wants_anything_new() {
     for seed in 0..100 {
-        let mut play = Play::new(seed);
+        let mut play = DeployFixture::new(seed);
         for wish in 0..12 {
             play.wish();
             // The next one may come while this one is carried out.
@@ -248,7 +248,7 @@ fn a_deployment_comes_to_rest_when_nobody_wants_anything_new() {
 /// A gateway has said that a revision is well, or was rolled back, and the group has forgotten that one since.
 #[test]
 fn a44_what_was_said_of_a_forgotten_revision_is_not_taken_for_word_of_a_new_one() {
-    let mut play = Play::new(0);
+    let mut play = DeployFixture::new(0);
     play.state.version = STATE_VERSION;
     play.promote(1);
     play.rest();

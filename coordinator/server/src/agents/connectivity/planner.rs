@@ -28,7 +28,7 @@ const BYTES: u64 = 4_000_000;
 
 /// A way from one node to another, at the address that the workers of a gang use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Way {
+pub(super) struct NetworkPath {
     pub(super) from: NodeName,
     pub(super) to: NodeName,
     /// The one that a gang wants by name, if the node has an address of its own there; else empty.
@@ -36,7 +36,7 @@ pub(super) struct Way {
     pub(super) address: String,
 }
 
-impl Way {
+impl NetworkPath {
     pub(super) fn touches(&self, node: &NodeName) -> bool {
         self.from == *node || self.to == *node
     }
@@ -44,7 +44,7 @@ impl Way {
 
 /// What is known of a way.
 #[derive(Debug, Clone)]
-pub(super) struct Found {
+pub(super) struct PathProbeResult {
     /// When it was last tried.
     at: Instant,
     /// How often in a row the other end was not reached; `None` if nobody could tell yet.
@@ -56,7 +56,7 @@ pub(super) struct Found {
     pub(super) best: u64,
 }
 
-impl Found {
+impl PathProbeResult {
     /// `report`: what an agent has found, if one could tell.
     pub(super) fn after(before: Option<Self>, report: Option<WayReport>, at: Instant) -> Self {
         let new = Self { at, failures: None, why: String::new(), speed: 0, best: 0 };
@@ -99,7 +99,7 @@ impl Found {
 }
 
 /// The ways by which it is judged whether nodes reach each other.
-pub(super) fn ways(state: &State) -> BTreeSet<Way> {
+pub(super) fn ways(state: &State) -> BTreeSet<NetworkPath> {
     let mut on: BTreeMap<&str, Vec<&Node>> = BTreeMap::new();
     for node in state.nodes.values().filter(|node| is_there(node)) {
         for network in networks(node) {
@@ -113,7 +113,7 @@ pub(super) fn ways(state: &State) -> BTreeSet<Way> {
             // It may name a network twice.
             for other in next.filter(|other| other.name != node.name) {
                 for (from, to) in [(node, other), (other, node)] {
-                    let way = |network: &str, address: &str| Way {
+                    let way = |network: &str, address: &str| NetworkPath {
                         from: from.name.clone(),
                         to: to.name.clone(),
                         network: network.to_owned(),
@@ -144,32 +144,36 @@ fn networks(node: &Node) -> Vec<&str> {
 /// connected.
 pub(super) fn due(
     state: &State,
-    ways: &BTreeSet<Way>,
-    known: &BTreeMap<Way, Found>,
+    ways: &BTreeSet<NetworkPath>,
+    known: &BTreeMap<NetworkPath, PathProbeResult>,
     can: impl Fn(&NodeName) -> Option<bool>,
     now: Instant,
-) -> Option<(Way, u64)> {
+) -> Option<(NetworkPath, u64)> {
     let can_look = |name: &NodeName| {
         let is_ready = |node: &Arc<Node>| node.liveness == Liveness::Ready;
         state.nodes.get(name).is_some_and(is_ready) && can(name) == Some(true)
     };
     let due = ways.iter().filter_map(|way| {
         let found = known.get(way);
-        let next = found.map(Found::next);
+        let next = found.map(PathProbeResult::next);
         let is_due = next.is_none_or(|next| next <= now);
         if !is_due || !can_look(&way.from) || !can_look(&way.to) {
             return None;
         }
         // A second failure is to be known before a gang goes there, and thousands of others may be due.
-        let may_wait = !found.is_some_and(Found::is_in_doubt);
-        Some(((may_wait, next), way, room(state, way, found.is_some_and(Found::is_open))?))
+        let may_wait = !found.is_some_and(PathProbeResult::is_in_doubt);
+        Some((
+            (may_wait, next),
+            way,
+            room(state, way, found.is_some_and(PathProbeResult::is_open))?,
+        ))
     });
     due.min_by_key(|(turn, _, _)| *turn).map(|(_, way, bytes)| (way.clone(), bytes))
 }
 
 /// How much may be sent over a way while others use its nodes. A gang that runs over one that was open is left in peace: `None`.
 /// Over another one it may be looking for its workers in vain, and somebody should know why.
-fn room(state: &State, way: &Way, was_open: bool) -> Option<u64> {
+fn room(state: &State, way: &NetworkPath, was_open: bool) -> Option<u64> {
     let mut bytes = BYTES;
     for node in [&way.from, &way.to].into_iter().filter_map(|name| state.nodes.get(name)) {
         let is_of_gang = |worker: &WorkerKey| {
@@ -188,19 +192,19 @@ fn room(state: &State, way: &Way, was_open: bool) -> Option<u64> {
 /// What the state does not say yet of nodes that no gang can span.
 pub(super) fn news(
     state: &State,
-    ways: &BTreeSet<Way>,
-    known: &BTreeMap<Way, Found>,
+    ways: &BTreeSet<NetworkPath>,
+    known: &BTreeMap<NetworkPath, PathProbeResult>,
     can: impl Fn(&NodeName) -> Option<bool>,
 ) -> Vec<SetUnreachableNodes> {
     let mut apart = apart(state, known);
     // What another leader has found stands until this one has looked, but where an agent is too old to.
-    let is_awaited = |way: &Way| {
+    let is_awaited = |way: &NetworkPath| {
         !known.get(way).is_some_and(|found| found.is_open() || found.is_closed())
             && can(&way.from) != Some(false)
             && can(&way.to) != Some(false)
     };
     let may_stand = |node: &Node| {
-        let own: Vec<&Way> = ways.iter().filter(|way| way.touches(&node.name)).collect();
+        let own: Vec<&NetworkPath> = ways.iter().filter(|way| way.touches(&node.name)).collect();
         match own.is_empty() {
             // While it is away, or all others are, nothing has changed between them: hosts that begin anew come back to it.
             true => !is_there(node) || has_neighbours(state, node),
@@ -230,12 +234,12 @@ fn has_neighbours(state: &State, node: &Node) -> bool {
 /// as a rule.
 fn apart(
     state: &State,
-    known: &BTreeMap<Way, Found>,
+    known: &BTreeMap<NetworkPath, PathProbeResult>,
 ) -> BTreeMap<NodeName, BTreeMap<String, String>> {
     let is_noted = |network: &str, node: &NodeName| {
         state.nodes.get(node).is_some_and(|node| node.apart.contains_key(network))
     };
-    let mut closed: Vec<(&Way, &Found)> =
+    let mut closed: Vec<(&NetworkPath, &PathProbeResult)> =
         known.iter().filter(|(_, found)| found.is_closed()).collect();
     let mut apart: BTreeMap<NodeName, BTreeMap<String, String>> = BTreeMap::new();
     loop {
@@ -249,7 +253,7 @@ fn apart(
             .into_iter()
             .max_by_key(|((network, node), (all, comes))| (*all, is_noted(network, node), *comes));
         let Some(((network, node), _)) = most else { return apart };
-        let is_own = |way: &Way| way.network == network && way.touches(node);
+        let is_own = |way: &NetworkPath| way.network == network && way.touches(node);
         // That others don't reach it says more than the other way round.
         let own = closed.iter().filter(|(way, _)| is_own(way));
         if let Some((way, found)) = own.min_by_key(|(way, _)| way.to != *node) {
@@ -266,14 +270,14 @@ fn apart(
 #[cfg(test)]
 mod tests {
     use runyard_state::{Command, RemoveNode, STATE_VERSION, SetLiveness};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
 
     use super::*;
 
     const PIPELINE: &str = "version: 1\nname: t\nstages:\n  alone: { run: 'true' }\n  gang: { run: 'true', nodes: 2 }\n";
 
-    fn three() -> Env {
-        let mut env = Env::new();
+    fn three() -> StateFixture {
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         ["n1", "n2", "n3"].into_iter().for_each(|name| env.node(name, &[]));
         env
@@ -288,14 +292,17 @@ mod tests {
     }
 
     /// What is known once all ways were tried; `is_closed` by the names of their ends.
-    fn tried(ways: &BTreeSet<Way>, is_closed: impl Fn(&str, &str) -> bool) -> BTreeMap<Way, Found> {
-        let found = |way: &Way| {
+    fn tried(
+        ways: &BTreeSet<NetworkPath>,
+        is_closed: impl Fn(&str, &str) -> bool,
+    ) -> BTreeMap<NetworkPath, PathProbeResult> {
+        let found = |way: &NetworkPath| {
             let report = match is_closed(way.from.as_str(), way.to.as_str()) {
                 true => failed("no answer within 3 s"),
                 false => Some(WayReport { bytes_per_second: 100, ..WayReport::default() }),
             };
-            let first = Found::after(None, report.clone(), Instant::now());
-            (way.clone(), Found::after(Some(first), report, Instant::now()))
+            let first = PathProbeResult::after(None, report.clone(), Instant::now());
+            (way.clone(), PathProbeResult::after(Some(first), report, Instant::now()))
         };
         ways.iter().map(found).collect()
     }
@@ -307,7 +314,7 @@ mod tests {
         assert_eq!(all.len(), 6, "each of three with each, both ways: {all:?}");
         let mut known = BTreeMap::new();
         let (first, _) = due(&env.state, &all, &known, can, now).expect("all are");
-        known.insert(first.clone(), Found::after(None, failed("refused"), now));
+        known.insert(first.clone(), PathProbeResult::after(None, failed("refused"), now));
         let next = due(&env.state, &all, &known, can, now).expect("the others are");
         assert_ne!(next.0, first, "it may be better in a moment");
         let next = due(&env.state, &all, &known, can, now + SOON).expect("it is, too");
@@ -316,7 +323,10 @@ mod tests {
         while let Some((way, bytes)) = due(&env.state, &all, &known, can, now) {
             assert_eq!(bytes, BYTES);
             let report = Some(WayReport::default());
-            assert!(known.insert(way, Found::after(None, report, now)).is_none(), "it was tried");
+            assert!(
+                known.insert(way, PathProbeResult::after(None, report, now)).is_none(),
+                "it was tried"
+            );
         }
         assert_eq!(known.len(), 6);
         assert!(due(&env.state, &all, &known, can, now + INTERVAL).is_some(), "and again later");
@@ -325,9 +335,12 @@ mod tests {
         env.submit(PIPELINE);
         env.queue("t-1/alone", Vec::new());
         env.place("t-1/alone", &["n1"]);
-        let of = |env: &Env, known: &BTreeMap<Way, Found>, from: &str, to: &str| {
-            let own = |way: &&Way| (way.from.as_str(), way.to.as_str()) == (from, to);
-            let way: BTreeSet<Way> = all.iter().filter(own).cloned().collect();
+        let of = |env: &StateFixture,
+                  known: &BTreeMap<NetworkPath, PathProbeResult>,
+                  from: &str,
+                  to: &str| {
+            let own = |way: &&NetworkPath| (way.from.as_str(), way.to.as_str()) == (from, to);
+            let way: BTreeSet<NetworkPath> = all.iter().filter(own).cloned().collect();
             due(&env.state, &way, known, can, now + INTERVAL).map(|(_, bytes)| bytes)
         };
         assert_eq!(of(&env, &known, "n1", "n2"), Some(0), "somebody else needs the network");
@@ -343,7 +356,7 @@ mod tests {
     fn a_node_that_others_do_not_reach_is_apart_until_they_do() {
         let mut env = three();
         let all = ways(&env.state);
-        let once = Found::after(None, failed("refused"), Instant::now());
+        let once = PathProbeResult::after(None, failed("refused"), Instant::now());
         assert!(!once.is_closed() && once.next() <= Instant::now() + SOON, "it may be chance");
 
         let known = tried(&all, |_, to| to == "n2");

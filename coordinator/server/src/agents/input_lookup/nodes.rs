@@ -12,7 +12,7 @@ use runyard_state::State;
 use runyard_types::{Arch, Digest, NodeName};
 use tokio::time::Instant;
 
-use super::{Found, Question, Subject};
+use super::{FingerprintSubject, InputFingerprint, LookupQuery};
 use crate::agents::context::InputLookupContext;
 
 /// An agent that looks says so every two seconds.
@@ -34,7 +34,7 @@ const NODES_MAX: usize = 64;
 
 /// How the agent of a node can be asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Link {
+enum AgentAvailability {
     Open,
     /// Its node is thought to be well, and it is about to connect.
     Awaited,
@@ -44,7 +44,7 @@ enum Link {
 
 /// What a node found.
 #[derive(Debug, Clone, Copy)]
-struct Finding {
+struct NodeFingerprint {
     digest: Digest,
     /// On a file server or in a registry, where the others find the same.
     shared: bool,
@@ -52,7 +52,7 @@ struct Finding {
 
 /// Why a node could not tell.
 #[derive(Debug, Clone)]
-struct Refusal {
+struct LookupFailure {
     /// In words for users.
     why: String,
     /// It may be over soon.
@@ -62,16 +62,16 @@ struct Refusal {
 /// The digest of a subject wherever the stages could run that ask; else why that is not known, in words for users.
 pub(super) async fn find_out(
     ctx: &InputLookupContext,
-    question: &Question,
-) -> Result<Found, String> {
+    question: &LookupQuery,
+) -> Result<InputFingerprint, String> {
     let begun = Instant::now();
-    let is_image = matches!(question.subject, Subject::Image(_));
+    let is_image = matches!(question.subject, FingerprintSubject::Image(_));
     let others_within = if is_image { REGISTRY_TIMEOUT } else { OTHER_NODES_TIMEOUT };
     let mut asked = BTreeSet::new();
-    let mut refused: Option<Refusal> = None;
+    let mut refused: Option<LookupFailure> = None;
     let (first, found) = loop {
         let nodes = candidates(ctx, &question.demand);
-        let mut open = nodes.iter().filter(|(_, link)| **link == Link::Open);
+        let mut open = nodes.iter().filter(|(_, link)| **link == AgentAvailability::Open);
         let next = open.find(|(node, _)| asked.len() < NODES_MAX && !asked.contains(*node));
         let is_time_left = begun.elapsed() < others_within;
         match next {
@@ -91,7 +91,9 @@ pub(super) async fn find_out(
                 tokio::time::sleep(ROUND_AFTER).await;
                 asked.clear();
             }
-            None if asked.is_empty() && nodes.values().any(|link| *link == Link::Awaited) => {
+            None if asked.is_empty()
+                && nodes.values().any(|link| *link == AgentAvailability::Awaited) =>
+            {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             None if nodes.is_empty() && is_image => {
@@ -110,13 +112,13 @@ pub(super) async fn find_out(
     };
     let view = ctx.replicated.local_view();
     let arch = view.state.nodes.get(&first).and_then(|node| Arch::of_platform(&node.platform));
-    Ok(Found { digest, arch })
+    Ok(InputFingerprint { digest, arch })
 }
 
 /// The same digest, if all other nodes find it too on their own disks.
 async fn on_all(
     ctx: &InputLookupContext,
-    question: &Question,
+    question: &LookupQuery,
     first: &NodeName,
     digest: Digest,
 ) -> Result<Digest, String> {
@@ -126,11 +128,11 @@ async fn on_all(
             let count = nodes.len();
             return Err(format!("{count} nodes have disks of their own there, too many to ask"));
         }
-        if nodes.values().any(|link| *link == Link::Earlier) {
+        if nodes.values().any(|link| *link == AgentAvailability::Earlier) {
             return Err(nobody(&nodes));
         }
         // Liveness soon says that one is unreachable, if it is.
-        if nodes.values().all(|link| *link == Link::Open) {
+        if nodes.values().all(|link| *link == AgentAvailability::Open) {
             break nodes;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -143,11 +145,11 @@ async fn on_all(
             continue;
         }
         let is = match question.subject {
-            Subject::Mount { .. } => "it holds something else",
-            Subject::Image(_) => "it is another one",
+            FingerprintSubject::Mount { .. } => "it holds something else",
+            FingerprintSubject::Image(_) => "it is another one",
         };
         let mut why = format!("{is} on node {node} than on node {first}");
-        if matches!(question.subject, Subject::Mount { content: false, .. }) {
+        if matches!(question.subject, FingerprintSubject::Mount { content: false, .. }) {
             why.push_str(
                 " (copies that differ by their times alone are equal with `digest: true`)",
             );
@@ -158,8 +160,8 @@ async fn on_all(
 }
 
 /// Why none of these nodes can tell.
-fn nobody(nodes: &BTreeMap<NodeName, Link>) -> String {
-    let earlier = nodes.iter().find(|(_, link)| **link == Link::Earlier);
+fn nobody(nodes: &BTreeMap<NodeName, AgentAvailability>) -> String {
+    let earlier = nodes.iter().find(|(_, link)| **link == AgentAvailability::Earlier);
     match earlier {
         None => "no node that gives it and could run the stage takes work now".to_owned(),
         Some((name, _)) => format!(
@@ -169,13 +171,13 @@ fn nobody(nodes: &BTreeMap<NodeName, Link>) -> String {
 }
 
 /// The nodes that could run the stage, and whether they can be asked.
-fn candidates(ctx: &InputLookupContext, demand: &Demand) -> BTreeMap<NodeName, Link> {
+fn candidates(ctx: &InputLookupContext, demand: &Demand) -> BTreeMap<NodeName, AgentAvailability> {
     let link = |node: &NodeName| {
         let session = ctx.live.session(node).filter(|session| !session.send.is_closed());
         match session {
-            Some(session) if session.capabilities.survey => Link::Open,
-            Some(_) => Link::Earlier,
-            None => Link::Awaited,
+            Some(session) if session.capabilities.survey => AgentAvailability::Open,
+            Some(_) => AgentAvailability::Earlier,
+            None => AgentAvailability::Awaited,
         }
     };
     let nodes = could_run(&ctx.replicated.local_view().state, demand);
@@ -204,18 +206,18 @@ fn could_run(state: &State, demand: &Demand) -> Vec<NodeName> {
 
 async fn ask(
     ctx: &InputLookupContext,
-    subject: &Subject,
+    subject: &FingerprintSubject,
     node: &NodeName,
-) -> Result<Finding, Refusal> {
-    let refusal = |why, passing| Refusal { why, passing };
+) -> Result<NodeFingerprint, LookupFailure> {
+    let refusal = |why, passing| LookupFailure { why, passing };
     let away = || refusal(format!("the agent of node {node} went away while it looked"), true);
     let mut wanted = SurveyRequest::default();
     match subject {
-        Subject::Mount { project, path, content } => {
+        FingerprintSubject::Mount { project, path, content } => {
             wanted.project = project.to_string();
             (wanted.path, wanted.content) = (path.clone(), *content);
         }
-        Subject::Image(image) => wanted.image = image.to_string(),
+        FingerprintSubject::Image(image) => wanted.image = image.to_string(),
     }
     let request = |ticket| to_agent::Message::Survey(SurveyRequest { ticket, ..wanted });
     let mut ticket = ctx.surveys.tickets.ask(&ctx.live, node, request).await.ok_or_else(away)?;
@@ -231,7 +233,7 @@ async fn ask(
         if !digest.is_empty() {
             let digest = Digest::parse(&digest);
             let digest = digest.map_err(|error| refusal(format!("on node {node}: {error}"), false));
-            return digest.map(|digest| Finding { digest, shared });
+            return digest.map(|digest| NodeFingerprint { digest, shared });
         }
         tracing::debug!(%node, %subject, files, bytes, "the agent still looks");
     }

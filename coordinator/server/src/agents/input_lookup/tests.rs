@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_leader::soft_state::Abilities;
+use runyard_leader::soft_state::AgentCapabilities;
 use runyard_proto::agent::{
     Exit, Phase, Result as WorkerResult, SurveyReport, SurveyRequest, ToAgent, WorkerReport,
     to_agent,
@@ -22,7 +22,7 @@ use tokio_util::task::TaskTracker;
 use crate::agents::ingest::ingest_workers;
 use crate::api::runs::RunsService;
 use crate::controllers;
-use crate::testing::Stage;
+use crate::testing::TestServer;
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -34,29 +34,29 @@ const IN_IMAGE: &str =
     "version: 1\nname: read\nstages:\n  a: { run: 'true', image: 'python:3.12' }\n";
 
 /// A coordinator that leads.
-struct Scene {
-    stage: Stage,
+struct LookupFixture {
+    stage: TestServer,
     stop: CancellationToken,
     runs: u64,
 }
 
 /// What the coordinator says to the agent of a node.
-type Told = mpsc::Receiver<Box<ToAgent>>;
+type AgentReceiver = mpsc::Receiver<Box<ToAgent>>;
 
-impl Scene {
+impl LookupFixture {
     async fn new() -> Self {
-        let (stage, stop) = (Stage::new().await, CancellationToken::new());
+        let (stage, stop) = (TestServer::new().await, CancellationToken::new());
         controllers::start(&stage.ctx.controller_context(), &TaskTracker::new(), &stop);
         Self { stage, stop, runs: 0 }
     }
 
     /// A node that gives `/data`, with an open session; `surveys`: its agent can look into it.
-    async fn node(&self, name: &str, surveys: bool) -> Told {
+    async fn node(&self, name: &str, surveys: bool) -> AgentReceiver {
         self.node_with(name, surveys, 8).await
     }
 
     /// The same with so many CPUs.
-    async fn node_with(&self, name: &str, surveys: bool, cpus: u64) -> Told {
+    async fn node_with(&self, name: &str, surveys: bool, cpus: u64) -> AgentReceiver {
         for mut command in node(name, &["/data"]) {
             if let Command::NodeHello(hello) = &mut command {
                 hello.cpu = CpuMilli(1_000 * cpus);
@@ -65,7 +65,7 @@ impl Scene {
         }
         let (send, told) = mpsc::channel(64);
         let (ctx, name) = (self.stage.ctx.clone(), name.parse().expect("a name"));
-        let can = Abilities { survey: surveys, ..Abilities::default() };
+        let can = AgentCapabilities { survey: surveys, ..AgentCapabilities::default() };
         let session = ctx.live.open_session(&name, send, can);
         let stop = self.stop.clone();
         // Who is silent for ten seconds is not asked.
@@ -162,7 +162,7 @@ impl Scene {
     }
 }
 
-impl Drop for Scene {
+impl Drop for LookupFixture {
     fn drop(&mut self) {
         self.stop.cancel();
     }
@@ -175,7 +175,7 @@ fn found(request: SurveyRequest, holds: &str) -> SurveyReport {
 }
 
 /// The next survey that an agent is asked for.
-async fn asked(told: &mut Told) -> SurveyRequest {
+async fn asked(told: &mut AgentReceiver) -> SurveyRequest {
     loop {
         let next = tokio::time::timeout(LONG, told.recv()).await.expect("it is asked");
         let message = next.expect("the session lives").message;
@@ -187,7 +187,7 @@ async fn asked(told: &mut Told) -> SurveyRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stage_that_reads_a_mount_is_cached_as_long_as_that_holds_the_same() {
-    let mut scene = Scene::new().await;
+    let mut scene = LookupFixture::new().await;
     let mut told = scene.node("n1", true).await;
     let plan = scene.plan(READS).await;
     assert_eq!(plan.stages[0].reason, "it has not run before");
@@ -236,7 +236,7 @@ async fn a_stage_that_reads_a_mount_is_cached_as_long_as_that_holds_the_same() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_nobody_can_tell_is_no_failure_and_says_why() {
-    let mut scene = Scene::new().await;
+    let mut scene = LookupFixture::new().await;
     let alone = scene.submit(READS).await;
     let unknown = |why: &str| format!("whether `mount:/data/rows` has changed is not known: {why}");
     let task = scene.resolved(&alone).await;
@@ -272,7 +272,7 @@ async fn what_nobody_can_tell_is_no_failure_and_says_why() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_matrix_shares_one_survey_and_a_cancelled_run_wants_none() {
-    let mut scene = Scene::new().await;
+    let mut scene = LookupFixture::new().await;
     let mut told = scene.node("n1", true).await;
     let many = READS.replace("run: 'true'", "run: 'true', matrix: { axes: { n: [1, 2, 3] } }");
     scene.submit(&many).await;
@@ -304,7 +304,7 @@ async fn a_matrix_shares_one_survey_and_a_cancelled_run_wants_none() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stages_that_come_while_one_looks_share_the_next_look() {
-    let mut scene = Scene::new().await;
+    let mut scene = LookupFixture::new().await;
     let mut told = scene.node("n1", true).await;
     let first = scene.submit(READS).await;
     let request = asked(&mut told).await;
@@ -328,7 +328,7 @@ async fn stages_that_come_while_one_looks_share_the_next_look() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_could_not_run_the_stage_says_nothing_of_its_data() {
-    let mut scene = Scene::new().await;
+    let mut scene = LookupFixture::new().await;
     let _small = scene.node_with("n1", true, 1).await;
     let mut large = scene.node_with("n2", true, 8).await;
     let large_stage = READS.replace("run: 'true'", "run: 'true', resources: { cpu: 4 }");
@@ -340,7 +340,7 @@ async fn a_node_that_could_not_run_the_stage_says_nothing_of_its_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_with_disks_of_their_own_must_hold_the_same() {
-    let mut scene = Scene::new().await;
+    let mut scene = LookupFixture::new().await;
     let mut first = scene.node("n1", true).await;
     let mut second = scene.node("n2", true).await;
     let differs = "whether `mount:/data/rows` has changed is not known: it holds something else on node n2 than on node n1";
@@ -357,7 +357,7 @@ async fn nodes_with_disks_of_their_own_must_hold_the_same() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_that_one_node_can_not_reach_is_asked_by_another() {
-    let mut scene = Scene::new().await;
+    let mut scene = LookupFixture::new().await;
     let mut first = scene.node("n1", true).await;
     let mut second = scene.node("n2", true).await;
     scene.containers(&["n1", "n2"]).await;
@@ -386,7 +386,7 @@ fn knows_its_image(task: &Task) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_could_not_tell_for_a_moment_is_asked_again_for_its_own_image() {
-    let mut scene = Scene::new().await;
+    let mut scene = LookupFixture::new().await;
     let mut first = scene.node("n1", true).await;
     let mut second = scene.node("n2", true).await;
     scene.containers(&["n1", "n2"]).await;
@@ -400,7 +400,7 @@ async fn a_node_that_could_not_tell_for_a_moment_is_asked_again_for_its_own_imag
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_that_was_built_on_nodes_must_be_the_same_on_all() {
-    let mut scene = Scene::new().await;
+    let mut scene = LookupFixture::new().await;
     let mut first = scene.node("n1", true).await;
     let mut second = scene.node("n2", true).await;
     scene.containers(&["n1", "n2"]).await;

@@ -4,7 +4,7 @@ use runyard_proto::agent::TailRequest;
 use runyard_types::NodeName;
 use tonic::Status;
 
-use super::reader::{RETRY, Reading, Sink, read_live};
+use super::reader::{LogReadCursor, LogSink, RETRY, read_live};
 use crate::agents::context::LogReaderContext;
 
 /// Sends what the agent of a node has of its own log; with `follow` also what it will write, across its
@@ -14,9 +14,9 @@ pub(crate) async fn follow_agent(
     node: &NodeName,
     since_ms: u64,
     follow: bool,
-    sink: &Sink,
+    sink: &LogSink,
 ) -> Result<bool, Status> {
-    let mut reading = Reading { log: node.to_string(), since_ms, at: 0, sink };
+    let mut reading = LogReadCursor { log: node.to_string(), since_ms, at: 0, sink };
     loop {
         match ctx.live.session(node).filter(|session| !session.send.is_closed()) {
             Some(session) => {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use runyard_blobs::segment::{Segment, SegmentRecord, segments_from};
-use runyard_leader::soft_state::ToSession;
+use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{TailRequest, ToAgent, to_agent};
 use runyard_proto::v1::LogRecord;
 use runyard_state::entity::{Liveness, SealProgress};
@@ -25,7 +25,7 @@ pub(crate) struct LogPlan {
 }
 
 /// Where records go.
-pub(crate) type Sink = mpsc::Sender<Result<LogRecord, Status>>;
+pub(crate) type LogSink = mpsc::Sender<Result<LogRecord, Status>>;
 
 /// How long a reader that cannot reach the agent waits before it looks again.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
@@ -35,12 +35,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 20 } else {
 const SILENCES_MAX: u32 = 15;
 
 /// How far the reader of one log has come.
-pub(super) struct Reading<'a> {
+pub(super) struct LogReadCursor<'a> {
     /// What the log is called in its records.
     pub(super) log: String,
     pub(super) since_ms: u64,
     pub(super) at: u64,
-    pub(super) sink: &'a Sink,
+    pub(super) sink: &'a LogSink,
 }
 
 /// Sends a worker's records in order, without gap or duplicate, then `end` once the log is complete.
@@ -49,10 +49,10 @@ pub(super) struct Reading<'a> {
 pub(crate) async fn follow(
     ctx: &LogReaderContext,
     plan: &LogPlan,
-    sink: &Sink,
+    sink: &LogSink,
 ) -> Result<bool, Status> {
     let (log, from) = (plan.worker.to_string(), plan.from);
-    let mut reading = Reading { log, since_ms: plan.since_ms, at: from, sink };
+    let mut reading = LogReadCursor { log, since_ms: plan.since_ms, at: from, sink };
     let mut changes = ctx.replicated.watch();
     loop {
         changes.mark_unchanged();
@@ -121,7 +121,7 @@ async fn read_sealed(
     ctx: &LogReaderContext,
     plan: &LogPlan,
     sealed: &SealProgress,
-    reading: &mut Reading<'_>,
+    reading: &mut LogReadCursor<'_>,
 ) -> Result<bool, Status> {
     if reading.at >= sealed.to {
         return Ok(true);
@@ -149,9 +149,9 @@ async fn read_sealed(
 /// Reads the end of a log that only its agent has; `ask` says which. Returns false when the reader has left.
 pub(super) async fn read_live(
     ctx: &LogReaderContext,
-    session: &ToSession,
+    session: &SessionSender,
     ask: TailRequest,
-    reading: &mut Reading<'_>,
+    reading: &mut LogReadCursor<'_>,
     complete: impl Fn() -> bool,
 ) -> bool {
     // The call by which the agent comes may be lost on its way.
@@ -195,7 +195,7 @@ pub(super) async fn read_live(
     }
 }
 
-impl Reading<'_> {
+impl LogReadCursor<'_> {
     /// Sends what of a record lies at or behind the place reached, which moves to its end.
     async fn send(&mut self, mut record: SegmentRecord) -> bool {
         let (at, end) = (self.at, record.end());
@@ -227,18 +227,18 @@ mod tests {
     use std::sync::Arc;
 
     use futures::poll;
-    use runyard_leader::soft_state::Live;
+    use runyard_leader::soft_state::LeaderSoftState;
     use runyard_state::entity::TaskResult;
     use runyard_state::{Command, FinishAttempt, RemoveNode, STATE_VERSION, SetLiveness};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::{NodeName, Outcome};
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     /// A leader that stays new, and so would wait for a node for ever; the plan to follow a log that this node has yet to seal.
-    async fn new_leader(then: impl FnOnce(&mut Env, NodeName)) -> (Stage, LogPlan) {
-        let mut env = Env::new();
+    async fn new_leader(then: impl FnOnce(&mut StateFixture, NodeName)) -> (TestServer, LogPlan) {
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit("version: 1\nname: one\nstages: { a: { run: x } }\n");
@@ -254,8 +254,9 @@ mod tests {
             used: Vec::new(),
         })));
         then(&mut env, "n1".parse().expect("a name"));
-        let mut stage = Stage::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
-        stage.ctx.live = Arc::new(Live::by(|| 0));
+        let mut stage =
+            TestServer::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+        stage.ctx.live = Arc::new(LeaderSoftState::by(|| 0));
         let worker = WorkerKey { attempt, rank: 0 };
         (stage, LogPlan { worker, from: 0, since_ms: 0, follow: true })
     }
@@ -292,10 +293,11 @@ mod tests {
 
     #[tokio::test]
     async fn f17_an_agent_whose_call_was_lost_is_asked_anew_and_one_that_came_is_not() {
-        let ctx = Stage::new().await.ctx;
+        let ctx = TestServer::new().await.ctx;
         let (session, mut agent) = mpsc::channel::<Box<ToAgent>>(4);
         let (sink, _reader) = mpsc::channel(4);
-        let mut reading = Reading { log: "w-1/a.1:0".into(), since_ms: 0, at: 7, sink: &sink };
+        let mut reading =
+            LogReadCursor { log: "w-1/a.1:0".into(), since_ms: 0, at: 7, sink: &sink };
         let mut asked = async || {
             let message = agent.recv().await.expect("the reader is there").message;
             let Some(to_agent::Message::Tail(request)) = message else { panic!("{message:?}") };

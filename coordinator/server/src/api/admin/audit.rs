@@ -16,17 +16,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::audit::shared_copies::beside_blobs;
-use crate::audit::stream::{Entries, WAITING_MAX, of_folder};
-use crate::cluster::raft_transport::Links;
-use crate::context::Core;
+use crate::audit::stream::{AuditEntryReceiver, WAITING_MAX, of_folder};
+use crate::cluster::raft_transport::PeerTransport;
+use crate::context::ServerContext;
 
 /// How long another coordinator may take to answer. To read on in its files it may take as long as it needs: where it is
 /// gone, the connection ends.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Source = Pin<Box<dyn Stream<Item = Result<AuditEntry, Status>> + Send>>;
+type AuditEntryStream = Pin<Box<dyn Stream<Item = Result<AuditEntry, Status>> + Send>>;
 
-pub(crate) fn serve(ctx: &Core, request: AuditRequest) -> Result<Entries, Status> {
+pub(crate) fn serve(
+    ctx: &ServerContext,
+    request: AuditRequest,
+) -> Result<AuditEntryReceiver, Status> {
     let own = of_folder(ctx.audit.dir(), ctx.group.peer, &request)?;
     let Some(links) = ctx.links.as_ref().filter(|_| request.group) else { return Ok(own) };
     let others: Vec<(u64, bool)> = {
@@ -52,7 +55,7 @@ pub(crate) fn serve(ctx: &Core, request: AuditRequest) -> Result<Entries, Status
                 (other, left(copy, other, &request, silent).await)
             }
         });
-        let mut sources: Vec<(u64, Source)> = join_all(asked).await;
+        let mut sources: Vec<(u64, AuditEntryStream)> = join_all(asked).await;
         sources.push((peer, Box::pin(ReceiverStream::new(own))));
         merge(sources, limit, &send).await;
     }));
@@ -60,7 +63,11 @@ pub(crate) fn serve(ctx: &Core, request: AuditRequest) -> Result<Entries, Status
 }
 
 /// The notes of another coordinator, as it has them itself.
-async fn ask(links: &Links, peer: u64, request: AuditRequest) -> Result<Source, Status> {
+async fn ask(
+    links: &PeerTransport,
+    peer: u64,
+    request: AuditRequest,
+) -> Result<AuditEntryStream, Status> {
     let call = async { Ok(links.client(peer)?.audit(request).await?.into_inner()) };
     let silent =
         |_| Status::deadline_exceeded(format!("it did not answer within {RESPONSE_TIMEOUT:?}"));
@@ -70,7 +77,12 @@ async fn ask(links: &Links, peer: u64, request: AuditRequest) -> Result<Source, 
 
 /// What another coordinator has left in the folder `copy`. Of one that is only `silent` the last ones may be missing, which is
 /// said at the end; an error if there are none.
-async fn left(copy: PathBuf, peer: u64, request: &AuditRequest, silent: Option<Status>) -> Source {
+async fn left(
+    copy: PathBuf,
+    peer: u64,
+    request: &AuditRequest,
+    silent: Option<Status>,
+) -> AuditEntryStream {
     // The file server may not answer either.
     let looked = copy.clone();
     let is_there =
@@ -97,7 +109,7 @@ async fn left(copy: PathBuf, peer: u64, request: &AuditRequest, silent: Option<S
 /// Gives the entries of all sources in the order of time, of which each keeps its own; only the newest if there is a
 /// `limit`. A source that fails is named, and the others go on.
 async fn merge(
-    mut sources: Vec<(u64, Source)>,
+    mut sources: Vec<(u64, AuditEntryStream)>,
     limit: usize,
     send: &mpsc::Sender<Result<AuditEntry, Status>>,
 ) {
@@ -131,7 +143,7 @@ async fn merge(
 /// The next entry of a source; where it fails, its reader is told instead.
 async fn next(
     peer: u64,
-    source: &mut Source,
+    source: &mut AuditEntryStream,
     send: &mpsc::Sender<Result<AuditEntry, Status>>,
 ) -> Option<AuditEntry> {
     let failure = match source.next().await? {
@@ -154,13 +166,16 @@ async fn next(
 mod tests {
     use super::*;
 
-    fn source(times: &[u64], end: Option<Status>) -> Source {
+    fn source(times: &[u64], end: Option<Status>) -> AuditEntryStream {
         let entry = |at_ms: &u64| Ok(AuditEntry { at_ms: *at_ms, ..AuditEntry::default() });
         let entries: Vec<_> = times.iter().map(entry).chain(end.map(Err)).collect();
         Box::pin(futures::stream::iter(entries))
     }
 
-    async fn merged(sources: Vec<(u64, Source)>, limit: usize) -> (Vec<u64>, Vec<String>) {
+    async fn merged(
+        sources: Vec<(u64, AuditEntryStream)>,
+        limit: usize,
+    ) -> (Vec<u64>, Vec<String>) {
         let (send, receive) = mpsc::channel(WAITING_MAX);
         merge(sources, limit, &send).await;
         drop(send);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use runyard_backup::write;
 use runyard_proto::v1::BackupChunk;
-use runyard_replication::View;
+use runyard_replication::StateView;
 use runyard_support::error_chain;
 use runyard_transport::task;
 use tokio::runtime::Handle;
@@ -14,7 +14,7 @@ use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// Parts on their way that the caller has not taken: he sets the pace.
 const PARTS_MAX: usize = 2;
@@ -22,9 +22,9 @@ const PARTS_MAX: usize = 2;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 300 });
 
 /// Where the parts go.
-struct ToCaller(mpsc::Sender<Result<BackupChunk, Status>>);
+struct BackupStreamWriter(mpsc::Sender<Result<BackupChunk, Status>>);
 
-impl io::Write for ToCaller {
+impl io::Write for BackupStreamWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = BackupChunk { data: bytes.to_vec().into() };
         match Handle::current().block_on(self.0.send_timeout(Ok(chunk), IDLE_TIMEOUT)) {
@@ -45,13 +45,13 @@ impl io::Write for ToCaller {
 /// The bytes of a backup of this view, which is `age_ms` old at most. A view never changes, so all of it is of one
 /// moment, however slowly it is taken; no more of it is in memory than a few parts. `place` is given back at its end.
 pub(crate) fn save(
-    ctx: Core,
-    view: Arc<View>,
+    ctx: ServerContext,
+    view: Arc<StateView>,
     age_ms: u64,
     place: OwnedSemaphorePermit,
 ) -> mpsc::Receiver<Result<BackupChunk, Status>> {
     let (send, receive) = mpsc::channel(PARTS_MAX);
-    let (index, caller) = (view.index, ToCaller(send.clone()));
+    let (index, caller) = (view.index, BackupStreamWriter(send.clone()));
     let written = tokio::task::spawn_blocking(move || {
         let _place = place;
         write(&ctx.store, &ctx.group, &view, age_ms, caller)
@@ -75,18 +75,18 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     #[tokio::test]
     async fn a_caller_who_takes_nothing_gives_up_his_place_and_is_told_why() {
-        let (stage, places) = (Stage::new().await, Arc::new(Semaphore::new(1)));
+        let (stage, places) = (TestServer::new().await, Arc::new(Semaphore::new(1)));
         // So long that it stands still in the middle of the state.
         let name = "n".repeat(1 << 20);
         let mut state = runyard_state::State::clone(&stage.ctx.replicated.local_view().state);
         let (id, token) = state.tokens.iter().next().expect("the stage's token");
         let (id, token) = (id.clone(), Token { name, ..token.clone() });
         state.tokens.insert_mut(id, token);
-        let view = Arc::new(View { index: 1, state: Arc::new(state) });
+        let view = Arc::new(StateView { index: 1, state: Arc::new(state) });
         let place = Arc::clone(&places).try_acquire_owned().expect("it is free");
         let mut parts = save(stage.ctx.clone(), view, 0, place);
         let free = tokio::time::timeout(Duration::from_secs(60), places.acquire()).await;

@@ -4,24 +4,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use runyard_backup::{Authority, BackupError, inspect, recover, restore, verify};
+use runyard_backup::{BackupError, RestoreCa, inspect, recover, restore, verify};
 use runyard_consensus::{ClusterId, OsDisk, PeerId, RaftConfig, salvage};
 use runyard_datadir::error::InitError;
 use runyard_datadir::{directory, init};
-use runyard_encryption::{SealingKey, open_secret};
+use runyard_encryption::{EncryptionKey, open_secret};
 use runyard_proto::v1::fleet_server::Fleet as _;
 use runyard_proto::v1::{BackupRequest, SetSecretRequest};
-use runyard_replication::{Machine, Published};
+use runyard_replication::{PublishedState, RaftStateMachine};
 use runyard_state::entity::{CaBundle, Ciphertext};
 use runyard_state::{Command, STATE_VERSION, SetCaBundle, SetEncryptionKey, SetVersion, State};
 use runyard_types::ProjectName;
 
 use crate::api::fleet::FleetService;
-use crate::testing::Stage;
+use crate::testing::TestServer;
 
 #[tokio::test]
 async fn callers_that_do_not_take_their_backups_hold_up_no_more_than_a_few_threads() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let service = FleetService::new(stage.ctx.clone());
     let mut open = Vec::new();
     let refused = loop {
@@ -34,7 +34,7 @@ async fn callers_that_do_not_take_their_backups_hold_up_no_more_than_a_few_threa
     assert_eq!(refused.code(), tonic::Code::ResourceExhausted, "{refused}");
 }
 
-async fn save_to(stage: &Stage, path: &Path) {
+async fn save_to(stage: &TestServer, path: &Path) {
     let service = FleetService::new(stage.ctx.clone());
     let answer = service.backup(stage.request(BackupRequest {})).await.expect("it is given");
     let parts: Vec<_> = answer.into_inner().collect().await;
@@ -42,12 +42,12 @@ async fn save_to(stage: &Stage, path: &Path) {
     fs_err::write(path, bytes).expect("written");
 }
 
-fn sealing_key(stage: &Stage) -> String {
+fn sealing_key(stage: &TestServer) -> String {
     let state = Arc::clone(&stage.ctx.replicated.local_view().state);
     stage.ctx.group.sealing_key_of(&state).expect("it has it").expose()
 }
 
-fn key_file(stage: &Stage, path: PathBuf) -> PathBuf {
+fn key_file(stage: &TestServer, path: PathBuf) -> PathBuf {
     let text = format!("{}\n", sealing_key(stage));
     runyard_transport::write_secret(&path, &text).expect("written");
     path
@@ -58,14 +58,14 @@ fn state_in(dir: &Path) -> (State, u64) {
     let (identity, _) = directory::load(dir).expect("a group");
     let group = ClusterId(directory::group_number(&identity.group));
     let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
-    let machine = Machine::new(Published::new());
+    let machine = RaftStateMachine::new(PublishedState::new());
     let mut found = salvage(settings, Arc::new(OsDisk), machine).expect("it is whole");
     (found.machine.state_mut().clone(), found.identity.generation)
 }
 
 #[tokio::test]
 async fn a44_a_backup_opens_with_its_groups_key_only_and_is_taken_whole_or_not_at_all() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let root = tempfile::tempdir().expect("a folder");
     let at = |name: &str| root.path().join(name);
     let file = at("backup");
@@ -89,16 +89,16 @@ async fn a44_a_backup_opens_with_its_groups_key_only_and_is_taken_whole_or_not_a
     let found = verify(&file, None, Some(&store)).expect("whole").blobs.expect("looked for");
     assert_eq!(found.missing, 0, "a store in use can be looked into");
 
-    let other = Stage::new().await;
+    let other = TestServer::new().await;
     let wrong = key_file(&other, at("wrong"));
     let dir = at("server");
-    let refused = restore(&file, &dir, Authority::Sealed(&wrong)).expect_err("another key");
+    let refused = restore(&file, &dir, RestoreCa::Sealed(&wrong)).expect_err("another key");
     assert!(matches!(refused, BackupError::OtherKey { .. }), "{refused}");
     assert!(!dir.exists(), "nothing is half done");
 
     let before = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let before = before.expect("a clock").as_micros() as u64;
-    let restored = restore(&file, &dir, Authority::Sealed(&key)).expect("restored");
+    let restored = restore(&file, &dir, RestoreCa::Sealed(&key)).expect("restored");
     assert!(restored.generation >= before);
     assert_eq!(
         restored.made.pin,
@@ -108,29 +108,29 @@ async fn a44_a_backup_opens_with_its_groups_key_only_and_is_taken_whole_or_not_a
     let (state, generation) = state_in(&dir);
     assert_eq!(generation, restored.generation);
     assert!(state.tokens.keys().eq(view.state.tokens.keys()) && !state.tokens.is_empty());
-    let again = restore(&file, &dir, Authority::Sealed(&key)).expect_err("it has a group");
+    let again = restore(&file, &dir, RestoreCa::Sealed(&key)).expect_err("it has a group");
     assert!(matches!(again, BackupError::Init(InitError::Exists { .. })), "{again}");
     let alone = recover(&dir).expect_err("it has no others");
     assert!(matches!(alone, BackupError::Alone { .. }), "{alone}");
     // The same backup once more is another life.
-    let second = restore(&file, &at("second"), Authority::Sealed(&key)).expect("restored");
+    let second = restore(&file, &at("second"), RestoreCa::Sealed(&key)).expect("restored");
     assert!(second.generation > restored.generation);
 
     let sealing = |dir: &Path| fs_err::read_to_string(dir.join("sealing.key")).expect("a key");
     for (name, from) in [("new", None), ("kept", Some(key.as_path()))] {
-        let authority = Authority::New { key: from, given: None };
+        let authority = RestoreCa::New { key: from, given: None };
         let new = restore(&file, &at(name), authority).expect("restored");
         assert_ne!(new.made.pin, restored.made.pin);
         // With it go the secrets of projects.
         assert_eq!(sealing(&at(name)) == sealing(&dir), from.is_some(), "{name}");
     }
-    let authority = Authority::New { key: Some(&wrong), given: None };
+    let authority = RestoreCa::New { key: Some(&wrong), given: None };
     assert!(matches!(restore(&file, &at("odd"), authority), Err(BackupError::OtherKey { .. })));
 }
 
 #[tokio::test]
 async fn what_comes_back_opens_with_the_newest_key_alone() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let root = tempfile::tempdir().expect("a folder");
     let at = |name: &str| root.path().join(name);
     let (group, principal) = (&stage.ctx.group, || "ada".to_owned());
@@ -158,7 +158,7 @@ async fn what_comes_back_opens_with_the_newest_key_alone() {
     runyard_transport::write_secret(&newest, &new.expose()).expect("written");
     for (file, key) in [("before", both), ("between", newest)] {
         let dir = at(&format!("server-{file}"));
-        restore(&at(file), &dir, Authority::Sealed(&key)).expect("restored");
+        restore(&at(file), &dir, RestoreCa::Sealed(&key)).expect("restored");
         let (state, _) = state_in(&dir);
         let ((project, name), secret) = state.secrets.first().expect("it came back");
         let value = open_secret(&new, project, name, &secret.sealed);
@@ -170,15 +170,15 @@ async fn what_comes_back_opens_with_the_newest_key_alone() {
 
 #[tokio::test]
 async fn what_broke_off_is_begun_again_and_files_for_another_user_are_not_made() {
-    let stage = Stage::new().await;
+    let stage = TestServer::new().await;
     let root = tempfile::tempdir().expect("a folder");
     let (file, dir) = (root.path().join("backup"), root.path().join("server"));
     save_to(&stage, &file).await;
     let key = key_file(&stage, root.path().join("key"));
-    let first = restore(&file, &dir, Authority::Sealed(&key)).expect("restored");
+    let first = restore(&file, &dir, RestoreCa::Sealed(&key)).expect("restored");
     // What is written last was not written: there is a log, and no group.
     fs_err::remove_file(dir.join("group.json")).expect("removed");
-    let again = restore(&file, &dir, Authority::Sealed(&key)).expect("it can be repeated");
+    let again = restore(&file, &dir, RestoreCa::Sealed(&key)).expect("it can be repeated");
     assert!(again.generation > first.generation);
     assert_eq!(state_in(&dir).1, again.generation);
 
@@ -191,7 +191,7 @@ async fn what_broke_off_is_begun_again_and_files_for_another_user_are_not_made()
     for path in [&dir, &dir.join("group.json"), &other] {
         std::os::unix::fs::chown(path, Some(65_534), None).expect("root may");
     }
-    let restored = restore(&file, &other, Authority::Sealed(&key)).expect_err("nobody's");
+    let restored = restore(&file, &other, RestoreCa::Sealed(&key)).expect_err("nobody's");
     let recovered = recover(&dir).expect_err("nobody's");
     for refused in [restored, recovered] {
         assert!(matches!(refused, BackupError::OtherUser { .. }), "{refused}");
@@ -205,10 +205,10 @@ async fn a_directory_that_is_older_than_sealing_keys_gets_the_one_of_its_group()
     let made = init::init(root.path()).expect("a group");
     let (_, ca) = directory::load(root.path()).expect("it loads");
     let own = directory::sealing_key(root.path(), &ca).expect("it has one");
-    assert_ne!(own, SealingKey::of_older_group(ca.key_der()), "a new group's is random");
+    assert_ne!(own, EncryptionKey::of_older_group(ca.key_der()), "a new group's is random");
     fs_err::remove_file(&made.sealing_file).expect("removed");
     let older = directory::sealing_key(root.path(), &ca).expect("it gets one");
-    assert_eq!(older, SealingKey::of_older_group(ca.key_der()));
+    assert_eq!(older, EncryptionKey::of_older_group(ca.key_der()));
     assert_eq!(directory::sealing_key(root.path(), &ca).expect("and keeps it"), older);
     runyard_transport::write_secret(&made.sealing_file, "nothing").expect("written");
     let damaged = directory::sealing_key(root.path(), &ca).expect_err("it is none");

@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 use super::backup_stream;
 use crate::auth::authentication::{self, Principal};
 use crate::cluster::follower_reads::STALE;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
@@ -35,7 +35,7 @@ pub(super) fn schedule(state: &State) -> BackupSchedule {
     }
 }
 
-pub(crate) async fn list(ctx: &Core) -> Result<ListBackupsResponse, Status> {
+pub(crate) async fn list(ctx: &ServerContext) -> Result<ListBackupsResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let store = ctx.store.dir().to_owned();
     let list = move || runyard_backup::list_in_store(&store).map_err(Box::new);
@@ -50,7 +50,7 @@ pub(crate) async fn list(ctx: &Core) -> Result<ListBackupsResponse, Status> {
 }
 
 pub(crate) async fn set(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: ScheduleBackupsRequest,
 ) -> Result<BackupSchedule, Status> {
@@ -78,7 +78,7 @@ pub(crate) const BACKUPS_MAX: usize = 4;
 
 /// Streams a backup of the current state. `permits` limits how many are taken at once.
 pub(crate) async fn save(
-    ctx: &Core,
+    ctx: &ServerContext,
     permits: &Arc<Semaphore>,
     request: Request<BackupRequest>,
 ) -> Result<ReceiverStream<Result<BackupChunk, Status>>, Status> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use runyard_pki::authority::Authorities;
+use runyard_pki::authority::CaSet;
 use runyard_proto::agent::{RenewNow, ToAgent, to_agent};
 use runyard_proto::v1::{
     Certificate, ListCertificatesResponse, RotateAuthorityRequest, RotateAuthorityResponse,
@@ -18,8 +18,8 @@ use tonic::{Request, Status};
 
 use crate::api::nodes::{no_node, node_name, view};
 use crate::cluster::admin;
-use crate::cluster::certificates::{Showing, certificates};
-use crate::context::Core;
+use crate::cluster::certificates::{PeerCertificates, certificates};
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
@@ -30,11 +30,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const NAMED_MAX: usize = 5;
 
 /// Those of the authority, the coordinators and the nodes.
-pub(crate) async fn list(ctx: &Core) -> Result<ListCertificatesResponse, Status> {
+pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let authorities = authorities(ctx, &view.state)?;
     let mut items: Vec<Certificate> = authorities.all().map(authority).collect();
-    for Showing { id, address, peer_address, shown } in certificates(&ctx.cluster_context()).await {
+    for PeerCertificates { id, address, peer_address, shown } in
+        certificates(&ctx.cluster_context()).await
+    {
         let name = |kind: &str| if kind == "peer" { &peer_address } else { &address }.clone();
         match shown {
             Ok(shown) => items.extend(shown.items.into_iter().map(|one| Certificate {
@@ -64,7 +66,7 @@ pub(crate) async fn list(ctx: &Core) -> Result<ListCertificatesResponse, Status>
     Ok(ListCertificatesResponse { index: view.index, items })
 }
 
-fn authorities(ctx: &Core, state: &State) -> Result<Arc<Authorities>, Status> {
+fn authorities(ctx: &ServerContext, state: &State) -> Result<Arc<CaSet>, Status> {
     ctx.group.authorities_of(state).map_err(|error| Status::internal(error.to_string()))
 }
 
@@ -80,11 +82,11 @@ fn authority(ca: &Ca) -> Certificate {
 
 /// Puts another authority beside the group's, or, to finish, in its place. Asked again, it goes on from where it is.
 pub(crate) async fn rotate(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: String,
     request: RotateAuthorityRequest,
 ) -> Result<RotateAuthorityResponse, Status> {
-    let rotation = Rotation { ctx, principal };
+    let rotation = CaRotation { ctx, principal };
     match request.finish {
         true => rotation.finish(request.force).await?,
         false => rotation.begin(&request).await?,
@@ -96,12 +98,12 @@ pub(crate) async fn rotate(
 }
 
 /// One authority follows another.
-struct Rotation<'a> {
-    ctx: &'a Core,
+struct CaRotation<'a> {
+    ctx: &'a ServerContext,
     principal: String,
 }
 
-impl Rotation<'_> {
+impl CaRotation<'_> {
     /// From here on both are trusted.
     async fn begin(&self, request: &RotateAuthorityRequest) -> Result<(), Status> {
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -227,7 +229,7 @@ impl Rotation<'_> {
     async fn wait_shown(&self, new: &str) -> Result<(), Status> {
         let give_up = tokio::time::Instant::now() + ROLLOUT_TIMEOUT;
         loop {
-            let is_new = |one: &Showing| {
+            let is_new = |one: &PeerCertificates| {
                 one.shown.as_ref().is_ok_and(|shown| {
                     let mut items = shown.items.iter();
                     !shown.items.is_empty() && items.all(|item| item.authority == new)
@@ -261,7 +263,7 @@ fn listed(names: &[String]) -> String {
 
 /// Renews the certificate of a node, or those of a coordinator.
 pub(crate) async fn renew(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<RotateCertificateRequest>,
 ) -> Result<RotateCertificateResponse, Status> {
     let RotateCertificateRequest { name, peer } = request.get_ref();

@@ -12,11 +12,11 @@ use crate::api::users;
 use crate::auth::authentication;
 use crate::build_info::COMMIT;
 use crate::cluster::{admin, expiry, versions};
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// Returns the status of the cluster as this coordinator sees it.
 pub(crate) async fn cluster_status(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<StatusRequest>,
 ) -> Result<StatusResponse, Status> {
     let principal = authentication::user(&ctx.replicated, &request)?;
@@ -71,7 +71,7 @@ pub(crate) async fn cluster_status(
 
 /// Removes a coordinator from the cluster.
 pub(crate) async fn remove_peer(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<RemovePeerRequest>,
 ) -> Result<StatusResponse, Status> {
     let principal = authentication::user(&ctx.replicated, &request)?;
@@ -82,7 +82,7 @@ pub(crate) async fn remove_peer(
 
 /// Raises the state version after an upgrade.
 pub(crate) async fn finalize(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<FinalizeRequest>,
 ) -> Result<StatusResponse, Status> {
     let principal = authentication::user(&ctx.replicated, &request)?;
@@ -93,7 +93,7 @@ pub(crate) async fn finalize(
 
 /// Asks the leader to hand over to another coordinator.
 pub(crate) async fn transfer_leader(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<TransferLeaderRequest>,
 ) -> Result<StatusResponse, Status> {
     authentication::user(&ctx.replicated, &request)?;

@@ -6,7 +6,7 @@ use runyard_proto::v1::{
     AddPeerRequest, AddPeerResponse, AwaitedPeer, CreateTokenRequest, ReplacePeerRequest,
     RevokeTokenRequest,
 };
-use runyard_replication::Denied;
+use runyard_replication::ProposalError;
 use runyard_state::entity::{Peer, Token, TokenKind};
 use runyard_state::{Command, ReplacePeer, State};
 use runyard_support::wall_ms;
@@ -17,7 +17,7 @@ use crate::api::users;
 use crate::auth::authentication::Principal;
 use crate::cluster::admin::peer_id;
 use crate::cluster::membership::want_two;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::{refused, status};
 
 /// What is noted with the token of one whose host nobody named.
@@ -53,7 +53,7 @@ pub(super) fn awaited(state: &State) -> Vec<AwaitedPeer> {
 
 /// Makes a way in for one more.
 pub(crate) async fn add(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: AddPeerRequest,
 ) -> Result<AddPeerResponse, Status> {
@@ -78,7 +78,7 @@ pub(crate) async fn add(
 
 /// Makes a way in for one that is to take the place of another.
 pub(crate) async fn replace(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: ReplacePeerRequest,
 ) -> Result<AddPeerResponse, Status> {
@@ -115,7 +115,7 @@ pub(crate) async fn replace(
     let made = invite(ctx, &principal, host.to_owned(), before).await?;
     if let Err(denied) = ctx.replicated.propose(command(made.id.clone())).await {
         // After any other failure it is asked for again. Nobody has seen it yet.
-        if matches!(denied, Denied::Refused(_)) {
+        if matches!(denied, ProposalError::Refused(_)) {
             revoke(ctx, &principal, made.id).await?;
         }
         return Err(status(denied));
@@ -124,7 +124,7 @@ pub(crate) async fn replace(
 }
 
 /// A group can't use local disks.
-fn check_shares(ctx: &Core) -> Result<(), Status> {
+fn check_shares(ctx: &ServerContext) -> Result<(), Status> {
     match ctx.links {
         Some(_) => Ok(()),
         None => Err(Status::failed_precondition(
@@ -135,7 +135,7 @@ fn check_shares(ctx: &Core) -> Result<(), Status> {
 
 /// Makes a token with all that has to be known beside it. Those of `before` are worthless from then on.
 async fn invite(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: &Principal,
     host: String,
     before: Vec<String>,
@@ -166,7 +166,7 @@ fn whole(folder: &Path) -> String {
     whole.as_deref().unwrap_or(folder).display().to_string()
 }
 
-async fn revoke(ctx: &Core, principal: &Principal, id: String) -> Result<(), Status> {
+async fn revoke(ctx: &ServerContext, principal: &Principal, id: String) -> Result<(), Status> {
     let request = RevokeTokenRequest { id, ..Default::default() };
     // The call's key is that of the token which it makes.
     users::revoke_token(ctx, Principal { key: None, ..principal.clone() }, request).await

@@ -10,13 +10,13 @@ use runyard_state::{Command, SetEncryptionKey};
 use tonic::Status;
 
 use crate::auth::authentication::Principal;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::controllers::reencrypt::reencrypt_all;
 use crate::grpc_status::{internal, status};
 use crate::proposals::propose_idempotent;
 
 pub(crate) async fn rotate(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
 ) -> Result<RotateSealingKeyResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -45,8 +45,8 @@ pub(crate) async fn rotate(
 #[cfg(test)]
 mod tests {
     use futures::StreamExt as _;
-    use runyard_encryption::{SealingKey, open_secret};
-    use runyard_leader::requeue::Pass;
+    use runyard_encryption::{EncryptionKey, open_secret};
+    use runyard_leader::requeue::Requeue;
     use runyard_proto::v1::fleet_server::Fleet as _;
     use runyard_proto::v1::{BackupRequest, RotateSealingKeyRequest, SetSecretRequest};
     use runyard_state::entity::CaBundle;
@@ -55,24 +55,24 @@ mod tests {
     use super::*;
     use crate::api::fleet::FleetService;
     use crate::controllers::reencrypt::{AT_ONCE, pass};
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
-    async fn stage() -> (Stage, FleetService) {
-        let stage = Stage::new().await;
+    async fn stage() -> (TestServer, FleetService) {
+        let stage = TestServer::new().await;
         let principal = "ada".to_owned();
         stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
         let service = FleetService::new(stage.ctx.clone());
         (stage, service)
     }
 
-    async fn set(stage: &Stage, service: &FleetService, name: &str, value: &str) {
+    async fn set(stage: &TestServer, service: &FleetService, name: &str, value: &str) {
         let value = value.as_bytes().to_vec().into();
         let request = SetSecretRequest { name: name.into(), value, ..Default::default() };
         service.set_secret(stage.request(request)).await.expect("set");
     }
 
     /// The values that a key opens, of all secrets that there are.
-    fn opened(stage: &Stage, key: &SealingKey) -> Vec<Option<String>> {
+    fn opened(stage: &TestServer, key: &EncryptionKey) -> Vec<Option<String>> {
         let view = stage.ctx.replicated.local_view();
         let open = view.state.secrets.iter().map(|((project, name), secret)| {
             let value = open_secret(key, project, name, &secret.sealed)?;
@@ -152,7 +152,7 @@ mod tests {
     async fn what_a_leader_before_has_not_sealed_anew_the_next_one_does() {
         let (stage, service) = stage().await;
         set(&stage, &service, "KEY", "hunter22").await;
-        assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Pass::OnChange);
+        assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Requeue::OnChange);
         let old = stage
             .ctx
             .group
@@ -163,7 +163,7 @@ mod tests {
         let command = SetEncryptionKey { number: 1, handed_on, authorities: None, principal };
         stage.propose(Command::SetSealingKey(Box::new(command))).await;
         assert_eq!(opened(&stage, &old), [Some("hunter22".to_owned())]);
-        assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Pass::OnChange);
+        assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Requeue::OnChange);
         assert_eq!(opened(&stage, &old), [None]);
         assert_eq!(opened(&stage, &new), [Some("hunter22".to_owned())]);
     }

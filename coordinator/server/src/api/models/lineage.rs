@@ -13,13 +13,13 @@ use tonic::Status;
 
 use crate::api::names;
 use crate::api::runs::event_view;
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// Events of one subject that the state has let go of, at most.
 const OLDER_EVENTS_MAX: usize = 10_000;
 
 pub(crate) fn lineage(
-    ctx: &Core,
+    ctx: &ServerContext,
     state: &State,
     request: &LineageRequest,
 ) -> Result<LineageResponse, Status> {
@@ -118,7 +118,7 @@ pub(crate) fn lineage(
 
 /// What the state has let go of, from the read model and the archive; what can't be read now is not told.
 fn older_events(
-    ctx: &Core,
+    ctx: &ServerContext,
     state: &State,
     project: &ProjectName,
     subjects: &BTreeSet<String>,
@@ -199,14 +199,14 @@ fn data(task: &Task, input: &ResolvedInput) -> DataInput {
 #[cfg(test)]
 mod tests {
     use runyard_state::entity::TaskResult;
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::{Digest, Outcome};
 
     use super::*;
 
     #[test]
     fn data_that_was_perhaps_not_read_is_not_named_by_its_digest() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &["/data"]);
         env.submit(
             "version: 1\nname: digits\nstages:\n  train: { run: 'true', inputs: { rows: 'mount:/data/rows', words: 'mount:/data/words' } }\n",

@@ -5,7 +5,7 @@ use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Deployment, GateDecision, Model, RevisionState, Task, WorkerPhase};
 
-use crate::context::Core;
+use crate::context::ServerContext;
 
 pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
     let commit = |version: &runyard_state::entity::ModelVersion| {
@@ -51,7 +51,7 @@ pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
 }
 
 /// A gate task with its record, if it has decided.
-pub(crate) fn gate(ctx: &Core, task: &Task) -> v1::GateView {
+pub(crate) fn gate(ctx: &ServerContext, task: &Task) -> v1::GateView {
     let mut view = v1::GateView {
         task: task.key.to_string(),
         reason: task.reason.clone(),
@@ -82,7 +82,11 @@ pub(crate) fn gate(ctx: &Core, task: &Task) -> v1::GateView {
     view
 }
 
-pub(crate) fn deployment(ctx: &Core, state: &State, deployment: &Deployment) -> v1::Deployment {
+pub(crate) fn deployment(
+    ctx: &ServerContext,
+    state: &State,
+    deployment: &Deployment,
+) -> v1::Deployment {
     let rolling = deployment.rolling();
     let newest = deployment.revisions.last();
     // What it does now: what became of a revision before is told by that.
@@ -119,7 +123,7 @@ pub(crate) fn deployment(ctx: &Core, state: &State, deployment: &Deployment) -> 
 }
 
 fn revision(
-    ctx: &Core,
+    ctx: &ServerContext,
     state: &State,
     deployment: &Deployment,
     revision: &runyard_state::entity::Revision,

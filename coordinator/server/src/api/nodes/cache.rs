@@ -7,14 +7,14 @@ use runyard_proto::v1::{CachePrune, NodeCacheResponse};
 use runyard_types::NodeName;
 use tonic::Status;
 
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// Measuring many environments takes a while on a slow disk. Less than what users' calls wait for an answer.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What is there, and what of it goes.
 pub(super) async fn ask(
-    ctx: &Core,
+    ctx: &ServerContext,
     node: &NodeName,
     prune: Option<CachePrune>,
 ) -> Result<NodeCacheResponse, Status> {

@@ -9,14 +9,14 @@ use runyard_types::NodeName;
 use tonic::Status;
 
 use super::view::CLOCK_MS_MAX;
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// An agent that looks needs a second or two; a driver that hangs would take for ever. Less than what users'
 /// calls wait for an answer.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What the agent of a node finds on its host now.
-pub(super) async fn ask(ctx: &Core, node: &NodeName) -> Result<Vec<HostCheck>, Status> {
+pub(super) async fn ask(ctx: &ServerContext, node: &NodeName) -> Result<Vec<HostCheck>, Status> {
     let away = || {
         Status::failed_precondition(format!(
             "the agent of node {node} is not connected, so nobody can look at its host"

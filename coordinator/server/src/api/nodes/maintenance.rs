@@ -7,11 +7,11 @@ use runyard_types::{DurationMs, NodeName, TimestampMs};
 use tonic::Status;
 
 use crate::auth::authentication::Principal;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
-pub(crate) async fn list(ctx: &Core) -> Result<ListMaintenanceResponse, Status> {
+pub(crate) async fn list(ctx: &ServerContext) -> Result<ListMaintenanceResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let all = view.state.maintenance.iter();
     let items = all.map(|(number, planned)| shown(&view.state, *number, planned)).collect();
@@ -19,7 +19,7 @@ pub(crate) async fn list(ctx: &Core) -> Result<ListMaintenanceResponse, Status> 
 }
 
 pub(crate) async fn plan(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: PlanMaintenanceRequest,
 ) -> Result<v1::Maintenance, Status> {
@@ -56,7 +56,11 @@ pub(crate) async fn plan(
     Ok(shown(&view.state, number, planned))
 }
 
-pub(crate) async fn cancel(ctx: &Core, principal: Principal, number: u64) -> Result<(), Status> {
+pub(crate) async fn cancel(
+    ctx: &ServerContext,
+    principal: Principal,
+    number: u64,
+) -> Result<(), Status> {
     let command = CancelMaintenance { number, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.key, Command::CancelMaintenance(command))
         .await

@@ -20,7 +20,7 @@ use tonic::{Request, Status};
 
 use super::names;
 use crate::auth::authentication::{self, Principal};
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::{already_applied, propose_idempotent};
 
@@ -33,7 +33,7 @@ pub(super) fn no_node(name: &NodeName) -> Status {
 }
 
 /// A node as somebody sees it who may not read all projects: that it works for others, and not on what.
-fn seen(ctx: &Core, state: &State, node: &entity::Node, grants: &Grants) -> Node {
+fn seen(ctx: &ServerContext, state: &State, node: &entity::Node, grants: &Grants) -> Node {
     let mut shown = view::node(ctx, state, node);
     let is_seen = |key: &WorkerKey| grants.role_in(Some(&key.attempt.task.project)).is_some();
     let workers = node.workers.iter().filter(|key| is_seen(key));
@@ -54,7 +54,7 @@ fn seen(ctx: &Core, state: &State, node: &entity::Node, grants: &Grants) -> Node
 
 /// Lists the nodes, without the work of projects that the caller may not read.
 pub(super) async fn list(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<ListNodesRequest>,
 ) -> Result<ListNodesResponse, Status> {
     let grants = authentication::user(&ctx.replicated, &request)?.grants;
@@ -65,7 +65,10 @@ pub(super) async fn list(
 }
 
 /// Returns one node, without the work of projects that the caller may not read.
-pub(super) async fn get(ctx: &Core, request: Request<GetNodeRequest>) -> Result<Node, Status> {
+pub(super) async fn get(
+    ctx: &ServerContext,
+    request: Request<GetNodeRequest>,
+) -> Result<Node, Status> {
     let grants = authentication::user(&ctx.replicated, &request)?.grants;
     let name = node_name(&request.get_ref().name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -75,7 +78,7 @@ pub(super) async fn get(ctx: &Core, request: Request<GetNodeRequest>) -> Result<
 
 /// Opens, cordons or drains a node.
 pub(super) async fn set_eligibility(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<SetEligibilityRequest>,
 ) -> Result<Node, Status> {
     let principal = authentication::user(&ctx.replicated, &request)?;
@@ -109,7 +112,10 @@ pub(super) async fn set_eligibility(
 }
 
 /// Adds and removes taints of a node.
-pub(super) async fn taint(ctx: &Core, request: Request<TaintNodeRequest>) -> Result<Node, Status> {
+pub(super) async fn taint(
+    ctx: &ServerContext,
+    request: Request<TaintNodeRequest>,
+) -> Result<Node, Status> {
     let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
     let TaintNodeRequest { name, add, remove } = request.into_inner();
     let name = node_name(&name)?;
@@ -122,7 +128,10 @@ pub(super) async fn taint(ctx: &Core, request: Request<TaintNodeRequest>) -> Res
 }
 
 /// Adds and removes labels of a node.
-pub(super) async fn label(ctx: &Core, request: Request<LabelNodeRequest>) -> Result<Node, Status> {
+pub(super) async fn label(
+    ctx: &ServerContext,
+    request: Request<LabelNodeRequest>,
+) -> Result<Node, Status> {
     let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
     let LabelNodeRequest { name, add, remove } = request.into_inner();
     let name = node_name(&name)?;
@@ -136,7 +145,7 @@ pub(super) async fn label(ctx: &Core, request: Request<LabelNodeRequest>) -> Res
 
 /// Removes a node from the cluster.
 pub(super) async fn remove(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<RemoveNodeRequest>,
 ) -> Result<RemoveNodeResponse, Status> {
     let principal = authentication::user(&ctx.replicated, &request)?;
@@ -151,7 +160,7 @@ pub(super) async fn remove(
 
 /// Stops a worker that runs on a node but is unknown to the state.
 pub(super) async fn stop_orphan(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<StopOrphanRequest>,
 ) -> Result<Node, Status> {
     let principal = authentication::user(&ctx.replicated, &request)?;
@@ -178,7 +187,7 @@ pub(super) async fn stop_orphan(
 
 /// Has a node's agent run its host checks.
 pub(super) async fn check(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<CheckNodeRequest>,
 ) -> Result<CheckNodeResponse, Status> {
     authentication::user(&ctx.replicated, &request)?;
@@ -193,7 +202,7 @@ pub(super) async fn check(
 
 /// Lists or prunes a node's cache.
 pub(super) async fn cache(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: Request<NodeCacheRequest>,
 ) -> Result<NodeCacheResponse, Status> {
     let request = request.into_inner();

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::{no_node, node_name};
 use crate::auth::authentication::Principal;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
@@ -27,7 +27,7 @@ const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 const WAIT_MS_MAX: u64 = 7 * 86_400_000;
 
 pub(crate) async fn begin(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: UpgradeNodesRequest,
 ) -> Result<NodesUpgrade, Status> {
@@ -66,7 +66,7 @@ fn part(nodes: usize, percent: u32) -> u32 {
 
 /// The programs, each of which is in the store as one file.
 async fn programs(
-    ctx: &Core,
+    ctx: &ServerContext,
     given: Vec<AgentProgram>,
 ) -> Result<BTreeMap<String, AgentBinary>, Status> {
     let store = ctx.store.clone();
@@ -124,7 +124,7 @@ fn select(state: &State, request: &UpgradeNodesRequest) -> Result<Vec<NodeName>,
 }
 
 pub(crate) async fn steer(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: SteerUpgradeRequest,
 ) -> Result<NodesUpgrade, Status> {
@@ -144,7 +144,7 @@ pub(crate) async fn steer(
     get(ctx).await
 }
 
-pub(crate) async fn get(ctx: &Core) -> Result<NodesUpgrade, Status> {
+pub(crate) async fn get(ctx: &ServerContext) -> Result<NodesUpgrade, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let state = &view.state;
     let upgrade = state.upgrade.as_deref().ok_or_else(|| {

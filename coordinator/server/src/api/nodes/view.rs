@@ -7,12 +7,12 @@ use runyard_state::entity::{Eligibility, Node};
 use runyard_support::{minute, wall_ms};
 use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey};
 
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// The difference of clocks beyond which times mislead.
 pub(crate) const CLOCK_MS_MAX: u64 = 2_000;
 
-pub(crate) fn node(ctx: &Core, state: &State, node: &Node) -> v1::Node {
+pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node {
     let live = &ctx.live;
     let samples = live.devices(&node.name);
     let devices = node

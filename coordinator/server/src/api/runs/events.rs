@@ -14,7 +14,7 @@ use tonic::Status;
 use super::event_view;
 use crate::api::names;
 use crate::auth::{authentication, authorization};
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// Events sent between two looks at the state.
 const BATCH: usize = 1_000;
@@ -26,7 +26,7 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
 /// Sends the events that the bearer of `token` may know of, until the reader leaves, or until the present if it does not
 /// follow.
 pub(super) async fn events(
-    ctx: Core,
+    ctx: ServerContext,
     token: String,
     request: EventsRequest,
     send: mpsc::Sender<Result<Event, Status>>,
@@ -121,7 +121,7 @@ pub(super) async fn events(
 
 /// Where the last `limit` events begin, as far as it is known.
 async fn last(
-    ctx: &Core,
+    ctx: &ServerContext,
     token: &str,
     project: &runyard_types::ProjectName,
     request: &EventsRequest,
@@ -154,11 +154,11 @@ async fn last(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     #[tokio::test]
     async fn no_old_state_is_kept_for_a_watcher_who_does_not_read() {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         let (send, _unread) = mpsc::channel(1);
         send.try_send(Ok(Event::default())).expect("there is room for one");
         let request = EventsRequest { follow: true, ..EventsRequest::default() };

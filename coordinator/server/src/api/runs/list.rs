@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use runyard_history::run_summary;
 use runyard_proto::v1::{ListRunsRequest, ListRunsResponse, Run};
-use runyard_replication::View;
+use runyard_replication::StateView;
 use runyard_types::{ProjectName, Uid};
 use tonic::Status;
 
-use crate::context::Core;
+use crate::context::ServerContext;
 
 /// Runs in one page of a list.
 const PAGE: usize = 1_000;
 
 /// By what runs are ordered: when they were created, and their uid.
-type Order = (u64, Uid);
+type RunSortKey = (u64, Uid);
 
 /// The newest first.
 pub(super) async fn page(
-    ctx: &Core,
-    view: &View,
+    ctx: &ServerContext,
+    view: &StateView,
     project: ProjectName,
     request: &ListRunsRequest,
 ) -> Result<ListRunsResponse, Status> {
@@ -34,7 +34,7 @@ pub(super) async fn page(
         })?),
     };
     let limit = if request.limit == 0 { PAGE } else { (request.limit as usize).min(PAGE) };
-    let mut found: BTreeMap<Reverse<Order>, Run> = BTreeMap::new();
+    let mut found: BTreeMap<Reverse<RunSortKey>, Run> = BTreeMap::new();
     if request.all
         && let Some(archive) = view.state.archives.get(&project)
     {
@@ -73,7 +73,7 @@ pub(super) async fn page(
     Ok(ListRunsResponse { index: view.index, items, next_page_token })
 }
 
-fn order(token: &str) -> Option<Order> {
+fn order(token: &str) -> Option<RunSortKey> {
     let (ms, uid) = token.split_once('.')?;
     Some((ms.parse().ok()?, Uid::parse(uid)?))
 }

@@ -14,8 +14,8 @@ use tonic::{Code, Status};
 
 use crate::agents::logs::agent_log::follow_agent;
 use crate::agents::logs::reader::{LogPlan, follow};
-use crate::api::names::{self, Target};
-use crate::context::Core;
+use crate::api::names::{self, ResolvedTarget};
+use crate::context::ServerContext;
 use crate::grpc_status;
 
 /// Logs that are read at the same time.
@@ -24,7 +24,7 @@ const TOGETHER_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Whether the request names something; said before the stream begins.
-pub(super) fn check(ctx: &Core, request: &LogsRequest) -> Result<(), Status> {
+pub(super) fn check(ctx: &ServerContext, request: &LogsRequest) -> Result<(), Status> {
     let project = names::project(&request.project)?;
     let view = ctx.replicated.local_view();
     match request.system {
@@ -36,7 +36,7 @@ pub(super) fn check(ctx: &Core, request: &LogsRequest) -> Result<(), Status> {
 /// Sends the records of all workers meant, one worker after the other in the order in which they began; those
 /// that run at the same time at once, if the reader can tell them apart.
 pub(super) async fn serve(
-    ctx: Core,
+    ctx: ServerContext,
     request: LogsRequest,
     send: mpsc::Sender<Result<LogRecord, Status>>,
 ) {
@@ -50,7 +50,7 @@ pub(super) async fn serve(
 }
 
 async fn run(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: &LogsRequest,
     send: &mpsc::Sender<Result<LogRecord, Status>>,
 ) -> Result<(), Status> {
@@ -113,7 +113,7 @@ async fn next_look(changes: &mut watch::Receiver<u64>, pause: Duration) -> bool 
 
 /// Sends one worker's records. Whether the reader is still there, and `ended` again.
 async fn read(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: &LogsRequest,
     (worker, ended, follows): (WorkerKey, bool, bool),
     send: &mpsc::Sender<Result<LogRecord, Status>>,
@@ -128,7 +128,7 @@ async fn read(
 
 /// Sends the logs of the agents themselves: one after the other, or all at once where they are followed.
 async fn agents(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: &LogsRequest,
     send: &mpsc::Sender<Result<LogRecord, Status>>,
 ) -> Result<(), Status> {
@@ -189,7 +189,11 @@ fn nodes(
 
 /// The tasks whose logs are meant: of a deploy stage, the servers that it has started. Those that serve go on writing,
 /// and are asked for by the stage's name; of a run, only those that it has failed for.
-fn with_servers<'a>(state: &'a State, target: &Target<'a>, only_failed: bool) -> Vec<&'a Task> {
+fn with_servers<'a>(
+    state: &'a State,
+    target: &ResolvedTarget<'a>,
+    only_failed: bool,
+) -> Vec<&'a Task> {
     let mut all = Vec::new();
     for task in target.tasks(state) {
         let failed = matches!(task.state, TaskState::Failed | TaskState::Error);
@@ -197,7 +201,7 @@ fn with_servers<'a>(state: &'a State, target: &Target<'a>, only_failed: bool) ->
             continue;
         }
         all.push(task);
-        let is_over = task.state.is_final() && !matches!(target, Target::Run(_));
+        let is_over = task.state.is_final() && !matches!(target, ResolvedTarget::Run(_));
         if failed || is_over {
             all.extend(state.replicas_of(task));
         }
@@ -206,14 +210,14 @@ fn with_servers<'a>(state: &'a State, target: &Target<'a>, only_failed: bool) ->
 }
 
 /// The workers that are meant and have begun, in the order in which they did.
-fn workers(state: &State, target: &Target<'_>, request: &LogsRequest) -> Vec<WorkerKey> {
+fn workers(state: &State, target: &ResolvedTarget<'_>, request: &LogsRequest) -> Vec<WorkerKey> {
     let mut found = Vec::new();
     for task in with_servers(state, target, request.failed) {
         let Some(number) = attempt_number(task, target, request) else { continue };
         let Some(attempt) = task.attempt(number) else { continue };
         for rank in 0..attempt.workers.len() as u32 {
             let meant = match (target, request.worker) {
-                (Target::Worker(_, _, only), _) => *only == rank,
+                (ResolvedTarget::Worker(_, _, only), _) => *only == rank,
                 (_, Some(only)) => only == rank,
                 _ => true,
             };
@@ -227,16 +231,16 @@ fn workers(state: &State, target: &Target<'_>, request: &LogsRequest) -> Vec<Wor
     found.into_iter().map(|(_, key)| key).collect()
 }
 
-fn attempt_number(task: &Task, target: &Target<'_>, request: &LogsRequest) -> Option<u32> {
+fn attempt_number(task: &Task, target: &ResolvedTarget<'_>, request: &LogsRequest) -> Option<u32> {
     match target {
-        Target::Attempt(_, number) | Target::Worker(_, number, _) => Some(*number),
+        ResolvedTarget::Attempt(_, number) | ResolvedTarget::Worker(_, number, _) => Some(*number),
         _ if request.attempt > 0 => Some(request.attempt),
         _ => task.attempts.last().map(|attempt| attempt.number),
     }
 }
 
 /// An offset with at least `lines` lines behind it among what is sealed; the reader cuts the rest.
-fn tail_offset(ctx: &Core, worker: &WorkerKey, lines: u64) -> Result<u64, Status> {
+fn tail_offset(ctx: &ServerContext, worker: &WorkerKey, lines: u64) -> Result<u64, Status> {
     let view = ctx.replicated.local_view();
     let Some((_, known)) = view.state.worker(worker) else { return Ok(0) };
     let mut counted = 0;
@@ -253,14 +257,14 @@ fn tail_offset(ctx: &Core, worker: &WorkerKey, lines: u64) -> Result<u64, Status
 #[cfg(test)]
 mod tests {
     use runyard_state::{Command, Resolution, ResolveTasks};
-    use runyard_test_state::{Env, task};
+    use runyard_test_state::{StateFixture, task};
     use runyard_types::{Cause, Outcome};
 
     use super::*;
 
     #[test]
     fn a_deploy_stage_has_the_logs_of_its_servers() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.model();
         env.node("n1", &[]);
         env.submit(
@@ -270,7 +274,7 @@ mod tests {
         env.ok(Command::ResolveTasks(ResolveTasks { items }));
         env.deploy(0, Some("dl-1/s"));
         let attempt = env.place("digits@1/replica[0]", &["n1"]);
-        let logs = |env: &Env, name: &str| {
+        let logs = |env: &StateFixture, name: &str| {
             let project = ProjectName::default_project();
             let target = names::target(&env.state, &project, name).expect("it is there");
             let found = workers(&env.state, &target, &LogsRequest::default());

@@ -10,7 +10,7 @@ use runyard_types::{AttemptKey, WorkerKey};
 use tonic::Status;
 
 use crate::api::names;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::{self, status};
 
 /// Points of a series that are answered unless fewer are asked for.
@@ -21,7 +21,7 @@ const POINTS_OF_TASK_MAX: usize = 1_000_000;
 const SERIES_ANSWERED_MAX: usize = 50_000;
 
 pub(super) async fn metrics(
-    ctx: &Core,
+    ctx: &ServerContext,
     request: MetricsRequest,
 ) -> Result<MetricsResponse, Status> {
     ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -31,7 +31,7 @@ pub(super) async fn metrics(
         .map_err(|_| Status::internal("reading metrics was cut off"))?
 }
 
-fn read(ctx: &Core, request: &MetricsRequest) -> Result<MetricsResponse, Status> {
+fn read(ctx: &ServerContext, request: &MetricsRequest) -> Result<MetricsResponse, Status> {
     let project = names::project(&request.project)?;
     let view = ctx.replicated.local_view();
     let target = names::target(&view.state, &project, &request.target)?;
@@ -42,7 +42,7 @@ fn read(ctx: &Core, request: &MetricsRequest) -> Result<MetricsResponse, Status>
     for task in tasks {
         answer.devices.extend(devices(ctx, task));
         answer.used.extend(used(task));
-        let mut series = AllSeries::default();
+        let mut series = TaskSeries::default();
         let worker = task.attempts.last().and_then(|attempt| attempt.workers.first());
         let newest = worker.and_then(|worker| worker.metrics.manifest);
         let segments = segments_from(&ctx.store, &project, newest, 0);
@@ -76,7 +76,7 @@ fn read(ctx: &Core, request: &MetricsRequest) -> Result<MetricsResponse, Status>
 }
 
 /// What each device that a task holds now did in the last minute; the last reading is whole.
-fn devices(ctx: &Core, task: &Task) -> Vec<DeviceSeries> {
+fn devices(ctx: &ServerContext, task: &Task) -> Vec<DeviceSeries> {
     let attempt = task.attempts.last().filter(|attempt| attempt.outcome.is_none());
     let workers = attempt.into_iter().flat_map(|attempt| &attempt.workers);
     let mut held = Vec::new();
@@ -127,7 +127,7 @@ fn used(task: &Task) -> Vec<DeviceUse> {
 fn points(
     bytes: bytes::Bytes,
     lines: &mut Lines,
-    series: &mut AllSeries,
+    series: &mut TaskSeries,
 ) -> Result<Option<u64>, Status> {
     let segment = Segment::open(bytes).map_err(|error| Status::data_loss(error.to_string()))?;
     let mut at_ms = None;
@@ -141,9 +141,9 @@ fn points(
 
 /// The series of a task, by name.
 #[derive(Debug, Default)]
-struct AllSeries(BTreeMap<String, Thinned>);
+struct TaskSeries(BTreeMap<String, DownsampledSeries>);
 
-impl AllSeries {
+impl TaskSeries {
     /// Adds the points of a line. Of a line that was refused, its agent has told.
     fn take(&mut self, line: Line, at_ms: u64) {
         for (name, value) in line.values {
@@ -158,7 +158,7 @@ impl AllSeries {
             if self.0.len() >= NAMES_MAX {
                 return;
             }
-            self.0.insert(name.to_owned(), Thinned::default());
+            self.0.insert(name.to_owned(), DownsampledSeries::default());
         }
         if let Some(series) = self.0.get_mut(name) {
             let step = step.unwrap_or(series.seen as i64);
@@ -169,7 +169,7 @@ impl AllSeries {
 
 /// Points of a series that may be endless: every n-th, and the newest.
 #[derive(Debug, Default)]
-struct Thinned {
+struct DownsampledSeries {
     points: Vec<Point>,
     newest: Option<Point>,
     seen: usize,
@@ -177,7 +177,7 @@ struct Thinned {
     halvings: u32,
 }
 
-impl Thinned {
+impl DownsampledSeries {
     fn push(&mut self, point: Point, most: usize) {
         if self.seen.trailing_zeros() >= self.halvings {
             self.points.push(point);
@@ -256,7 +256,7 @@ mod tests {
         let text =
             "{\"step\":1,\"loss\":0.5}\n{\"step\":2,\"loss\":0.25}\n{\"step\":3,\"loss\":0.125}";
         for cut in 0..=text.len() {
-            let (mut series, mut lines) = (AllSeries::default(), Lines::default());
+            let (mut series, mut lines) = (TaskSeries::default(), Lines::default());
             for (from, at_ms, part) in [(0, 10, &text[..cut]), (cut, 20, &text[cut..])] {
                 if !part.is_empty() {
                     let bytes = segment(from as u64, at_ms, part);
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn a7_a_series_has_what_is_no_finite_number() {
-        let (mut series, mut lines) = (AllSeries::default(), Lines::default());
+        let (mut series, mut lines) = (TaskSeries::default(), Lines::default());
         let text = "{\"loss\":0.5,\"epoch\":1}\n{\"loss\":NaN,\"epoch\":2}\n";
         points(segment(0, 10, text), &mut lines, &mut series).expect("readable");
         assert_eq!(series.0.len(), 1, "what says when is no metric: {series:?}");
@@ -290,7 +290,7 @@ mod tests {
         let json = runyard_proto::to_json("runyard.v1.MetricsResponse", &answer).expect("JSON");
         assert_eq!(json["series"][0]["points"][1]["value"], "NaN");
         // The newest one is there once, also where others went.
-        let mut endless = Thinned::default();
+        let mut endless = DownsampledSeries::default();
         for step in 0..9 {
             endless.push(Point { step, at_ms: 7, value: f64::NAN }, 4);
         }
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn a39_a_series_without_end_takes_bounded_memory_and_keeps_its_shape_and_its_end() {
-        let mut series = AllSeries::default();
+        let mut series = TaskSeries::default();
         for number in 0..100_003_u32 {
             series.put("loss", None, 7, f64::from(number));
             let held = series.0["loss"].points.len();

@@ -23,7 +23,7 @@ use runyard_proto::v1::{
     LogsRequest, MetricsRequest, MetricsResponse, PlanResponse, RetryRequest, RetryResponse, Run,
     SubmitRequest, SubmitResponse, WhyRequest, WhyResponse,
 };
-use runyard_replication::View;
+use runyard_replication::StateView;
 use runyard_state::{CancelRun, Command, CommandReply, DeleteRun, RetryRun};
 use runyard_transport::{FairPermit, task};
 use runyard_types::{ProjectName, StageName};
@@ -36,30 +36,34 @@ use super::models::lineage;
 use super::names;
 use crate::auth::{authentication, authorization};
 use crate::cluster::follower_reads::STALE;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::{already_applied, propose_idempotent};
 
 /// The service.
 #[derive(Debug, Clone)]
 pub(crate) struct RunsService {
-    ctx: Core,
+    ctx: ServerContext,
 }
 
 impl RunsService {
-    pub(crate) fn new(ctx: Core) -> Self {
+    pub(crate) fn new(ctx: ServerContext) -> Self {
         Self { ctx }
     }
 
     /// A view that has the run which a call names, also where that is in the archive.
-    async fn view_of(&self, project: &str, run: &str) -> Result<(ProjectName, Arc<View>), Status> {
+    async fn view_of(
+        &self,
+        project: &str,
+        run: &str,
+    ) -> Result<(ProjectName, Arc<StateView>), Status> {
         let named = names::project(project)?;
         let ctx = self.ctx.with_archived(project, run).await?;
         Ok((named, ctx.replicated.linearizable_view().await.map_err(status)?))
     }
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type RpcResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Records of a log that may wait for their reader; then their source does.
 const RECORDS_WAITING_MAX: usize = 16;
@@ -68,7 +72,7 @@ const RECORDS_WAITING_MAX: usize = 16;
 fn answers<T: Send + 'static>(
     sent: mpsc::Receiver<Result<T, Status>>,
     place: FairPermit<String>,
-) -> Answers<T> {
+) -> RpcResponseStream<T> {
     Box::pin(ReceiverStream::new(sent).map(move |answer| {
         let _held = &place;
         answer
@@ -77,8 +81,8 @@ fn answers<T: Send + 'static>(
 
 #[tonic::async_trait]
 impl Runs for RunsService {
-    type EventsStream = Answers<Event>;
-    type LogsStream = Answers<LogRecord>;
+    type EventsStream = RpcResponseStream<Event>;
+    type LogsStream = RpcResponseStream<LogRecord>;
 
     async fn submit(
         &self,

@@ -13,7 +13,7 @@ use runyard_proto::v1::CodeFile;
 use runyard_types::{Digest, Name, ProjectName, StageName};
 
 /// Stages by the parameters that their code reads.
-pub(crate) type Readers = BTreeMap<Name, BTreeSet<StageName>>;
+pub(crate) type ParamUsage = BTreeMap<Name, BTreeSet<StageName>>;
 
 /// How the variables of parameters begin.
 const PREFIX: &str = "RUNYARD_PARAM_";
@@ -27,7 +27,7 @@ pub(crate) fn param_usage(
     project: &ProjectName,
     files: &[CodeFile],
     pipeline: &Pipeline,
-) -> Readers {
+) -> ParamUsage {
     let mut doubtful = Vec::new();
     for name in pipeline.params.keys() {
         let (by_name, others): (Vec<_>, Vec<_>) =
@@ -36,7 +36,7 @@ pub(crate) fn param_usage(
             doubtful.push((name, param_variable(name), others));
         }
     }
-    let mut found = Readers::new();
+    let mut found = ParamUsage::new();
     if doubtful.is_empty() {
         return found;
     }
@@ -110,7 +110,7 @@ mod tests {
         );
         assert_eq!(
             param_usage(&store, &project, &files, &nobody),
-            Readers::new(),
+            ParamUsage::new(),
             "all get it anyway"
         );
     }

@@ -11,11 +11,14 @@ use runyard_scheduler::{Demand, PassOptions, schedule};
 use tonic::Status;
 
 use self::predict::predict;
-use super::submit::{self, Bytes};
-use crate::context::Core;
+use super::submit::{self, BlobRequirement};
+use crate::context::ServerContext;
 use crate::grpc_status::status;
 
-pub(super) async fn plan(ctx: &Core, request: SubmitRequest) -> Result<PlanResponse, Status> {
+pub(super) async fn plan(
+    ctx: &ServerContext,
+    request: SubmitRequest,
+) -> Result<PlanResponse, Status> {
     ctx.replicated.linearizable_view().await.map_err(status)?;
     let ctx = ctx.clone();
     tokio::task::spawn_blocking(move || answer(&ctx, &request))
@@ -23,8 +26,8 @@ pub(super) async fn plan(ctx: &Core, request: SubmitRequest) -> Result<PlanRespo
         .map_err(|_| Status::internal("planning was cut off"))?
 }
 
-fn answer(ctx: &Core, request: &SubmitRequest) -> Result<PlanResponse, Status> {
-    let mut checked = submit::check(ctx, request, Bytes::Known)?;
+fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, Status> {
+    let mut checked = submit::check(ctx, request, BlobRequirement::Known)?;
     let view = ctx.replicated.local_view();
     let foreseen = predict(ctx, &view.state, view.index, &checked, request)?;
     checked.warnings.extend(foreseen.warnings);

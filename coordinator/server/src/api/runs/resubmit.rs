@@ -10,16 +10,16 @@ use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_types::{Digest, RunName, StageName, Uid};
 use tonic::Status;
 
-use super::submit::{self, Checked};
+use super::submit::{self, ValidatedSubmission};
 use crate::admission::storage_quota;
 use crate::auth::authentication::Principal;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::proposals::propose_idempotent;
 
 /// Submits an archived run anew, for a principal that may run it, and names the new one. What had succeeded comes from the
 /// cache; with a stage, that one and what needs it are all of the new run.
 pub(super) async fn resubmit(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     run: Arc<Run>,
     stage: Option<StageName>,
@@ -53,8 +53,8 @@ pub(super) async fn resubmit(
     }
 }
 
-fn whole(run: &Run) -> Checked {
-    Checked {
+fn whole(run: &Run) -> ValidatedSubmission {
+    ValidatedSubmission {
         project: run.project.clone(),
         pipeline: (*run.pipeline).clone(),
         params: run.params.clone(),
@@ -68,7 +68,7 @@ fn whole(run: &Run) -> Checked {
 }
 
 /// The same from a stage on, if what it takes of others is in the cache.
-fn from(ctx: &Core, run: &Run, stage: &StageName) -> Result<Checked, Status> {
+fn from(ctx: &ServerContext, run: &Run, stage: &StageName) -> Result<ValidatedSubmission, Status> {
     let selection = Selection { from: vec![stage.to_string()], ..Selection::default() };
     let chosen = run.pipeline.select(&selection);
     let chosen = chosen.map_err(|error| Status::not_found(error.to_string()))?;

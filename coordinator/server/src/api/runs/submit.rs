@@ -13,13 +13,13 @@ use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_types::{Digest, Name, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
-use super::param_usage::{Readers, param_usage};
+use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
 use crate::admission::storage_quota;
 use crate::api::{names, secrets};
 use crate::auth::authentication::Principal;
 use crate::auth::authorization;
-use crate::context::Core;
+use crate::context::ServerContext;
 use crate::grpc_status::{refused, status};
 
 /// What a submission's priority may be, either way.
@@ -31,13 +31,13 @@ const RUN_BYTES_MAX: usize = 768 << 10;
 
 /// A submission that was understood.
 #[derive(Debug, Clone)]
-pub(crate) struct Checked {
+pub(crate) struct ValidatedSubmission {
     pub(crate) project: ProjectName,
     pub(crate) pipeline: Pipeline,
     pub(crate) params: BTreeMap<String, String>,
     pub(crate) code_root: Option<Digest>,
     pub(crate) files: BTreeMap<String, Digest>,
-    pub(super) readers: Readers,
+    pub(super) readers: ParamUsage,
     /// Stages that were not asked for, and whose results are: they must be in the cache.
     pub(super) cached_upstream: BTreeSet<StageName>,
     /// The files of the code snapshot.
@@ -46,7 +46,7 @@ pub(crate) struct Checked {
 }
 
 pub(super) async fn submit(
-    ctx: &Core,
+    ctx: &ServerContext,
     principal: Principal,
     request: SubmitRequest,
 ) -> Result<SubmitResponse, Status> {
@@ -59,7 +59,7 @@ pub(super) async fn submit(
     let worker = ctx.clone();
     // Parsing a hostile file takes bounded time, but time.
     let look = move || {
-        let checked = check(&worker, &request, Bytes::Stored)?;
+        let checked = check(&worker, &request, BlobRequirement::Stored)?;
         match missing(&worker, &checked, &request)? {
             Some(missing) => Err(Status::failed_precondition(missing)),
             None => Ok(checked),
@@ -99,13 +99,13 @@ pub(super) async fn submit(
 
 /// Whether what a submission names must be in the store already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Bytes {
+pub(super) enum BlobRequirement {
     Stored,
     /// For a plan: they would be sent.
     Known,
 }
 
-impl Checked {
+impl ValidatedSubmission {
     /// The command that makes a run of it.
     pub(super) fn into_command(
         self,
@@ -139,7 +139,11 @@ impl Checked {
 }
 
 /// Everything that can be refused before anything changes.
-pub(super) fn check(ctx: &Core, request: &SubmitRequest, bytes: Bytes) -> Result<Checked, Status> {
+pub(super) fn check(
+    ctx: &ServerContext,
+    request: &SubmitRequest,
+    bytes: BlobRequirement,
+) -> Result<ValidatedSubmission, Status> {
     let project = names::project(&request.project)?;
     let file = if request.file_name.is_empty() { "runyard.yaml" } else { &request.file_name };
     let Parsed { pipeline, warnings, .. } = parse(file, &request.pipeline)
@@ -203,7 +207,7 @@ pub(super) fn check(ctx: &Core, request: &SubmitRequest, bytes: Bytes) -> Result
             warnings.extend(no_room_for_both(&view.state, &project, stage, deploy));
         }
     }
-    let listed = match code_root.filter(|_| bytes == Bytes::Stored) {
+    let listed = match code_root.filter(|_| bytes == BlobRequirement::Stored) {
         Some(root) => content_key::listing(&ctx.store, &project, root).map_err(|error| {
             Status::internal(format!("the code snapshot cannot be read: {error}"))
         })?,
@@ -220,7 +224,7 @@ pub(super) fn check(ctx: &Core, request: &SubmitRequest, bytes: Bytes) -> Result
             || pipeline.stages.iter().any(|stage| names(&stage) || reads(stage))
     });
     let code_files = listed;
-    Ok(Checked {
+    Ok(ValidatedSubmission {
         project,
         pipeline,
         params,
@@ -246,8 +250,8 @@ fn lacks_containers(cluster: &ClusterSnapshot, stage: &Stage) -> Option<String> 
 
 /// The stage whose results are taken by those that were asked for, and are not in the cache, with the reason.
 pub(super) fn missing(
-    ctx: &Core,
-    checked: &Checked,
+    ctx: &ServerContext,
+    checked: &ValidatedSubmission,
     request: &SubmitRequest,
 ) -> Result<Option<String>, Status> {
     if checked.cached_upstream.is_empty() {
@@ -332,15 +336,15 @@ pub(super) fn only(
 }
 
 fn root(
-    ctx: &Core,
+    ctx: &ServerContext,
     project: &ProjectName,
     what: &str,
     text: &str,
-    bytes: Bytes,
+    bytes: BlobRequirement,
 ) -> Result<Digest, Status> {
     let root = Digest::parse(text)
         .map_err(|error| Status::invalid_argument(format!("{what}: {error}")))?;
-    if bytes == Bytes::Known {
+    if bytes == BlobRequirement::Known {
         return Ok(root);
     }
     match ctx.store.has_tree(project, root) {

@@ -2,7 +2,7 @@
 
 use runyard_history::run_summary::{base, idle, note_cost, stage_base};
 use runyard_leader::reports::checkpoints;
-use runyard_leader::soft_state::Live;
+use runyard_leader::soft_state::LeaderSoftState;
 use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_proto::v1;
 use runyard_state::State;
@@ -14,7 +14,7 @@ use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 use super::exclusive;
 
 /// A run with all that is known of it.
-pub(crate) fn run(state: &State, live: &Live, run: &Run) -> v1::Run {
+pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
     let mut view = base(run);
     let defined = run
         .pipeline
@@ -44,7 +44,7 @@ pub(crate) fn run(state: &State, live: &Live, run: &Run) -> v1::Run {
     view
 }
 
-fn task(state: &State, live: &Live, task: &Task) -> v1::Task {
+fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
     let attempts: Vec<v1::Attempt> =
         task.attempts.iter().map(|a| attempt(state, live, task, a)).collect();
     let last = task.attempts.last();
@@ -95,7 +95,12 @@ fn task(state: &State, live: &Live, task: &Task) -> v1::Task {
 }
 
 /// What the user of a gang that runs should know now, and not when its work is lost.
-fn complaint(state: &State, live: &Live, task: &Task, attempt: &Attempt) -> Option<String> {
+fn complaint(
+    state: &State,
+    live: &LeaderSoftState,
+    task: &Task,
+    attempt: &Attempt,
+) -> Option<String> {
     if attempt.outcome.is_some() || state.checkpoint_parts(&task.key, attempt) < 2 {
         return None;
     }
@@ -143,7 +148,7 @@ fn behind(attempt: &Attempt) -> String {
     format!("queued on node {node} behind {before}")
 }
 
-fn attempt(state: &State, live: &Live, task: &Task, attempt: &Attempt) -> v1::Attempt {
+fn attempt(state: &State, live: &LeaderSoftState, task: &Task, attempt: &Attempt) -> v1::Attempt {
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     let (outcome, reason) = match &attempt.outcome {
         None => ("", attempt.stop.as_ref().map(|stop| stop.reason.clone()).unwrap_or_default()),
@@ -254,14 +259,14 @@ fn worker(
 #[cfg(test)]
 mod tests {
     use runyard_state::{Command, LoseAttempt, SetLiveness};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use runyard_types::ExitReport;
 
     use super::*;
 
     #[test]
     fn a_short_attempt_takes_as_long_as_its_process_did() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
         env.queue("t-1/a", Vec::new());
@@ -278,14 +283,14 @@ mod tests {
 
     #[test]
     fn f27_an_attempt_that_another_replaced_says_so_and_one_that_was_tried_again_does_not() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.node("n2", &[]);
         env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
         env.queue("t-1/a", Vec::new());
-        let reason = |env: &Env, key: &AttemptKey| {
+        let reason = |env: &StateFixture, key: &AttemptKey| {
             let (task, own) = env.state.attempt(key).expect("it was placed");
-            attempt(&env.state, &Live::new(), task, own).reason
+            attempt(&env.state, &LeaderSoftState::new(), task, own).reason
         };
         let lost = env.place("t-1/a", &["n1"]);
         for liveness in [Liveness::Unreachable, Liveness::Lost] {

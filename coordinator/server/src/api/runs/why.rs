@@ -102,9 +102,9 @@ fn wedged(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
 const ANOTHER_PROJECT: &str = "another project";
 
 /// Tasks that wait as well, by the names that the scheduler gives them: without their project.
-struct Strangers(BTreeSet<String>);
+struct OtherProjectTasks(BTreeSet<String>);
 
-impl Strangers {
+impl OtherProjectTasks {
     fn of(queue: &[Demand], grants: &Grants) -> Self {
         let unknown = |demand: &&Demand| grants.role_in(Some(&demand.key.project)).is_none();
         Self(queue.iter().filter(unknown).map(|demand| demand.key.to_string()).collect())
@@ -166,7 +166,7 @@ fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse)
         answer.sentence = sentence;
         return;
     }
-    let strangers = Strangers::of(&queue, grants);
+    let strangers = OtherProjectTasks::of(&queue, grants);
     let change = explanation.change.as_ref();
     answer.cheapest_change = change.map(|change| strangers.change(change)).unwrap_or_default();
     answer.reasons = explanation
@@ -266,19 +266,19 @@ mod tests {
         Command, Preempt, ReportWorkers, Resolution, ResolveTasks, STATE_VERSION, SetQuota,
         WorkerStep,
     };
-    use runyard_test_state::{Env, task};
+    use runyard_test_state::{StateFixture, task};
 
     use super::*;
 
-    fn ask(env: &Env, target: &str) -> WhyResponse {
+    fn ask(env: &StateFixture, target: &str) -> WhyResponse {
         let request = WhyRequest { project: String::new(), target: target.into() };
         why(&env.state, NodeTimeouts::DEFAULT, &Grants::everywhere(Role::Viewer), &request)
             .expect("an answer")
     }
 
     /// A run whose deploy stage has made a revision that wants so many devices.
-    fn deploying(devices: u32) -> Env {
-        let mut env = Env::new();
+    fn deploying(devices: u32) -> StateFixture {
+        let mut env = StateFixture::new();
         env.model();
         env.node("n1", &[]);
         env.devices("n1", 1);
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn a22_who_has_the_devices_is_named_to_those_who_may_know_of_him() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.devices("n1", 1);
         env.submit(
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn f33_what_cant_be_ended_is_told_with_its_run_and_to_who_waits_for_its_devices() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.devices("n1", 1);
@@ -378,7 +378,7 @@ mod tests {
 
     #[test]
     fn tasks_of_other_projects_are_not_named() {
-        let strangers = Strangers(["secret-1/train[0]".to_owned()].into());
+        let strangers = OtherProjectTasks(["secret-1/train[0]".to_owned()].into());
         let reserved = Cause::Reserved { task: "secret-1/train[0]".into() };
         assert_eq!(
             strangers.reason(&reserved),
@@ -393,7 +393,7 @@ mod tests {
 
     #[test]
     fn who_makes_room_and_for_whom_it_is_made_are_told() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(
@@ -415,7 +415,7 @@ mod tests {
 
     #[test]
     fn whoever_waits_behind_more_than_a_pass_considers_is_told_what_is_missing() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.crowd();
         for target in ["crowd-1/a[0]", "crowd-1/a[4095]", "crowd-1/b[9]"] {
@@ -426,7 +426,7 @@ mod tests {
 
     #[test]
     fn a_project_that_has_its_gpus_is_told_so_and_who_gives_it_more() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.devices("n1", 4);
@@ -448,7 +448,7 @@ mod tests {
 
     #[test]
     fn a24_who_may_not_submit_any_more_is_named_with_what_helps() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
@@ -466,7 +466,7 @@ mod tests {
 
     #[test]
     fn who_has_the_cpus_is_named() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
             "version: 1\nname: t\nstages: { a: { run: 'true', resources: { cpu: 8 } }, b: { run: 'true' } }\n",

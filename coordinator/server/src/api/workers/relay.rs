@@ -11,40 +11,40 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use super::target::{self, Place};
-use crate::agents::exec_tunnel::Arrival;
-use crate::audit::Record;
+use super::target::{self, WorkerLocation};
+use crate::agents::exec_tunnel::AgentStream;
+use crate::audit::AuditRecord;
 use crate::auth::authentication::Principal;
 use crate::auth::revocation::POLL_INTERVAL;
-use crate::context::Core;
+use crate::context::ServerContext;
 
 const LEFT: &str = "the caller left";
 
 /// Somebody in a worker.
 #[derive(Debug)]
-pub(super) struct Visit {
+pub(super) struct ExecSession {
     principal: Principal,
     address: Option<IpAddr>,
     /// As he named it.
     target: String,
-    place: Place,
+    place: WorkerLocation,
     begun: Instant,
 }
 
-pub(super) type Output = mpsc::Sender<Result<WorkerOutput, Status>>;
+pub(super) type WorkerOutputSender = mpsc::Sender<Result<WorkerOutput, Status>>;
 
-impl Visit {
+impl ExecSession {
     pub(super) fn new(
         principal: Principal,
         address: Option<IpAddr>,
         target: String,
-        place: Place,
+        place: WorkerLocation,
     ) -> Self {
         Self { principal, address, target, place, begun: Instant::now() }
     }
 
     /// Why he may be there no longer, once that is so: the door looks after his token, but not after whose the worker is.
-    async fn refused(&self, ctx: &Core) -> Status {
+    async fn refused(&self, ctx: &ServerContext) -> Status {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let view = ctx.replicated.local_view();
@@ -56,10 +56,10 @@ impl Visit {
     }
 
     /// The line that says how long he was there; the one before says what for.
-    fn over(self, how: &str) -> Record {
+    fn over(self, how: &str) -> AuditRecord {
         let lasted = Duration::from_millis(self.begun.elapsed().as_millis() as u64);
         let lasted = humantime::format_duration(lasted);
-        Record {
+        AuditRecord {
             at_ms: wall_ms(),
             user: self.principal.name,
             token: self.principal.token,
@@ -77,13 +77,13 @@ impl Visit {
 
 /// Hands on what both say until it is over. A user who has only said the first of it is at `incoming`.
 pub(super) async fn relay(
-    ctx: Core,
-    visit: Visit,
-    arrival: Arrival,
+    ctx: ServerContext,
+    visit: ExecSession,
+    arrival: AgentStream,
     incoming: (Option<WorkerInput>, Streaming<OpenRequest>),
-    send: Output,
+    send: WorkerOutputSender,
 ) {
-    let Arrival { first, output, input } = arrival;
+    let AgentStream { first, output, input } = arrival;
     let how = tokio::select! {
         how = hand_out(&visit.place, first, output, &send) => how,
         () = hand_in(incoming, input) => LEFT.to_owned(),
@@ -100,10 +100,10 @@ pub(super) async fn relay(
 
 /// To the user, until the last word; how it ended.
 async fn hand_out(
-    place: &Place,
+    place: &WorkerLocation,
     first: EnterOutput,
     mut output: Streaming<EnterOutput>,
-    send: &Output,
+    send: &WorkerOutputSender,
 ) -> String {
     let mut next = first.output;
     loop {
@@ -122,7 +122,7 @@ async fn hand_out(
         next = match output.message().await {
             Ok(Some(message)) => message.output,
             Ok(None) | Err(_) => {
-                let Place { worker, node } = place;
+                let WorkerLocation { worker, node } = place;
                 let why =
                     format!("the agent of node {node}, by which {worker} was reached, was lost");
                 // He may have left as well.

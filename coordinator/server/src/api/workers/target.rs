@@ -5,15 +5,15 @@ use runyard_state::entity::{Role, WorkerPhase};
 use runyard_types::{AttemptKey, NodeName, Parent, ProjectName, WorkerKey};
 use tonic::Status;
 
-use crate::api::names::{self, Target};
-use crate::auth::authorization::{self, Pass};
+use crate::api::names::{self, ResolvedTarget};
+use crate::auth::authorization::{self, AuthzContext};
 
 /// Workers that are named where one has to be chosen.
 const NAMED_MAX: usize = 5;
 
 /// A worker that runs, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct WorkerLocation {
     pub(super) worker: WorkerKey,
     pub(super) node: NodeName,
 }
@@ -24,15 +24,15 @@ pub(super) fn find(
     project: &ProjectName,
     text: &str,
     rank: Option<u32>,
-) -> Result<Option<Place>, Status> {
+) -> Result<Option<WorkerLocation>, Status> {
     let target = names::target(state, project, text)?;
     let (mut running, mut is_coming) = (Vec::new(), false);
     for task in target.tasks(state) {
         for attempt in &task.attempts {
             for (number, worker) in (0..).zip(&attempt.workers) {
                 let is_meant = match target {
-                    Target::Attempt(_, only) => attempt.number == only,
-                    Target::Worker(_, only, own) => (attempt.number, number) == (only, own),
+                    ResolvedTarget::Attempt(_, only) => attempt.number == only,
+                    ResolvedTarget::Worker(_, only, own) => (attempt.number, number) == (only, own),
                     _ => true,
                 };
                 if !is_meant || rank.is_some_and(|rank| rank != number) {
@@ -42,7 +42,7 @@ pub(super) fn find(
                 if worker.phase == WorkerPhase::Running {
                     let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
                     let worker_key = WorkerKey { attempt, rank: number };
-                    running.push(Place { worker: worker_key, node: worker.node.clone() });
+                    running.push(WorkerLocation { worker: worker_key, node: worker.node.clone() });
                 }
             }
         }
@@ -72,7 +72,12 @@ pub(super) fn find(
 
 /// Whether a user may be in a worker: he on whose behalf its run acts, who could have had his command run there as well, and
 /// operators. What is served belongs to no run.
-pub(super) fn check(state: &State, user: &str, token: &str, place: &Place) -> Result<(), Status> {
+pub(super) fn check(
+    state: &State,
+    user: &str,
+    token: &str,
+    place: &WorkerLocation,
+) -> Result<(), Status> {
     let task = &place.worker.attempt.task;
     let owner = match &task.parent {
         Parent::Stage { run, .. } => state.run(&task.project, run).map(|run| run.owner()),
@@ -80,8 +85,8 @@ pub(super) fn check(state: &State, user: &str, token: &str, place: &Place) -> Re
     };
     let is_own = owner == Some(user);
     let role = if is_own { Role::Submitter } else { Role::Operator };
-    let project = authorization::Place::Project(task.project.clone());
-    let pass = Pass { token: token.to_owned(), role: Some(role), place: project };
+    let project = authorization::AuthzScope::Project(task.project.clone());
+    let pass = AuthzContext { token: token.to_owned(), role: Some(role), place: project };
     pass.permit(state).map_err(|status| {
         if is_own {
             return status;
@@ -97,7 +102,7 @@ pub(super) fn check(state: &State, user: &str, token: &str, place: &Place) -> Re
 #[cfg(test)]
 mod tests {
     use runyard_state::{Command, ReportWorkers, WorkerStep};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
     use tonic::Code;
 
     use super::*;
@@ -107,15 +112,15 @@ mod tests {
 
     #[test]
     fn one_running_worker_is_meant_or_none() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         for name in ["n1", "n2"] {
             env.node(name, &[]);
         }
         env.submit(TWO);
         let project = ProjectName::default_project();
-        let ask = |env: &Env, text: &str, rank| {
+        let ask = |env: &StateFixture, text: &str, rank| {
             let found = find(&env.state, &project, text, rank);
-            let name = |place: Place| place.worker.to_string();
+            let name = |place: WorkerLocation| place.worker.to_string();
             found.map(|place| place.map_or_else(String::new, name)).map_err(|status| status.code())
         };
         assert_eq!(ask(&env, "two-1", None), Err(Code::FailedPrecondition));

@@ -8,23 +8,29 @@ use runyard_proto::v1::{
 };
 
 use super::*;
-use crate::audit::{self, Query, Record};
+use crate::audit::{self, AuditQuery, AuditRecord};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-impl World {
+impl AccessFixture {
     /// All that was noted so far.
-    async fn noted(&self) -> Vec<Record> {
+    async fn noted(&self) -> Vec<AuditRecord> {
         let audit = &self.stage.ctx.audit;
         // Lines are written in order: with this one all before it are there.
         let request = ulid::Ulid::generate().to_string();
         let (call, result) = ("mark".to_owned(), "ok".to_owned());
         let subject = request.clone();
-        audit.note(Record { request: request.clone(), call, result, subject, ..Record::default() });
+        audit.note(AuditRecord {
+            request: request.clone(),
+            call,
+            result,
+            subject,
+            ..AuditRecord::default()
+        });
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
             let mut found = Vec::new();
-            let read = audit::read(audit.dir(), &Query::default(), |record| {
+            let read = audit::read(audit.dir(), &AuditQuery::default(), |record| {
                 found.push(record);
                 true
             });
@@ -55,7 +61,7 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_make_a_few_lines_whatever_they_send() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     for _ in 0..50 {
         let join = JoinRequest { node: "no name\n".to_owned(), ..JoinRequest::default() };
         let answer = world.send("/runyard.agent.v1.Enrol/Join", &join, None, None).await;
@@ -68,7 +74,7 @@ async fn strangers_make_a_few_lines_whatever_they_send() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_leaves_before_he_was_let_in_has_done_nothing() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     let token = world.token(None, "").await;
     let never = tokio_stream::pending::<Result<Vec<u8>, std::io::Error>>();
     let request = Request::post("/runyard.v1.Runs/Cancel")
@@ -83,7 +89,7 @@ async fn who_leaves_before_he_was_let_in_has_done_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_given_is_noted_and_no_secret() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     let admin = world.stage.token.clone();
     let grant = |project: &str, role: &str| SetUserRequest {
         project: project.into(),
@@ -138,7 +144,7 @@ async fn what_was_given_is_noted_and_no_secret() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_shows_no_token_at_a_route_is_refused_and_not_noted() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     let rule = ROUTES.iter().find(|rule| rule.call == "/api/v1/status").expect("a route");
     assert_eq!(world.visit(rule, "", None).await, 401);
     assert_eq!(world.noted().await, [], "the page asks before anybody has logged in");
@@ -149,7 +155,7 @@ async fn who_shows_no_token_at_a_route_is_refused_and_not_noted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_submission_is_noted_by_the_name_of_its_run() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     let request = runyard_proto::v1::SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
         pipeline: "version: 1\nname: churn\nstages: { a: { run: 'true' } }\n".into(),
@@ -165,7 +171,7 @@ async fn a_submission_is_noted_by_the_name_of_its_run() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_means_another_project_is_told_which_he_may_name() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     let token = world.token(Some(Role::Submitter), OWN).await;
     let list = runyard_proto::v1::ListRunsRequest::default();
     let answer = world.send("/runyard.v1.Runs/List", &list, Some(&token), None).await;

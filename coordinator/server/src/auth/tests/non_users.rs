@@ -11,9 +11,9 @@ use runyard_transport::token::JoinToken;
 use runyard_types::{Digest, NodeName};
 
 use super::*;
-use crate::cluster::join::EnterService;
+use crate::cluster::join::PeerJoinService;
 
-impl World {
+impl AccessFixture {
     /// A token to join with, as an admin makes it.
     async fn join_token(&self, kind: TokenKind) -> JoinToken {
         let token = JoinToken::generate(self.stage.ctx.group.authorities().shown.pin());
@@ -54,7 +54,7 @@ fn agent(node: NodeName, fingerprint: Digest) -> ConnectInfo {
 }
 
 /// An empty message of a call, in a project if it is in one.
-fn empty(rule: &Rule, project: &str) -> DynamicMessage {
+fn empty(rule: &RpcPolicy, project: &str) -> DynamicMessage {
     let mut message = DynamicMessage::new(method(rule).input());
     if message.descriptor().get_field_by_name("project").is_some() {
         message.set_field_by_name("project", Value::String(project.to_owned()));
@@ -64,12 +64,12 @@ fn empty(rule: &Rule, project: &str) -> DynamicMessage {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a21_newcomers_need_a_join_token_for_just_that() {
-    let mut world = World::new().await;
-    let enter = EnterService::new(world.stage.ctx.cluster_context(), vec![1], HOST.to_owned());
+    let mut world = AccessFixture::new().await;
+    let enter = PeerJoinService::new(world.stage.ctx.cluster_context(), vec![1], HOST.to_owned());
     let services = routes::services(&world.stage.ctx).add_service(GroupServer::new(enter));
     world.router = routes::with_auth(&world.stage.ctx, services);
     let mut asked = 0;
-    for rule in CALLS.iter().filter(|rule| rule.whom == Whom::Newcomers) {
+    for rule in CALLS.iter().filter(|rule| rule.whom == CallerKind::Newcomers) {
         let ask = async |token: &JoinToken| {
             let (id, secret) = (token.id.as_str().to_owned(), token.secret.expose().to_owned());
             let answer = if rule.name() == "Enrol/Join" {
@@ -109,7 +109,7 @@ async fn a21_newcomers_need_a_join_token_for_just_that() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a21_agents_are_known_by_their_key_and_have_the_blobs_of_their_work() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     let node = world.node("n-1", Digest::of(b"its key")).await;
     let other = agent("n-1".parse().expect("a name"), Digest::of(b"another key"));
     let project = OWN.parse().expect("a name");
@@ -121,26 +121,28 @@ async fn a21_agents_are_known_by_their_key_and_have_the_blobs_of_their_work() {
         };
         let (own, foreign) = (ask(OWN, &node).await, ask(OWN, &other).await);
         match rule.whom {
-            Whom::Agents => {
+            CallerKind::Agents => {
                 assert!(!is_refused(own), "{own:?}: {}", rule.call);
                 assert!(is_refused(foreign), "{foreign:?}: {}", rule.call);
             }
-            Whom::UsersAndAgents(_) => {
+            CallerKind::UsersAndAgents(_) => {
                 assert!(!is_refused(own), "{own:?}: {}", rule.call);
                 assert!(is_refused(foreign), "{foreign:?}: {}", rule.call);
                 let elsewhere = ask(OTHER, &node).await;
                 assert!(is_refused(elsewhere), "{elsewhere:?}: {}", rule.call);
             }
-            Whom::Users(_) | Whom::Peers => assert!(is_refused(own), "{own:?}: {}", rule.call),
-            Whom::Newcomers | Whom::Everybody => {}
+            CallerKind::Users(_) | CallerKind::Peers => {
+                assert!(is_refused(own), "{own:?}: {}", rule.call)
+            }
+            CallerKind::Newcomers | CallerKind::Everybody => {}
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a21_peers_are_told_that_this_is_not_their_port() {
-    let world = World::new().await;
-    let rules = CALLS.iter().filter(|rule| rule.whom == Whom::Peers);
+    let world = AccessFixture::new().await;
+    let rules = CALLS.iter().filter(|rule| rule.whom == CallerKind::Peers);
     let mut asked = 0;
     for rule in rules {
         let answer = world.send(rule.call, &empty(rule, ""), None, None).await;
@@ -155,11 +157,11 @@ async fn a21_peers_are_told_that_this_is_not_their_port() {
 /// A call that was not made as an agent, though perhaps by one: only the server name `agent.runyard` asks for its certificate.
 #[tokio::test(flavor = "multi_thread")]
 async fn a20_an_agents_call_without_its_certificate_is_refused_whatever_token_comes_with_it() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     world.node("n-1", Digest::of(b"its key")).await;
     let admin = world.stage.token.clone();
     let mut asked = 0;
-    for rule in CALLS.iter().filter(|rule| rule.whom == Whom::Agents) {
+    for rule in CALLS.iter().filter(|rule| rule.whom == CallerKind::Agents) {
         for token in [None, Some(admin.as_str())] {
             let answer = world.send(rule.call, &empty(rule, ""), token, Some(stranger(7))).await;
             assert_eq!(code(&answer), Code::Unauthenticated, "{}", rule.call);
@@ -177,7 +179,7 @@ fn stranger(last: u8) -> ConnectInfo {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a42_whoever_guesses_is_not_listened_to_and_others_are() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     let (right, bob) = (world.stage.token.clone(), world.token(Some(Role::Viewer), "").await);
     let ask = async |token: &str, from: u8| {
         let empty = runyard_proto::v1::StatusRequest {};
@@ -222,7 +224,7 @@ async fn a42_whoever_guesses_is_not_listened_to_and_others_are() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a38_calls_that_are_never_said_hold_up_nobody() {
-    let world = World::new().await;
+    let world = AccessFixture::new().await;
     // As many as one address may have here: twice as many as are worked on at once.
     let mut unsaid = Vec::new();
     for _ in 0..1_000 {

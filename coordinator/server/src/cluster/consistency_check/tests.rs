@@ -11,8 +11,8 @@ use super::*;
 use crate::cluster::admin::views;
 use crate::cluster::join::join;
 use crate::cluster::testing::{DEADLINE, serve, until};
-use crate::context::Core;
-use crate::startup::Started;
+use crate::context::ServerContext;
+use crate::startup::RunningServer;
 
 fn peer(number: u8) -> u64 {
     u64::from(number)
@@ -24,18 +24,18 @@ fn digests(said: &[(u8, &str)]) -> BTreeMap<u64, Digest> {
 
 #[test]
 fn f11_only_a_majority_of_all_who_vote_can_say_who_is_wrong() {
-    let odd = |peers: &[u8]| Verdict::Odd(peers.iter().copied().map(peer).collect());
+    let odd = |peers: &[u8]| ConsistencyVerdict::Odd(peers.iter().copied().map(peer).collect());
     for (voters, said, verdict) in [
-        (3, vec![(1, "a"), (2, "a"), (3, "a")], Verdict::Equal),
-        (3, vec![(1, "a")], Verdict::Equal),
+        (3, vec![(1, "a"), (2, "a"), (3, "a")], ConsistencyVerdict::Equal),
+        (3, vec![(1, "a")], ConsistencyVerdict::Equal),
         (3, vec![(1, "b"), (2, "a"), (3, "a")], odd(&[1])),
         (3, vec![(1, "a"), (2, "b"), (3, "a")], odd(&[2])),
-        (3, vec![(1, "a"), (2, "b")], Verdict::Open),
-        (3, vec![(1, "a"), (2, "b"), (3, "c")], Verdict::Open),
-        (2, vec![(1, "a"), (2, "b")], Verdict::Open),
+        (3, vec![(1, "a"), (2, "b")], ConsistencyVerdict::Open),
+        (3, vec![(1, "a"), (2, "b"), (3, "c")], ConsistencyVerdict::Open),
+        (2, vec![(1, "a"), (2, "b")], ConsistencyVerdict::Open),
         // Four and five only learn: they are judged, and have no vote.
         (3, vec![(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "b")], odd(&[4, 5])),
-        (3, vec![(1, "a"), (2, "b"), (4, "b"), (5, "b")], Verdict::Open),
+        (3, vec![(1, "a"), (2, "b"), (4, "b"), (5, "b")], ConsistencyVerdict::Open),
         (5, vec![(1, "b"), (2, "b"), (3, "a"), (4, "a"), (5, "a")], odd(&[1, 2])),
     ] {
         let voters: Vec<u64> = (1..=voters).map(peer).collect();
@@ -44,7 +44,12 @@ fn f11_only_a_majority_of_all_who_vote_can_say_who_is_wrong() {
 }
 
 /// Changes something by whoever leads.
-async fn write(peers: &[(Core, Option<Started>)], id: &str, kind: TokenKind, hash: Digest) {
+async fn write(
+    peers: &[(ServerContext, Option<RunningServer>)],
+    id: &str,
+    kind: TokenKind,
+    hash: Digest,
+) {
     let (id, name, principal) = (id.to_owned(), "ada".to_owned(), "test".to_owned());
     let ttl = Some(DurationMs(3_600_000));
     let command = Command::CreateToken(CreateToken { id, kind, name, hash, ttl, principal });
@@ -61,7 +66,7 @@ async fn write(peers: &[(Core, Option<Started>)], id: &str, kind: TokenKind, has
 }
 
 /// Three real coordinators in this process.
-async fn three(root: &TempDir) -> Vec<(Core, Option<Started>)> {
+async fn three(root: &TempDir) -> Vec<(ServerContext, Option<RunningServer>)> {
     let (first, blobs) = (root.path().join("1"), root.path().join("blobs"));
     let made = init(&first).expect("a group");
     let started = serve(&first, &blobs, "127.0.0.1").await.expect("starts");
@@ -93,7 +98,8 @@ async fn one_goes_wrong(is_leader: bool) {
     let root = tempfile::tempdir().expect("a folder");
     let mut peers = three(&root).await;
     let at = until("a leader", || {
-        let leads = |(ctx, _): &(Core, _)| ctx.replicated.status().role == RaftRole::Leader;
+        let leads =
+            |(ctx, _): &(ServerContext, _)| ctx.replicated.status().role == RaftRole::Leader;
         peers.iter().position(|one| leads(one) == is_leader)
     })
     .await;

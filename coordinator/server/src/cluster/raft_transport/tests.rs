@@ -6,11 +6,11 @@ use runyard_transport::ca::Ca;
 
 use super::*;
 
-fn links() -> (Links, tempfile::TempDir) {
+fn links() -> (PeerTransport, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a folder");
     let ca = Ca::create("test", SystemTime::now()).expect("a CA");
-    let own = Own { group: 7, generation: 1, peer: 1, address: String::new() };
-    (Links::new(own, ca.issue_peer(1, SystemTime::now()).expect("issued"), dir.path()), dir)
+    let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };
+    (PeerTransport::new(own, ca.issue_peer(1, SystemTime::now()).expect("issued"), dir.path()), dir)
 }
 
 #[tokio::test]
@@ -28,7 +28,7 @@ async fn f1_a_peer_whose_port_is_closed_a_moment_after_its_connections_is_known_
 async fn what_waited_for_a_peer_that_has_started_again_is_sent_and_not_given_up() {
     let (links, _dir) = links();
     let (send, queue) = mpsc::channel(QUEUE_MAX);
-    let mut keep = pin!(links.clone().keep(2, Lane::Pulse, queue));
+    let mut keep = pin!(links.clone().keep(2, RaftLane::Pulse, queue));
     // It is not known where that one is: each try takes one, and fails at once.
     (0..3).for_each(|_| send.try_send(Vec::new()).expect("there is room"));
     let waiting = || send.max_capacity() - send.capacity();

@@ -24,13 +24,17 @@ const NOTE: usize = 600_000;
 
 /// What has passed a door to another coordinator's port.
 #[derive(Debug, Default)]
-struct Passed {
+struct ProxyCounters {
     bytes: AtomicU64,
     cuts: AtomicU64,
 }
 
 /// Carries one connection to `to`. What it has let through arrives, as over a network that breaks.
-async fn carry(caller: TcpStream, to: SocketAddr, passed: Arc<Passed>) -> std::io::Result<()> {
+async fn carry(
+    caller: TcpStream,
+    to: SocketAddr,
+    passed: Arc<ProxyCounters>,
+) -> std::io::Result<()> {
     let (mut from_caller, mut to_caller) = caller.into_split();
     let (mut answers, mut asked) = TcpStream::connect(to).await?.into_split();
     let asking = tokio::io::copy(&mut from_caller, &mut asked);
@@ -71,7 +75,7 @@ async fn f19_a_snapshot_whose_way_is_cut_again_and_again_comes_once() {
     let first = serve(&home, &blobs, "127.0.0.2").await.expect("starts");
     let behind = first.peer_address.expect("it answers others");
     let door = TcpListener::bind(("127.0.0.2", behind.port())).await.expect("a port");
-    let passed = Arc::new(Passed::default());
+    let passed = Arc::new(ProxyCounters::default());
     let counted = Arc::clone(&passed);
     drop(task::spawn("door", async move {
         while let Ok((caller, _)) = door.accept().await {

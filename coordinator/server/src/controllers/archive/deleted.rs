@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_history::archive::rewrite::rewrite;
-use runyard_replication::Denied;
+use runyard_replication::ProposalError;
 use runyard_state::entity::{Archive, DeletedRuns};
 use runyard_state::{Command, RewriteArchive, State};
 use runyard_support::wall_ms;
@@ -64,7 +64,7 @@ async fn drop_from(
             Ok(None)
         }
         // It has grown meanwhile.
-        Err(Denied::Refused(_)) => Ok(Some(RETRY_INTERVAL)),
+        Err(ProposalError::Refused(_)) => Ok(Some(RETRY_INTERVAL)),
         Err(denied) => Err(grpc_status::status(denied)),
     }
 }
@@ -72,19 +72,19 @@ async fn drop_from(
 #[cfg(test)]
 mod tests {
     use runyard_history::archive::read::run_at;
-    use runyard_replication::Part;
+    use runyard_replication::ArchiveRecord;
     use runyard_state::{CancelRun, DeleteRun, STATE_VERSION, SetVersion};
     use runyard_test_state::submission;
     use runyard_types::{RunName, TimestampMs, Uid};
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     const TEXT: &str = "version: 1\nname: old\nstages:\n  train: { run: 'true' }\n";
 
     #[tokio::test]
     async fn a_deleted_run_leaves_the_archive_and_the_others_stay_where_they_are() {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         let (ctx, project) = (&stage.ctx, ProjectName::default_project());
         let principal = "ann".to_owned();
         let raise = SetVersion { version: STATE_VERSION, principal: principal.clone() };
@@ -100,7 +100,8 @@ mod tests {
         }
         let view = ctx.replicated.linearizable_view().await.expect("it leads");
         let runs = names.iter().map(|name| view.state.run(&project, name).expect("a run"));
-        let parts: Vec<Part> = runs.map(|run| Part::Run(Arc::clone(run))).collect();
+        let parts: Vec<ArchiveRecord> =
+            runs.map(|run| ArchiveRecord::Run(Arc::clone(run))).collect();
         let at_ms = wall_ms();
         stage.archive(&names, parts, at_ms).await;
         let (run, created_at) = (names[0].clone(), TimestampMs(at_ms));
@@ -116,7 +117,7 @@ mod tests {
         assert!(rest <= REST && archive.deleted.is_some());
         let (first, _) = run_at(&ctx.store, &project, archive, 0).expect("it is there still");
         assert_eq!(first.name, names[0]);
-        let behind = runyard_types::encode(&Part::Run(first)).len() as u64;
+        let behind = runyard_types::encode(&ArchiveRecord::Run(first)).len() as u64;
         let deleted = (archive.deleted.expect("a run"), archive.manifest.expect("a list"));
         drop_from(&ctx.controller_context(), &state, &project, archive, deleted)
             .await

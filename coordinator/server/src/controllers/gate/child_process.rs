@@ -28,34 +28,34 @@ const INPUT_BYTES_MAX: u64 = 600 << 20;
 
 /// What is to be judged.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Job {
-    pub(crate) rule: Rule,
+pub(crate) struct GateJob {
+    pub(crate) rule: GateJobRule,
     pub(crate) id: Option<String>,
     pub(crate) error_rows: String,
     pub(crate) missing_at_most: Option<f64>,
-    pub(crate) candidate: SideJob,
+    pub(crate) candidate: GateSideInput,
     /// `None` without a champion; the reason where it could not be evaluated.
-    pub(crate) champion: Option<Result<SideJob, String>>,
+    pub(crate) champion: Option<Result<GateSideInput, String>>,
     pub(crate) seed: u64,
     pub(crate) set_uses: u32,
 }
 
 /// Results files by their names.
-pub(crate) type Files = Vec<(String, Vec<u8>)>;
+pub(crate) type ResultFiles = Vec<(String, Vec<u8>)>;
 
 /// One model's rows.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct SideJob {
+pub(crate) struct GateSideInput {
     pub(crate) label: String,
     pub(crate) model: String,
     pub(crate) evaluation_key: String,
-    pub(crate) files: Files,
+    pub(crate) files: ResultFiles,
 }
 
 /// The gate's keys.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Rule {
-    pub(crate) checks: Vec<RuleCheck>,
+pub(crate) struct GateJobRule {
+    pub(crate) checks: Vec<GateJobCheck>,
     pub(crate) correct: String,
     pub(crate) absolute_if_none: bool,
     pub(crate) stored: bool,
@@ -63,7 +63,7 @@ pub(crate) struct Rule {
 
 /// A check's keys.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RuleCheck {
+pub(crate) struct GateJobCheck {
     pub(crate) name: String,
     pub(crate) metric: String,
     pub(crate) stat: String,
@@ -79,19 +79,19 @@ pub(crate) struct RuleCheck {
 
 /// What was decided.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct GateJobResult {
     pub(crate) record: Vec<u8>,
     pub(crate) verdict: String,
     pub(crate) summary: String,
 }
 
-impl Rule {
+impl GateJobRule {
     pub(super) fn of(gate: &Gate) -> Self {
         Self {
             checks: gate
                 .checks
                 .iter()
-                .map(|(name, check)| RuleCheck {
+                .map(|(name, check)| GateJobCheck {
                     name: name.to_string(),
                     metric: check.metric.clone(),
                     stat: check.stat.clone(),
@@ -121,7 +121,7 @@ impl Rule {
 }
 
 /// Runs the statistics in a child process with limits of its own: rows are a user's data.
-pub(super) async fn ask(program: &Path, job: Box<Job>) -> Result<Answer, String> {
+pub(super) async fn ask(program: &Path, job: Box<GateJob>) -> Result<GateJobResult, String> {
     let mut child = tokio::process::Command::new(program)
         .arg("__gate")
         .env_clear()
@@ -161,7 +161,7 @@ pub(super) async fn ask(program: &Path, job: Box<Job>) -> Result<Answer, String>
         let stderr = String::from_utf8_lossy(&ended.stderr);
         return Err(format!("the gate's process ended with {}: {}", ended.status, stderr.trim()));
     }
-    decode::<Result<Answer, String>>("a gate's answer", &output)
+    decode::<Result<GateJobResult, String>>("a gate's answer", &output)
         .map_err(|error| error.to_string())?
 }
 
@@ -175,7 +175,7 @@ pub fn gate_child_main() -> i32 {
     if std::io::stdin().take(INPUT_BYTES_MAX).read_to_end(&mut input).is_err() {
         return 74;
     }
-    let answer = decode::<Job>("a gate's job", &input)
+    let answer = decode::<GateJob>("a gate's job", &input)
         .map_err(|error| error.to_string())
         .and_then(|job| judge(&job));
     match std::io::stdout().write_all(&encode(&answer)) {
@@ -184,7 +184,7 @@ pub fn gate_child_main() -> i32 {
     }
 }
 
-fn judge(job: &Job) -> Result<Answer, String> {
+fn judge(job: &GateJob) -> Result<GateJobResult, String> {
     let spec = spec(&job.rule)?;
     let options = ResultsOptions {
         id: job.id.clone(),
@@ -210,14 +210,14 @@ fn judge(job: &Job) -> Result<Answer, String> {
         set_uses: job.set_uses,
     };
     let record = decide(&input).map_err(|error| error.to_string())?;
-    Ok(Answer {
+    Ok(GateJobResult {
         verdict: record.verdict.to_string(),
         summary: summary(&record),
         record: record.to_bytes(),
     })
 }
 
-fn side(job: &SideJob, options: &ResultsOptions) -> Side {
+fn side(job: &GateSideInput, options: &ResultsOptions) -> Side {
     let files: Vec<(&str, &[u8])> =
         job.files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
     Side {
@@ -228,7 +228,7 @@ fn side(job: &SideJob, options: &ResultsOptions) -> Side {
     }
 }
 
-fn spec(rule: &Rule) -> Result<GateSpec, String> {
+fn spec(rule: &GateJobRule) -> Result<GateSpec, String> {
     let checks = rule
         .checks
         .iter()
@@ -309,14 +309,14 @@ mod tests {
     use super::*;
 
     /// A model that got each `nth` of 899 examples wrong.
-    fn side(label: &str, nth: usize) -> SideJob {
+    fn side(label: &str, nth: usize) -> GateSideInput {
         let row = |i: usize| {
             let predicted = if i.is_multiple_of(nth) { 99 } else { i % 10 };
             let half = if i.is_multiple_of(2) { "even" } else { "odd" };
             format!("e{i:04},{},{predicted},{half}\n", i % 10)
         };
         let rows: String = (0..899).map(row).collect();
-        SideJob {
+        GateSideInput {
             label: label.into(),
             model: label.into(),
             evaluation_key: "eval".into(),
@@ -325,8 +325,12 @@ mod tests {
     }
 
     /// Only warns below 99 %, and decides by 80 % and two points less than the champion.
-    fn told(candidate: SideJob, champion: Option<SideJob>, by: Option<&str>) -> (String, String) {
-        let check = |name: &str, min, margin, warn| RuleCheck {
+    fn told(
+        candidate: GateSideInput,
+        champion: Option<GateSideInput>,
+        by: Option<&str>,
+    ) -> (String, String) {
+        let check = |name: &str, min, margin, warn| GateJobCheck {
             name: name.into(),
             metric: "correct".into(),
             stat: "mean".into(),
@@ -339,7 +343,7 @@ mod tests {
             method: None,
             warn,
         };
-        let rule = Rule {
+        let rule = GateJobRule {
             checks: vec![
                 check("hope", 0.99, None, true),
                 check("accuracy", 0.80, Some(0.02), false),
@@ -348,7 +352,7 @@ mod tests {
             absolute_if_none: true,
             stored: false,
         };
-        let job = Job {
+        let job = GateJob {
             rule,
             id: None,
             error_rows: "zero".into(),

@@ -6,13 +6,13 @@ use runyard_evaluation::gate::DecisionRecord;
 use runyard_history::lookup::load_archived;
 use runyard_leader::resolve::model_version;
 use runyard_pipeline::{Gate, ModelRef, StageKind};
-use runyard_replication::View;
+use runyard_replication::StateView;
 use runyard_state::State;
 use runyard_state::entity::Task;
 use runyard_types::{ProjectName, RunName};
 use tonic::{Code, Status};
 
-use super::child_process::Files;
+use super::child_process::ResultFiles;
 use super::rows;
 use crate::controllers::context::ControllerContext;
 
@@ -22,10 +22,10 @@ use crate::controllers::context::ControllerContext;
 /// While it is not known where the archive has that run.
 pub(super) async fn with_judge(
     ctx: &ControllerContext,
-    view: &Arc<View>,
+    view: &Arc<StateView>,
     project: &ProjectName,
     gate: &Gate,
-) -> Result<Arc<View>, Status> {
+) -> Result<Arc<StateView>, Status> {
     let Some(run) = archived_judge(&view.state, project, gate) else {
         return Ok(Arc::clone(view));
     };
@@ -50,7 +50,7 @@ pub(super) fn stored(
     state: &State,
     project: &ProjectName,
     model: &ModelRef,
-) -> Option<(String, Files)> {
+) -> Option<(String, ResultFiles)> {
     let version = model_version(state, project, model).ok()?;
     let bytes = ctx.store.get_blob(project, version.gate_record.as_ref()?).ok()?;
     let record = DecisionRecord::from_bytes(&bytes).ok()?;
@@ -67,16 +67,16 @@ mod tests {
     use std::collections::BTreeMap;
 
     use runyard_history::read_model_updater;
-    use runyard_replication::Part;
+    use runyard_replication::ArchiveRecord;
     use runyard_state::entity::{Archive, PipelineArchive, Run};
     use runyard_state::{CancelRun, Command};
     use runyard_support::wall_ms;
-    use runyard_test_state::{Env, submission, task};
+    use runyard_test_state::{StateFixture, submission, task};
     use runyard_types::Uid;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::testing::Stage;
+    use crate::testing::TestServer;
 
     const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n  gate: { gate: { results: eval, against: AGAINST, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
 
@@ -84,7 +84,7 @@ mod tests {
 
     /// With a model whose version was judged by this gate.
     fn judged_by(gate: &str, state: &mut State) {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.model();
         let (key, model) = env.state.models.first().expect("a model");
         let mut model = (**model).clone();
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn the_run_that_judged_a_champion_is_wanted_where_its_rows_are_and_it_is_archived() {
         for (against, is_wanted) in [(STORED, true), ("{ model: digits@1 }", false)] {
-            let mut env = Env::new();
+            let mut env = StateFixture::new();
             env.submit(&GATED.replace("AGAINST", against));
             judged_by("digits-7/gate", &mut env.state);
             let project = ProjectName::default_project();
@@ -119,7 +119,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_champions_run_comes_back_from_the_archive_and_is_waited_for() {
-        let stage = Stage::new().await;
+        let stage = TestServer::new().await;
         let ctx = &stage.ctx;
         let project = ProjectName::default_project();
         let name: RunName = "digits-1".parse().expect("a run");
@@ -134,13 +134,13 @@ mod tests {
         stage.propose(Command::CancelRun(cancel)).await;
         let view = ctx.replicated.linearizable_view().await.expect("it leads");
         let run = Arc::clone(view.state.run(&project, &name).expect("a run"));
-        let tasks = view.state.tasks_of(&run).map(|task| Part::Task(Arc::clone(task)));
-        let parts = std::iter::once(Part::Run(Arc::clone(&run))).chain(tasks);
+        let tasks = view.state.tasks_of(&run).map(|task| ArchiveRecord::Task(Arc::clone(task)));
+        let parts = std::iter::once(ArchiveRecord::Run(Arc::clone(&run))).chain(tasks);
         stage.archive(std::slice::from_ref(&name), parts.collect(), 7).await;
         let view = ctx.replicated.linearizable_view().await.expect("it leads");
         let mut state = State::clone(&view.state);
         judged_by("digits-1/gate", &mut state);
-        let view = Arc::new(View { index: view.index, state: Arc::new(state) });
+        let view = Arc::new(StateView { index: view.index, state: Arc::new(state) });
         assert!(view.state.run(&project, &name).is_none());
 
         let waits = with_judge(&ctx.controller_context(), &view, &project, gate(&run)).await;

@@ -9,36 +9,36 @@ use runyard_state::State;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
 use runyard_types::{CpuMilli, ImageRef, Parent, Resources};
 
-use super::mounts::{Held, Mounts};
-use super::previous_inputs::Latest;
-use crate::agents::input_lookup::{Subject, Survey};
+use super::mounts::{FingerprintStatus, MountPolicy};
+use super::previous_inputs::CacheKeyHistory;
+use crate::agents::input_lookup::{FingerprintSubject, LookupStatus};
 use crate::controllers::context::ControllerContext;
 
 /// The image that a task is to have, among its inputs; with it, what is known of it. An error says why nobody can tell.
 pub(super) fn resolve(
     ctx: &ControllerContext,
-    latest: &mut Latest,
-    mounts: Mounts,
+    latest: &mut CacheKeyHistory,
+    mounts: MountPolicy,
     (state, run, task): (&State, &Run, &Task),
     image: &ImageRef,
-) -> Result<(ResolvedInput, Held), String> {
+) -> Result<(ResolvedInput, FingerprintStatus), String> {
     let input =
         |found: ImageRef, arch| ResolvedInput { arch, ..ResolvedInput::image(found, image) };
     if image.digest().is_some() {
-        return Ok((input(image.clone(), None), Held::Known));
+        return Ok((input(image.clone(), None), FingerprintStatus::Known));
     }
     if let Some(found) = of_run(state, run, task, image) {
-        return Ok((found.clone(), Held::Known));
+        return Ok((found.clone(), FingerprintStatus::Known));
     }
-    if mounts == Mounts::AsBefore {
+    if mounts == MountPolicy::AsBefore {
         let before = latest.get(ctx, &task.key).and_then(|before| content_key::image(&before));
         let before =
             before.filter(|before| before.digest().is_some_and(|d| image.at(d) == *before));
         return Ok(match before {
-            Some(before) => (input(before, None), Held::Assumed(image.to_string())),
+            Some(before) => (input(before, None), FingerprintStatus::Assumed(image.to_string())),
             None => {
                 let why = format!("which image `{image}` is now is looked up when it runs");
-                (input(image.clone(), None), Held::Unknown(why))
+                (input(image.clone(), None), FingerprintStatus::Unknown(why))
             }
         });
     }
@@ -50,10 +50,12 @@ pub(super) fn resolve(
         "localhost" => where_it_runs(run, task),
         _ => anywhere(task),
     };
-    match ctx.surveys.look(&stage, &Subject::Image(image.clone()), demand) {
-        Survey::Found(found) => Ok((input(image.at(found.digest), found.arch), Held::Known)),
-        Survey::Underway => Ok((input(image.clone(), None), Held::Underway)),
-        Survey::Unknown(why) => Err(format!("the image {image} cannot be looked up: {why}")),
+    match ctx.surveys.look(&stage, &FingerprintSubject::Image(image.clone()), demand) {
+        LookupStatus::Found(found) => {
+            Ok((input(image.at(found.digest), found.arch), FingerprintStatus::Known))
+        }
+        LookupStatus::Underway => Ok((input(image.clone(), None), FingerprintStatus::Underway)),
+        LookupStatus::Unknown(why) => Err(format!("the image {image} cannot be looked up: {why}")),
     }
 }
 

@@ -5,13 +5,13 @@ use runyard_scheduler::Demand;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Task};
 use runyard_types::{Digest, Parent};
 
-use super::previous_inputs::Latest;
-use crate::agents::input_lookup::{Subject, Survey};
+use super::previous_inputs::CacheKeyHistory;
+use crate::agents::input_lookup::{FingerprintSubject, LookupStatus};
 use crate::controllers::context::ControllerContext;
 
 /// By what a mount is judged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mounts {
+pub(super) enum MountPolicy {
     /// By what an agent finds there now.
     Surveyed,
     /// As if it held what it did when the task ran last: for a plan, which has nobody look.
@@ -20,7 +20,7 @@ pub(super) enum Mounts {
 
 /// What is known of all of a task's mounts, or of its image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Held {
+pub(super) enum FingerprintStatus {
     /// What they hold; there may be none.
     Known,
     /// What they held before: their names.
@@ -31,7 +31,7 @@ pub(super) enum Held {
     Unknown(String),
 }
 
-impl Held {
+impl FingerprintStatus {
     /// What is known of both.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self, other) {
@@ -43,16 +43,16 @@ impl Held {
     }
 }
 
-impl Mounts {
+impl MountPolicy {
     /// Notes in the inputs what their mounts hold.
     pub(super) fn fill(
         self,
         ctx: &ControllerContext,
-        latest: &mut Latest,
+        latest: &mut CacheKeyHistory,
         task: &Task,
         inputs: &mut [ResolvedInput],
-    ) -> Held {
-        let mut held = Held::Known;
+    ) -> FingerprintStatus {
+        let mut held = FingerprintStatus::Known;
         let path = |input: &ResolvedInput| match &input.source {
             ResolvedSource::Mount { path, .. } => Some(path.clone()),
             ResolvedSource::Tree(_) | ResolvedSource::Image(_) => None,
@@ -61,7 +61,7 @@ impl Mounts {
         for input in inputs {
             let ResolvedSource::Mount { path, digest, .. } = &input.source else { continue };
             let project = task.key.project.clone();
-            let mount = Subject::Mount { project, path: path.clone(), content: *digest };
+            let mount = FingerprintSubject::Mount { project, path: path.clone(), content: *digest };
             let one = match self {
                 Self::Surveyed => surveyed(ctx, task, &mount, &paths),
                 Self::AsBefore => before(ctx, latest, task, input),
@@ -70,16 +70,20 @@ impl Mounts {
                 Ok(found) => found,
                 // All are asked for at once; one of which nobody can tell makes the others no matter.
                 Err(why) => {
-                    if !matches!(held, Held::Unknown(_)) {
+                    if !matches!(held, FingerprintStatus::Unknown(_)) {
                         held = why;
                     }
                     continue;
                 }
             };
-            if self == Self::AsBefore && matches!(held, Held::Known | Held::Assumed(_)) {
+            if self == Self::AsBefore
+                && matches!(held, FingerprintStatus::Known | FingerprintStatus::Assumed(_))
+            {
                 held = match held {
-                    Held::Assumed(others) => Held::Assumed(format!("{others}, {}", input.from)),
-                    _ => Held::Assumed(input.from.clone()),
+                    FingerprintStatus::Assumed(others) => {
+                        FingerprintStatus::Assumed(format!("{others}, {}", input.from))
+                    }
+                    _ => FingerprintStatus::Assumed(input.from.clone()),
                 };
             }
             if let ResolvedSource::Mount { found: held, .. } = &mut input.source {
@@ -94,31 +98,31 @@ impl Mounts {
 fn surveyed(
     ctx: &ControllerContext,
     task: &Task,
-    mount: &Subject,
+    mount: &FingerprintSubject,
     paths: &[String],
-) -> Result<Digest, Held> {
+) -> Result<Digest, FingerprintStatus> {
     let Parent::Stage { run, stage } = &task.key.parent else {
-        return Err(Held::Unknown("only stages read mounts".to_owned()));
+        return Err(FingerprintStatus::Unknown("only stages read mounts".to_owned()));
     };
     let stage = (task.key.project.clone(), run.clone(), stage.clone());
     // Its inputs are not in the state yet.
     let demand = || Demand { mounts: paths.to_vec(), ..demand(task) };
     match ctx.surveys.look(&stage, mount, demand) {
-        Survey::Found(found) => Ok(found.digest),
-        Survey::Underway => Err(Held::Underway),
-        Survey::Unknown(why) => {
-            Err(Held::Unknown(format!("whether `{mount}` has changed is not known: {why}")))
-        }
+        LookupStatus::Found(found) => Ok(found.digest),
+        LookupStatus::Underway => Err(FingerprintStatus::Underway),
+        LookupStatus::Unknown(why) => Err(FingerprintStatus::Unknown(format!(
+            "whether `{mount}` has changed is not known: {why}"
+        ))),
     }
 }
 
 fn before(
     ctx: &ControllerContext,
-    latest: &mut Latest,
+    latest: &mut CacheKeyHistory,
     task: &Task,
     input: &ResolvedInput,
-) -> Result<Digest, Held> {
-    let unknown = |why: String| Held::Unknown(why);
+) -> Result<Digest, FingerprintStatus> {
+    let unknown = |why: String| FingerprintStatus::Unknown(why);
     let before = latest.get(ctx, &task.key);
     let before = before.ok_or_else(|| unknown("it has not run before".to_owned()))?;
     before.mounted(input).ok_or_else(|| {

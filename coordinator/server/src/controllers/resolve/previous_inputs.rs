@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use runyard_leader::content_key::Components;
+use runyard_leader::content_key::CacheKeyInputs;
 use runyard_types::{Digest, Parent, ProjectName, TaskKey, decode, encode};
 use serde::{Deserialize, Serialize};
 
@@ -15,28 +15,37 @@ use crate::controllers::context::ControllerContext;
 /// Tasks that share an object.
 const TASKS: u32 = 64;
 
-/// What is known of earlier runs, loaded as it is asked for, and kept by [`Latest::store`].
+/// What is known of earlier runs, loaded as it is asked for, and kept by [`CacheKeyHistory::store`].
 #[derive(Debug, Default)]
-pub(crate) struct Latest {
-    known: BTreeMap<(ProjectName, Digest), (Kept, bool)>,
+pub(crate) struct CacheKeyHistory {
+    known: BTreeMap<(ProjectName, Digest), (StoredKeyInputs, bool)>,
 }
 
 /// What is kept of some tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Kept {
-    common: Components,
+struct StoredKeyInputs {
+    common: CacheKeyInputs,
     /// How each differs from that; `None`: it lacks the component.
     tasks: BTreeMap<u32, BTreeMap<String, Option<String>>>,
 }
 
-impl Latest {
+impl CacheKeyHistory {
     /// The components with which the task ran before.
-    pub(crate) fn get(&mut self, ctx: &ControllerContext, task: &TaskKey) -> Option<Components> {
+    pub(crate) fn get(
+        &mut self,
+        ctx: &ControllerContext,
+        task: &TaskKey,
+    ) -> Option<CacheKeyInputs> {
         self.load(ctx, task).0.get(place(task).1)
     }
 
     /// Notes the components with which the task is about to run.
-    pub(crate) fn set(&mut self, ctx: &ControllerContext, task: &TaskKey, components: &Components) {
+    pub(crate) fn set(
+        &mut self,
+        ctx: &ControllerContext,
+        task: &TaskKey,
+        components: &CacheKeyInputs,
+    ) {
         let components = &*components.to_keep();
         let (kept, changed) = self.load(ctx, task);
         if !*changed {
@@ -57,7 +66,7 @@ impl Latest {
         }
     }
 
-    fn load(&mut self, ctx: &ControllerContext, task: &TaskKey) -> &mut (Kept, bool) {
+    fn load(&mut self, ctx: &ControllerContext, task: &TaskKey) -> &mut (StoredKeyInputs, bool) {
         let key = (task.project.clone(), place(task).0);
         self.known.entry(key).or_insert_with_key(|(project, key)| {
             let bytes = ctx.store.ac_get(project, key);
@@ -67,8 +76,8 @@ impl Latest {
     }
 }
 
-impl Kept {
-    fn get(&self, task: u32) -> Option<Components> {
+impl StoredKeyInputs {
+    fn get(&self, task: u32) -> Option<CacheKeyInputs> {
         let mut components = self.common.clone();
         for (name, value) in self.tasks.get(&task)? {
             match value {
@@ -79,7 +88,7 @@ impl Kept {
         Some(components)
     }
 
-    fn set(&mut self, task: u32, components: &Components) {
+    fn set(&mut self, task: u32, components: &CacheKeyInputs) {
         let names = self.common.0.keys().chain(components.0.keys());
         let differs = names
             .filter(|name| self.common.0.get(*name) != components.0.get(*name))
@@ -88,7 +97,7 @@ impl Kept {
     }
 
     /// From now on these are what is common: as a rule they differ least from those that follow.
-    fn rebase(&mut self, common: &Components) {
+    fn rebase(&mut self, common: &CacheKeyInputs) {
         let before = self.clone();
         self.common = common.clone();
         for task in before.tasks.keys() {
@@ -100,13 +109,13 @@ impl Kept {
 }
 
 /// The bytes of an object: long lists of files are too large for one, unless they are compressed.
-fn pack(kept: &Kept) -> Vec<u8> {
+fn pack(kept: &StoredKeyInputs) -> Vec<u8> {
     let plain = encode(kept);
     zstd::encode_all(plain.as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL).unwrap_or(plain)
 }
 
 /// Reads what [`pack`] wrote, or an earlier version, which compressed nothing.
-fn unpack(bytes: &[u8]) -> Option<Kept> {
+fn unpack(bytes: &[u8]) -> Option<StoredKeyInputs> {
     let plain = match bytes.starts_with(&zstd::zstd_safe::MAGICNUMBER.to_le_bytes()) {
         true => Cow::Owned(zstd::decode_all(bytes).ok()?),
         false => Cow::Borrowed(bytes),
@@ -133,12 +142,12 @@ mod tests {
     use super::*;
 
     /// Those of a repository with so many files, in packages of a hundred.
-    fn repository(files: usize) -> Components {
+    fn repository(files: usize) -> CacheKeyInputs {
         let file = |n: usize| {
             let hash = Digest::of(&n.to_le_bytes()).to_string();
             (format!("file src/package{}/module{n}.py", n / 100), hash)
         };
-        Components((0..files).map(file).collect())
+        CacheKeyInputs((0..files).map(file).collect())
     }
 
     #[test]
@@ -150,7 +159,7 @@ mod tests {
             [(15_000, "file src/package7/module700.py"), (60_000, "files in src/package7")]
         {
             let before = repository(files);
-            let mut kept = Kept::default();
+            let mut kept = StoredKeyInputs::default();
             kept.rebase(&before.to_keep());
             kept.set(0, &before.to_keep());
             store.ac_put(&project, &key, &pack(&kept)).expect("it is not too large");
@@ -165,27 +174,27 @@ mod tests {
 
     #[test]
     fn what_was_kept_before_lists_were_compressed_is_read() {
-        let mut kept = Kept::default();
+        let mut kept = StoredKeyInputs::default();
         kept.rebase(&repository(3));
         assert_eq!(unpack(&encode(&kept)), Some(kept));
     }
 
-    fn components(pairs: &[(&str, &str)]) -> Components {
-        Components(pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect())
+    fn components(pairs: &[(&str, &str)]) -> CacheKeyInputs {
+        CacheKeyInputs(pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect())
     }
 
     #[test]
     fn what_tasks_share_is_kept_once_and_each_is_found_again() {
         let code = "x".repeat(10_000);
         let of = |seed: &str| components(&[("code", &code), ("seed", seed)]);
-        let mut kept = Kept::default();
+        let mut kept = StoredKeyInputs::default();
         kept.rebase(&of("0"));
         for seed in 0..TASKS {
             kept.set(seed, &of(&seed.to_string()));
         }
         kept.set(7, &components(&[("seed", "7"), ("file", "new")]));
         assert!(encode(&kept).len() < 20_000, "{}", encode(&kept).len());
-        let read: Kept = decode("it", &encode(&kept)).expect("readable");
+        let read: StoredKeyInputs = decode("it", &encode(&kept)).expect("readable");
         assert_eq!(read.get(3), Some(of("3")));
         assert_eq!(read.get(7), Some(components(&[("seed", "7"), ("file", "new")])));
         assert_eq!(read.get(TASKS), None);

@@ -12,21 +12,21 @@ use runyard_support::wall_ms;
 use runyard_types::{Digest, DurationMs, StageName, TaskKey, Uid};
 use tonic::Status;
 
-use crate::api::runs::submit::Checked;
-use crate::context::Core;
+use crate::api::runs::submit::ValidatedSubmission;
+use crate::context::ServerContext;
 use crate::controllers::resolve::dry_run;
 use crate::grpc_status::refused;
 
 /// What is foreseen of a submission.
 #[derive(Debug, Default)]
-pub(crate) struct Foreseen {
-    pub(crate) stages: BTreeMap<StageName, Stage>,
+pub(crate) struct CachePrediction {
+    pub(crate) stages: BTreeMap<StageName, StagePrediction>,
     pub(crate) warnings: Vec<String>,
 }
 
 /// What is foreseen of a stage.
 #[derive(Debug, Default)]
-pub(crate) struct Stage {
+pub(crate) struct StagePrediction {
     /// All its tasks would be restored.
     pub(crate) cached: bool,
     pub(crate) reason: String,
@@ -34,7 +34,7 @@ pub(crate) struct Stage {
 
 /// The tasks of one stage by what becomes of them, with the first one's reason.
 #[derive(Debug, Default)]
-struct Tally {
+struct StageOutcomeCounts {
     restored: (u32, String),
     queued: (u32, String),
     skipped: (u32, String),
@@ -43,15 +43,15 @@ struct Tally {
 }
 
 pub(crate) fn predict(
-    ctx: &Core,
+    ctx: &ServerContext,
     state: &State,
     index: u64,
-    checked: &Checked,
+    checked: &ValidatedSubmission,
     request: &SubmitRequest,
-) -> Result<Foreseen, Status> {
+) -> Result<CachePrediction, Status> {
     // Cloning is O(1): entities are shared.
     let mut state = state.clone();
-    let mut dry = Dry { index };
+    let mut dry = DryRun { index };
     let key = Uid::parse(&ulid::Ulid::generate().to_string())
         .ok_or_else(|| Status::internal("a fresh ULID was not understood"))?;
     let idempotency =
@@ -66,10 +66,10 @@ pub(crate) fn predict(
             // It is no error of the file: said, and the rest of the plan goes on without it.
             let status = refused(&refusal);
             let warning = format!("it would be refused now: {}", status.message());
-            return Ok(Foreseen { warnings: vec![warning], ..Foreseen::default() });
+            return Ok(CachePrediction { warnings: vec![warning], ..CachePrediction::default() });
         }
     };
-    let mut tallies: BTreeMap<StageName, Tally> = BTreeMap::new();
+    let mut tallies: BTreeMap<StageName, StageOutcomeCounts> = BTreeMap::new();
     // Each round settles a stage at least, or is the last.
     for _ in 0..=checked.pipeline.stages.len() {
         let Some(run) = state.run(&checked.project, &name).cloned() else { break };
@@ -94,7 +94,7 @@ pub(crate) fn predict(
         .map(|stage| {
             let told = match tallies.get(&stage.name) {
                 Some(counters) => counters.told(),
-                None => Stage {
+                None => StagePrediction {
                     cached: false,
                     reason: run.map_or_else(String::new, |run| open(run, &stage.name)),
                 },
@@ -102,7 +102,7 @@ pub(crate) fn predict(
             (stage.name.clone(), told)
         })
         .collect();
-    Ok(Foreseen { stages, warnings: Vec::new() })
+    Ok(CachePrediction { stages, warnings: Vec::new() })
 }
 
 fn stage_of(task: &TaskKey) -> Option<&StageName> {
@@ -128,11 +128,11 @@ fn open(run: &Run, stage: &StageName) -> String {
 }
 
 /// The copy of the state, moved on.
-struct Dry {
+struct DryRun {
     index: u64,
 }
 
-impl Dry {
+impl DryRun {
     fn apply(
         &mut self,
         state: &mut State,
@@ -145,7 +145,7 @@ impl Dry {
     }
 }
 
-impl Tally {
+impl StageOutcomeCounts {
     fn count(&mut self, resolution: &Resolution) {
         let (slot, reason) = match resolution {
             Resolution::Restore { reason, .. } => (&mut self.restored, reason),
@@ -163,11 +163,11 @@ impl Tally {
         slot.0 += 1;
     }
 
-    fn told(&self) -> Stage {
+    fn told(&self) -> StagePrediction {
         let Self { restored, queued, skipped, failed, begun } = self;
         let all = restored.0 + queued.0 + skipped.0 + failed.0 + begun;
         if restored.0 == all {
-            return Stage { cached: true, reason: restored.1.clone() };
+            return StagePrediction { cached: true, reason: restored.1.clone() };
         }
         let mut parts = Vec::new();
         if restored.0 > 0 {
@@ -182,7 +182,7 @@ impl Tally {
         if failed.0 > 0 {
             parts.push(format!("would fail: {}", failed.1));
         }
-        Stage { cached: false, reason: parts.join("; ") }
+        StagePrediction { cached: false, reason: parts.join("; ") }
     }
 }
 
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_stage_is_told_by_what_becomes_of_its_tasks() {
         let told = |resolutions: &[Resolution]| {
-            let mut counters = Tally::default();
+            let mut counters = StageOutcomeCounts::default();
             resolutions.iter().for_each(|resolution| counters.count(resolution));
             let stage = counters.told();
             (stage.cached, stage.reason)

@@ -212,13 +212,13 @@ mod tests {
     use runyard_proto::v1::WhyRequest;
     use runyard_state::entity::Role;
     use runyard_state::{Command, STATE_VERSION, SetUnreachableNodes};
-    use runyard_test_state::Env;
+    use runyard_test_state::StateFixture;
 
     use super::*;
 
     #[test]
     fn of_a_gang_that_runs_on_hosts_that_do_not_reach_each_other_it_is_told() {
-        let mut env = Env::new();
+        let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         ["n1", "n2"].into_iter().for_each(|name| env.node(name, &[]));
         env.submit("version: 1\nname: t\nstages: { a: { run: x, nodes: 2 } }\n");
