@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use runyard_types::{ByteSize, TimestampMs};
 
-use crate::health::Sign;
-use crate::sums::{Found, VERB};
+use crate::health::Symptom;
+use crate::self_test::{SelfTestResult, VERB};
 
 /// One takes a second or two; a driver that is asleep wakes first.
-const WITHIN: Duration = Duration::from_secs(60);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two looks at it: so long it holds up a worker at most.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Who was killed and is still there after so long hangs in the driver.
-const ENDED_WITHIN: Duration = Duration::from_secs(2);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Less than one lane of PCIe 3 carries, in bytes a second.
 const SLOW: u64 = 900_000_000;
 
@@ -35,43 +35,45 @@ pub struct DeviceCheck {
 
 /// Starts checks.
 #[derive(Debug)]
-pub(crate) struct Checker {
+pub(crate) struct DeviceChecker {
     exe: PathBuf,
     library: Option<PathBuf>,
     /// Those that were killed and do not end, as the driver holds them.
     stuck: Mutex<Vec<Child>>,
 }
 
-impl Checker {
+impl DeviceChecker {
     pub(crate) fn new(exe: PathBuf, library: Option<PathBuf>) -> Self {
         Self { exe, library, stuck: Mutex::default() }
     }
 
     /// Checks a device. It blocks until that is done, is `unwanted`, or takes too long: then it is a sign, too.
-    pub(crate) fn check(&self, uuid: &str, unwanted: impl Fn() -> bool) -> Checked {
+    pub(crate) fn check(&self, uuid: &str, unwanted: impl Fn() -> bool) -> CheckOutcome {
         let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
         stuck.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         if !stuck.is_empty() {
-            return Checked::Unknown("a check before this one still hangs".into());
+            return CheckOutcome::Unknown("a check before this one still hangs".into());
         }
         drop(stuck);
         let mut child = match self.start(uuid) {
             Ok(child) => child,
-            Err(error) => return Checked::Unknown(format!("no check can be started: {error}")),
+            Err(error) => {
+                return CheckOutcome::Unknown(format!("no check can be started: {error}"));
+            }
         };
         let begun = Instant::now();
         let given_up = loop {
             match child.try_wait() {
                 Ok(Some(_)) => break None,
-                Ok(None) if unwanted() => break Some(Checked::Unwanted),
+                Ok(None) if unwanted() => break Some(CheckOutcome::Unwanted),
                 // That the host has no processor for it says nothing of the device.
                 Ok(None) if hangs(begun.elapsed(), &child) => {
-                    let took = format!("after {} s", WITHIN.as_secs());
-                    break Some(Checked::bad(Sign::CheckHangs, took));
+                    let took = format!("after {} s", CHECK_TIMEOUT.as_secs());
+                    break Some(CheckOutcome::bad(Symptom::CheckHangs, took));
                 }
-                Ok(None) => std::thread::sleep(LOOK_EVERY),
+                Ok(None) => std::thread::sleep(POLL_INTERVAL),
                 Err(error) => {
-                    break Some(Checked::Unknown(format!("it can't be waited for: {error}")));
+                    break Some(CheckOutcome::Unknown(format!("it can't be waited for: {error}")));
                 }
             }
         };
@@ -82,9 +84,9 @@ impl Checker {
         let mut said = String::new();
         // One that was killed for want of memory, as one that crashed, has said nothing.
         let _ = child.stdout.take().map(|mut stdout| stdout.read_to_string(&mut said));
-        match serde_json::from_str::<Found>(&said) {
+        match serde_json::from_str::<SelfTestResult>(&said) {
             Ok(found) => found.into(),
-            Err(_) => Checked::Unknown("the process that was to check it died".into()),
+            Err(_) => CheckOutcome::Unknown("the process that was to check it died".into()),
         }
     }
 
@@ -92,11 +94,11 @@ impl Checker {
     fn end(&self, mut child: Child) {
         let _ = child.kill();
         let killed = Instant::now();
-        while killed.elapsed() < ENDED_WITHIN {
+        while killed.elapsed() < KILL_TIMEOUT {
             if !matches!(child.try_wait(), Ok(None)) {
                 return;
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.stuck.lock().unwrap_or_else(PoisonError::into_inner).push(child);
     }
@@ -110,7 +112,7 @@ impl Checker {
 
 /// Whether a check takes too long, also without the time for which others had the processors.
 fn hangs(took: Duration, child: &Child) -> bool {
-    took >= WITHIN && took >= WITHIN + starved(child)
+    took >= CHECK_TIMEOUT && took >= CHECK_TIMEOUT + starved(child)
 }
 
 /// For how long a process could have run and did not.
@@ -123,12 +125,12 @@ fn starved(child: &Child) -> Duration {
 
 /// What follows from a check.
 #[derive(Debug)]
-pub(crate) enum Checked {
+pub(crate) enum CheckOutcome {
     Done {
         /// Bytes that it copies from the host's memory in a second.
         copied: Option<u64>,
         /// What is wrong with it.
-        sign: Option<(Sign, String)>,
+        sign: Option<(Symptom, String)>,
     },
     /// It could not be made.
     Unknown(String),
@@ -136,23 +138,23 @@ pub(crate) enum Checked {
     Unwanted,
 }
 
-impl Checked {
-    fn bad(sign: Sign, detail: String) -> Self {
+impl CheckOutcome {
+    fn bad(sign: Symptom, detail: String) -> Self {
         Self::Done { copied: None, sign: Some((sign, detail)) }
     }
 }
 
-impl From<Found> for Checked {
-    fn from(found: Found) -> Self {
+impl From<SelfTestResult> for CheckOutcome {
+    fn from(found: SelfTestResult) -> Self {
         match found {
-            Found::Right { copied_per_second: copied } => {
-                let slow = || (Sign::SlowCopies, format!("{} a second", ByteSize(copied)));
+            SelfTestResult::Right { copied_per_second: copied } => {
+                let slow = || (Symptom::SlowCopies, format!("{} a second", ByteSize(copied)));
                 Self::Done { copied: Some(copied), sign: (copied < SLOW).then(slow) }
             }
-            Found::Wrong { what } => Self::bad(Sign::WrongResults, what),
-            Found::Failed { why } => Self::bad(Sign::CheckFails, why),
-            Found::NoCuda { why } => Self::bad(Sign::NoCuda, why),
-            Found::Unchecked { why } => Self::Unknown(why),
+            SelfTestResult::Wrong { what } => Self::bad(Symptom::WrongResults, what),
+            SelfTestResult::Failed { why } => Self::bad(Symptom::CheckFails, why),
+            SelfTestResult::NoCuda { why } => Self::bad(Symptom::NoCuda, why),
+            SelfTestResult::Unchecked { why } => Self::Unknown(why),
         }
     }
 }

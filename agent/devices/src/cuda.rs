@@ -11,7 +11,7 @@ use libloading::Library;
 /// Threads of a block.
 const BLOCK: c_uint = 256;
 
-/// One entry, `sums`: each thread writes one word to the memory that it is given, see [`crate::sums`].
+/// One entry, `sums`: each thread writes one word to the memory that it is given, see [`crate::self_test`].
 const PROGRAM: &CStr = c"
 .version 6.0
 .target sm_50
@@ -89,7 +89,7 @@ functions! {
 /// The driver refuses a call, or a device has failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {name} ({code})")]
-pub(crate) struct Refused {
+pub(crate) struct CudaError {
     what: &'static str,
     /// By `cuda.h`.
     pub(crate) code: i32,
@@ -104,14 +104,14 @@ pub(crate) struct Cuda {
 
 /// Memory of the device.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct DeviceBuffer {
     address: u64,
     bytes: usize,
 }
 
 /// The program, ready to run.
 #[derive(Debug)]
-pub(crate) struct Sums {
+pub(crate) struct SelfTestKernel {
     entry: *mut c_void,
 }
 
@@ -128,13 +128,13 @@ impl Cuda {
     }
 
     /// Starts the driver.
-    pub(crate) fn start(&self) -> Result<(), Refused> {
+    pub(crate) fn start(&self) -> Result<(), CudaError> {
         // SAFETY: 0 is the only flag that there is.
         self.done("CUDA does not start", unsafe { (self.functions.init)(0) })
     }
 
     /// Begins to use the first device that the environment shows.
-    pub(crate) fn begin(&self) -> Result<(), Refused> {
+    pub(crate) fn begin(&self) -> Result<(), CudaError> {
         let (mut device, mut context) = (0, std::ptr::null_mut());
         // SAFETY: it writes one number to where it is told.
         let found = unsafe { (self.functions.device)(&mut device, 0) };
@@ -147,16 +147,16 @@ impl Cuda {
     }
 
     /// Memory of the device, a multiple of 1 KiB.
-    pub(crate) fn allocate(&self, bytes: usize) -> Result<Memory, Refused> {
+    pub(crate) fn allocate(&self, bytes: usize) -> Result<DeviceBuffer, CudaError> {
         let mut address = 0;
         // SAFETY: it writes an address to where it is told.
         let made = unsafe { (self.functions.allocate)(&mut address, bytes) };
         self.done("no memory", made)?;
-        Ok(Memory { address, bytes })
+        Ok(DeviceBuffer { address, bytes })
     }
 
     /// Memory of the host that the device reads and writes by itself; it holds zeros.
-    pub(crate) fn allocate_host(&self, bytes: usize) -> Result<&'static mut [u8], Refused> {
+    pub(crate) fn allocate_host(&self, bytes: usize) -> Result<&'static mut [u8], CudaError> {
         let mut address = std::ptr::null_mut();
         // SAFETY: it writes a pointer to where it is told.
         let made = unsafe { (self.functions.allocate_host)(&mut address, bytes) };
@@ -170,7 +170,7 @@ impl Cuda {
     }
 
     /// Copies to the device, and waits until that is done.
-    pub(crate) fn upload(&self, from: &[u8], to: &Memory) -> Result<(), Refused> {
+    pub(crate) fn upload(&self, from: &[u8], to: &DeviceBuffer) -> Result<(), CudaError> {
         let bytes = from.len().min(to.bytes);
         // SAFETY: both sides have so many bytes.
         let copied = unsafe { (self.functions.upload)(to.address, from.as_ptr().cast(), bytes) };
@@ -179,7 +179,7 @@ impl Cuda {
     }
 
     /// Copies from the device.
-    pub(crate) fn download(&self, from: &Memory, to: &mut [u8]) -> Result<(), Refused> {
+    pub(crate) fn download(&self, from: &DeviceBuffer, to: &mut [u8]) -> Result<(), CudaError> {
         let bytes = to.len().min(from.bytes);
         // SAFETY: both sides have so many bytes; it returns when they are there.
         let copied =
@@ -188,7 +188,7 @@ impl Cuda {
     }
 
     /// Makes the program ready.
-    pub(crate) fn sums(&self) -> Result<Sums, Refused> {
+    pub(crate) fn sums(&self) -> Result<SelfTestKernel, CudaError> {
         let (mut module, mut entry) = (std::ptr::null_mut(), std::ptr::null_mut());
         // SAFETY: the text ends in a zero; the module is written to where it is told.
         let loaded = unsafe { (self.functions.load)(&mut module, PROGRAM.as_ptr().cast()) };
@@ -196,11 +196,16 @@ impl Cuda {
         // SAFETY: the module was just made, and is never unloaded; the name ends in a zero.
         let found = unsafe { (self.functions.entry)(&mut entry, module, c"sums".as_ptr()) };
         self.done("no program can be loaded", found)?;
-        Ok(Sums { entry })
+        Ok(SelfTestKernel { entry })
     }
 
     /// Fills memory with the program's words, and waits until that is done.
-    pub(crate) fn run(&self, sums: &Sums, into: &Memory, rounds: u32) -> Result<(), Refused> {
+    pub(crate) fn run(
+        &self,
+        sums: &SelfTestKernel,
+        into: &DeviceBuffer,
+        rounds: u32,
+    ) -> Result<(), CudaError> {
         let blocks = c_uint::try_from(into.bytes / 4 / BLOCK as usize).unwrap_or(c_uint::MAX);
         let (mut address, mut rounds) = (into.address, rounds);
         let mut arguments = [(&raw mut address).cast(), (&raw mut rounds).cast::<c_void>()];
@@ -225,12 +230,12 @@ impl Cuda {
         self.wait("computing")
     }
 
-    fn wait(&self, what: &'static str) -> Result<(), Refused> {
+    fn wait(&self, what: &'static str) -> Result<(), CudaError> {
         // SAFETY: it takes nothing.
         self.done(what, unsafe { (self.functions.wait)() })
     }
 
-    fn done(&self, what: &'static str, code: c_int) -> Result<(), Refused> {
+    fn done(&self, what: &'static str, code: c_int) -> Result<(), CudaError> {
         if code == 0 {
             return Ok(());
         }
@@ -241,6 +246,6 @@ impl Cuda {
             (!name.is_null()).then(|| CStr::from_ptr(name))
         };
         let name = name.map_or("an unknown error".into(), CStr::to_string_lossy).into_owned();
-        Err(Refused { what, code, name })
+        Err(CudaError { what, code, name })
     }
 }

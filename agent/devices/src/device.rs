@@ -49,7 +49,7 @@ pub struct DeviceInfo {
     pub held_by: Option<WorkerKey>,
     /// Whether it can be offered, by the rules of [`crate::health`].
     #[serde(skip)]
-    pub health: Health,
+    pub health: HealthStatus,
     /// What its hardware shows, though it is offered: an operator has something to do about it. The words stay the same for as
     /// long as the sign does.
     #[serde(skip)]
@@ -65,7 +65,7 @@ impl DeviceInfo {
 
 /// Whether a device can be offered.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Health {
+pub enum HealthStatus {
     /// It is well.
     #[default]
     Ok,

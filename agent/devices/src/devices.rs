@@ -8,15 +8,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use runyard_types::{ByteSize, TimestampMs, WorkerKey};
 
-use crate::check::Checker;
-use crate::driver::Driver;
-use crate::files;
-use crate::health::Work;
-use crate::kernel_log::{self, KernelLog, PastErrors};
-use crate::known::{Holder, Known};
+use crate::check::DeviceChecker;
+use crate::device_files;
+use crate::driver::DriverClient;
+use crate::health::WorkloadImpact;
+use crate::kernel_log::{self, DeviceErrorCount, KernelLog};
+use crate::monitor::{self, DeviceSource, MonitorEvent};
+use crate::registry::{DeviceHolder, DeviceRegistry};
 use crate::simulated::SimulatedDevices;
-use crate::usage::{Usage, Uses};
-use crate::watch::{self, Heard, Source};
+use crate::usage::{UsageAccumulator, WorkerDeviceUsage};
 use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample};
 
 /// Names the driver's library where it is not the system's, e.g. on NixOS or in tests.
@@ -27,11 +27,11 @@ pub const CUDA_LIB_VARIABLE: &str = "RUNYARD_CUDA_LIB";
 /// Simulated devices of one host at most.
 const SIMULATED_MAX: u32 = 64;
 /// For how long the first look is waited for; devices that are seen later are offered then.
-pub const FIRST_LOOK_WITHIN: Duration = Duration::from_secs(10);
+pub const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same of any other, which may have to wait for the one before it.
-const LOOK_WITHIN: Duration = Duration::from_secs(12);
+const POLL_TIMEOUT: Duration = Duration::from_secs(12);
 /// For how long the thread is waited for that looks, once it is to end.
-const CLOSED_WITHIN: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the devices could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +57,7 @@ pub enum DevicesError {
 
 /// Which devices to offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Config {
+pub struct DevicesConfig {
     /// This many simulated devices instead of the host's own.
     pub simulated: Option<u32>,
     /// The memory of each simulated device.
@@ -78,7 +78,7 @@ pub struct Config {
     pub beside_agent: bool,
 }
 
-impl Config {
+impl DevicesConfig {
     /// The host's own devices, with the library that the environment names; this program calls the driver.
     pub fn from_environment(node: &str) -> Self {
         let named = |variable: &str| {
@@ -101,10 +101,10 @@ impl Config {
 
 /// The devices of this host, as they were seen a second ago at most.
 #[derive(Debug)]
-pub struct Devices {
-    inner: Arc<Inner>,
-    inbox: Sender<Heard>,
-    checker: Checker,
+pub struct DeviceManager {
+    inner: Arc<MonitorShared>,
+    inbox: Sender<MonitorEvent>,
+    checker: DeviceChecker,
     /// The driver's library, if it was named.
     library: Option<PathBuf>,
     kernel_log: PathBuf,
@@ -113,14 +113,14 @@ pub struct Devices {
 
 /// What the thread that looks shares with everybody else.
 #[derive(Debug)]
-pub(crate) struct Inner {
-    state: Mutex<State>,
+pub(crate) struct MonitorShared {
+    state: Mutex<MonitorState>,
     changed: Condvar,
 }
 
 #[derive(Debug)]
-struct State {
-    known: Known,
+struct MonitorState {
+    known: DeviceRegistry,
     /// Looks that were begun, and the newest of them that is done.
     begun: u64,
     done: u64,
@@ -132,15 +132,15 @@ struct State {
     closed: bool,
 }
 
-impl Devices {
+impl DeviceManager {
     /// Opens the devices of `config`. A host without a driver has none, which is no error; they are offered once
     /// it is there. It waits for the first look, up to ten seconds: call it on a thread that may block.
     ///
     /// # Errors
     /// More simulated devices than there can be, and a library that was named and is none.
-    pub fn open(config: &Config) -> Result<Self, DevicesError> {
+    pub fn open(config: &DevicesConfig) -> Result<Self, DevicesError> {
         let devices = Self::begin(config)?;
-        devices.first_look(FIRST_LOOK_WITHIN)?;
+        devices.first_look(FIRST_POLL_TIMEOUT)?;
         Ok(devices)
     }
 
@@ -149,26 +149,26 @@ impl Devices {
     ///
     /// # Errors
     /// More simulated devices than there can be.
-    pub fn begin(config: &Config) -> Result<Self, DevicesError> {
+    pub fn begin(config: &DevicesConfig) -> Result<Self, DevicesError> {
         let (inbox, heard) = mpsc::channel();
         let is_real = config.simulated.is_none();
         let mut log = is_real.then(|| KernelLog::open(&config.kernel_log)).flatten();
         let logged = log.as_mut().map(KernelLog::news);
         let source = match config.simulated {
             Some(count) if count > SIMULATED_MAX => return Err(DevicesError::TooMany(count)),
-            Some(count) => Source::Simulated(SimulatedDevices::new(
+            Some(count) => DeviceSource::Simulated(SimulatedDevices::new(
                 &config.node,
                 count,
                 config.simulated_memory,
             )),
             None => {
                 let (exe, library) = (config.exe.clone(), config.nvml_library.clone());
-                Source::Driver(Box::new(Driver::new(exe, library, inbox.clone(), log)))
+                DeviceSource::Driver(Box::new(DriverClient::new(exe, library, inbox.clone(), log)))
             }
         };
         let records = config.records.clone().filter(|_| is_real);
-        let known = Known::load(records, logged, now());
-        let state = State {
+        let known = DeviceRegistry::load(records, logged, now());
+        let state = MonitorState {
             known: if config.beside_agent { known.unkept() } else { known },
             begun: 0,
             done: 0,
@@ -176,16 +176,16 @@ impl Devices {
             library: None,
             closed: false,
         };
-        let inner = Arc::new(Inner { state: Mutex::new(state), changed: Condvar::new() });
+        let inner = Arc::new(MonitorShared { state: Mutex::new(state), changed: Condvar::new() });
         let watched = inner.clone();
         std::thread::Builder::new()
             .name("devices".into())
             .spawn(move || {
-                watch::run(&watched, source, &heard);
+                monitor::run(&watched, source, &heard);
                 watched.change(|state| state.closed = true);
             })
             .map_err(DevicesError::Thread)?;
-        let checker = Checker::new(config.exe.clone(), config.cuda_library.clone());
+        let checker = DeviceChecker::new(config.exe.clone(), config.cuda_library.clone());
         Ok(Self {
             inner,
             inbox,
@@ -225,7 +225,7 @@ impl Devices {
         let mut files = self.inner.lock().known.files_of_others(own);
         if own.is_empty() {
             // The driver may not have named them yet.
-            files.extend(files::of_all_devices());
+            files.extend(device_files::of_all_devices());
             files.sort();
             files.dedup();
         }
@@ -241,8 +241,8 @@ impl Devices {
     pub fn look(&self) {
         let wanted = self.inner.lock().begun + 1;
         // The thread lives as long as we do.
-        let _ = self.inbox.send(Heard::Look);
-        drop(self.inner.until(LOOK_WITHIN, |state| state.done >= wanted));
+        let _ = self.inbox.send(MonitorEvent::Look);
+        drop(self.inner.until(POLL_TIMEOUT, |state| state.done >= wanted));
     }
 
     /// Blocks until there is news after `seen`, or for two seconds; answers what is to be given next time.
@@ -257,12 +257,12 @@ impl Devices {
 
     /// What the devices of a worker have shown since it has them, if that says something of its work; with the
     /// device and the sign in words.
-    pub fn work(&self, worker: &WorkerKey) -> Option<(Work, String)> {
+    pub fn work(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
         self.inner.lock().known.work(worker)
     }
 
     /// What a worker has made of its devices since it has them.
-    pub fn uses(&self, worker: &WorkerKey) -> Uses {
+    pub fn uses(&self, worker: &WorkerKey) -> WorkerDeviceUsage {
         self.inner.lock().known.uses(worker)
     }
 
@@ -301,7 +301,7 @@ impl Devices {
 
     /// Errors of devices since the host was started, as far as the kernel's log still has them, whatever was done about them;
     /// `None` where it can't be read.
-    pub fn past_errors(&self) -> Option<Vec<PastErrors>> {
+    pub fn past_errors(&self) -> Option<Vec<DeviceErrorCount>> {
         let mut log = KernelLog::open(&self.kernel_log)?;
         Some(kernel_log::past(&mut log, &self.inventory()))
     }
@@ -315,7 +315,7 @@ impl Devices {
     /// Tells who has a device. Simulated devices look busy while held; a uuid that is not here is
     /// remembered and shown nowhere.
     pub fn set_holder(&self, uuid: &str, worker: Option<WorkerKey>) {
-        self.set_holder_at(uuid, worker, now(), &Uses::default());
+        self.set_holder_at(uuid, worker, now(), &WorkerDeviceUsage::default());
     }
 
     /// The same of a worker that has the device since a time, as one that ran before this agent: faults count for
@@ -325,7 +325,7 @@ impl Devices {
         uuid: &str,
         worker: Option<WorkerKey>,
         since: TimestampMs,
-        before: &Uses,
+        before: &WorkerDeviceUsage,
     ) {
         let holders = &mut self.inner.lock().known.holders;
         match worker {
@@ -333,29 +333,34 @@ impl Devices {
             // Said again, it holds since it was first said.
             Some(worker) if holders.get(uuid).is_some_and(|holder| holder.worker == worker) => {}
             Some(worker) => {
-                let usage = before.0.get(uuid).cloned().unwrap_or_else(|| Usage::since(since));
-                drop(holders.insert(uuid.into(), Holder { worker, since, usage }))
+                let usage =
+                    before.0.get(uuid).cloned().unwrap_or_else(|| UsageAccumulator::since(since));
+                drop(holders.insert(uuid.into(), DeviceHolder { worker, since, usage }))
             }
         }
     }
 }
 
-impl Drop for Devices {
+impl Drop for DeviceManager {
     fn drop(&mut self) {
-        let _ = self.inbox.send(Heard::Stop);
+        let _ = self.inbox.send(MonitorEvent::Stop);
         // Whoever opens them next reads what is still being written down.
-        drop(self.inner.until(CLOSED_WITHIN, |state| state.closed));
+        drop(self.inner.until(SHUTDOWN_TIMEOUT, |state| state.closed));
     }
 }
 
-impl Inner {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl MonitorShared {
+    fn lock(&self) -> MutexGuard<'_, MonitorState> {
         // Each section replaces whole values, so a panic elsewhere leaves them whole.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The state once something is true of it, or when the time is over.
-    fn until(&self, within: Duration, is_so: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+    fn until(
+        &self,
+        within: Duration,
+        is_so: impl Fn(&MonitorState) -> bool,
+    ) -> MutexGuard<'_, MonitorState> {
         let until = Instant::now() + within;
         let mut state = self.lock();
         loop {
@@ -368,7 +373,7 @@ impl Inner {
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn change(&self, change: impl FnOnce(&mut MonitorState)) {
         let mut state = self.lock();
         change(&mut state);
         state.news += 1;
@@ -382,7 +387,7 @@ impl Inner {
     }
 
     /// It is done, and this was found.
-    pub(crate) fn looked(&self, take: impl FnOnce(&mut Known)) {
+    pub(crate) fn looked(&self, take: impl FnOnce(&mut DeviceRegistry)) {
         self.change(|state| {
             take(&mut state.known);
             state.done = state.begun;
@@ -390,7 +395,7 @@ impl Inner {
     }
 
     /// The driver says something by itself.
-    pub(crate) fn told(&self, take: impl FnOnce(&mut Known)) {
+    pub(crate) fn told(&self, take: impl FnOnce(&mut DeviceRegistry)) {
         self.change(|state| take(&mut state.known));
     }
 
@@ -429,10 +434,14 @@ mod tests {
     use runyard_types::ProjectName;
 
     use super::*;
-    use crate::Health;
+    use crate::HealthStatus;
 
-    fn simulated(count: u32) -> Config {
-        Config { simulated: Some(count), nvml_library: None, ..Config::from_environment("a") }
+    fn simulated(count: u32) -> DevicesConfig {
+        DevicesConfig {
+            simulated: Some(count),
+            nvml_library: None,
+            ..DevicesConfig::from_environment("a")
+        }
     }
 
     fn worker() -> WorkerKey {
@@ -441,7 +450,7 @@ mod tests {
 
     #[test]
     fn simulated_devices_say_what_they_are() {
-        let devices = Devices::open(&simulated(2)).expect("opened");
+        let devices = DeviceManager::open(&simulated(2)).expect("opened");
         let inventory = devices.inventory();
         assert_eq!(inventory.len(), 2);
         for (index, device) in inventory.iter().enumerate() {
@@ -449,17 +458,20 @@ mod tests {
             assert!(device.simulated && device.driver.is_none());
             assert_eq!(device.model, "simulated-gpu");
             assert!(device.uuid.starts_with("SIM-"), "{}", device.uuid);
-            assert_eq!((device.memory, &device.health), (Some(ByteSize(16 << 30)), &Health::Ok));
+            assert_eq!(
+                (device.memory, &device.health),
+                (Some(ByteSize(16 << 30)), &HealthStatus::Ok)
+            );
         }
-        assert!(matches!(Devices::open(&simulated(65)), Err(DevicesError::TooMany(65))));
-        assert!(Devices::open(&simulated(0)).expect("opened").inventory().is_empty());
+        assert!(matches!(DeviceManager::open(&simulated(65)), Err(DevicesError::TooMany(65))));
+        assert!(DeviceManager::open(&simulated(0)).expect("opened").inventory().is_empty());
     }
 
     #[test]
     fn uuids_differ_between_nodes_and_not_between_starts() {
         let uuids = |node: &str| -> Vec<String> {
-            let config = Config { node: node.into(), ..simulated(2) };
-            let inventory = Devices::open(&config).expect("opened").inventory();
+            let config = DevicesConfig { node: node.into(), ..simulated(2) };
+            let inventory = DeviceManager::open(&config).expect("opened").inventory();
             inventory.into_iter().map(|device| device.uuid).collect()
         };
         assert_eq!(uuids("a"), uuids("a"));
@@ -470,7 +482,7 @@ mod tests {
 
     #[test]
     fn a_holder_is_shown_and_taken_away() {
-        let devices = Devices::open(&simulated(2)).expect("opened");
+        let devices = DeviceManager::open(&simulated(2)).expect("opened");
         let uuid = devices.inventory()[1].uuid.clone();
         devices.set_holder(&uuid, Some(worker()));
         let held: Vec<_> = devices.inventory().into_iter().map(|device| device.held_by).collect();
@@ -481,10 +493,15 @@ mod tests {
 
     #[test]
     fn a_holder_named_again_keeps_its_beginning() {
-        let devices = Devices::open(&simulated(1)).expect("opened");
+        let devices = DeviceManager::open(&simulated(1)).expect("opened");
         let uuid = devices.inventory()[0].uuid.clone();
         for since in [1_000, 9_000] {
-            devices.set_holder_at(&uuid, Some(worker()), TimestampMs(since), &Uses::default());
+            devices.set_holder_at(
+                &uuid,
+                Some(worker()),
+                TimestampMs(since),
+                &WorkerDeviceUsage::default(),
+            );
         }
         assert_eq!(devices.inner.lock().known.holders[&uuid].since, TimestampMs(1_000));
     }

@@ -8,27 +8,27 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
-use crate::helper::{Said, VERB};
-use crate::kernel_log::{KernelLog, Logged};
-use crate::watch::Heard;
+use crate::helper::{HelperMessage, VERB};
+use crate::kernel_log::{KernelLog, LoggedXid};
+use crate::monitor::MonitorEvent;
 
 /// A driver that takes longer for an answer hangs.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first answer waits until the devices are awake.
-const FIRST_ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between the end of a helper and the start of the next: doubled each time, up to the second.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
-const AGAIN_AFTER_MAX: Duration = Duration::from_secs(60);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Helpers that were killed and do not end, as the driver holds them: with more there would be no end of them.
 const STUCK_MAX: usize = 3;
 
 /// The way to the driver.
 #[derive(Debug)]
-pub(crate) struct Driver {
+pub(crate) struct DriverClient {
     exe: PathBuf,
     library: Option<PathBuf>,
-    inbox: Sender<Heard>,
-    helper: Option<Helper>,
+    inbox: Sender<MonitorEvent>,
+    helper: Option<HelperProcess>,
     /// How many were started: the number of the present one.
     started: u32,
     /// Ends without an answer in between.
@@ -40,18 +40,18 @@ pub(crate) struct Driver {
 }
 
 #[derive(Debug)]
-struct Helper {
+struct HelperProcess {
     child: Child,
     ask: ChildStdin,
     answered: bool,
 }
 
-impl Driver {
+impl DriverClient {
     /// Starts nothing yet. What the helper says goes to `inbox`.
     pub(crate) fn new(
         exe: PathBuf,
         library: Option<PathBuf>,
-        inbox: Sender<Heard>,
+        inbox: Sender<MonitorEvent>,
         log: Option<KernelLog>,
     ) -> Self {
         Self {
@@ -68,7 +68,7 @@ impl Driver {
     }
 
     /// The errors that the kernel has logged since the last time.
-    pub(crate) fn logged(&mut self) -> Vec<Logged> {
+    pub(crate) fn logged(&mut self) -> Vec<LoggedXid> {
         self.log.as_mut().map(KernelLog::news).unwrap_or_default()
     }
 
@@ -83,7 +83,7 @@ impl Driver {
             self.drop_helper();
             return None;
         }
-        let within = if helper.answered { ANSWER_WITHIN } else { FIRST_ANSWER_WITHIN };
+        let within = if helper.answered { RESPONSE_TIMEOUT } else { FIRST_RESPONSE_TIMEOUT };
         Some(Instant::now() + within)
     }
 
@@ -107,10 +107,10 @@ impl Driver {
 
     /// Ends the helper; the next one comes a while later.
     pub(crate) fn drop_helper(&mut self) {
-        let wait = AGAIN_AFTER * (1 << self.failed.min(6));
+        let wait = RESTART_DELAY * (1 << self.failed.min(6));
         self.failed += 1;
-        self.again_at = Instant::now() + wait.min(AGAIN_AFTER_MAX);
-        if let Some(Helper { mut child, .. }) = self.helper.take() {
+        self.again_at = Instant::now() + wait.min(RESTART_DELAY_MAX);
+        if let Some(HelperProcess { mut child, .. }) = self.helper.take() {
             // One that ended by itself is gone already.
             let _ = child.kill();
             self.ended.push(child);
@@ -147,11 +147,11 @@ impl Driver {
             tracing::warn!(%error, "no thread for what the GPU driver says");
             let _ = child.kill();
         }
-        self.helper = Some(Helper { child, ask, answered: false });
+        self.helper = Some(HelperProcess { child, ask, answered: false });
     }
 }
 
-impl Drop for Driver {
+impl Drop for DriverClient {
     fn drop(&mut self) {
         if let Some(helper) = &mut self.helper {
             let _ = helper.child.kill();
@@ -173,12 +173,12 @@ fn may_have_driver() -> bool {
 }
 
 /// Hands on what a helper says, until it ends.
-fn hear(number: u32, said: File, inbox: &Sender<Heard>) {
+fn hear(number: u32, said: File, inbox: &Sender<MonitorEvent>) {
     for line in BufReader::new(said).lines() {
         let Ok(line) = line else { break };
-        match serde_json::from_str::<Said>(&line) {
+        match serde_json::from_str::<HelperMessage>(&line) {
             Ok(said) => {
-                if inbox.send(Heard::Said(number, said)).is_err() {
+                if inbox.send(MonitorEvent::Said(number, said)).is_err() {
                     return;
                 }
             }
@@ -186,5 +186,5 @@ fn hear(number: u32, said: File, inbox: &Sender<Heard>) {
         }
     }
     // Nobody listens any more once the devices are closed.
-    let _ = inbox.send(Heard::Over(number));
+    let _ = inbox.send(MonitorEvent::Over(number));
 }

@@ -9,7 +9,9 @@ use runyard_types::TimestampMs;
 use serde::{Deserialize, Serialize};
 
 use crate::DeviceSample;
-pub use crate::rules::{Action, RULES, Rule, Sign, Source, Until, Work};
+pub use crate::health_rules::{
+    ClearCondition, HealthAction, HealthRule, RULES, RuleSource, Symptom, WorkloadImpact,
+};
 
 /// For how long a sign counts that is over as soon as it is seen.
 const REMEMBERED_MS: u64 = 60 * 60 * 1_000;
@@ -18,8 +20,8 @@ const STEADY_MS: u64 = 30_000;
 
 /// What the hardware of one device has shown.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Record {
-    signs: Vec<Noted>,
+pub struct HealthRecord {
+    signs: Vec<RecordedSymptom>,
     /// As it was read last: it begins anew with the driver.
     energy_joules: Option<f64>,
     /// How many errors the driver told of since this process began, by their numbers.
@@ -28,8 +30,8 @@ pub struct Record {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Noted {
-    sign: Sign,
+struct RecordedSymptom {
+    sign: Symptom,
     /// When it last said something new: work that began later is not hit by it.
     at: TimestampMs,
     /// The last time that it was seen.
@@ -41,26 +43,31 @@ struct Noted {
 
 /// What follows from a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct HealthVerdict {
     /// What is done with the device.
-    pub action: Action,
+    pub action: HealthAction,
     /// Why, and what helps.
     pub reason: String,
     /// The sign in words that stay the same, if the device is offered and an operator has something to do about it.
     pub sign: Option<String>,
 }
 
-impl Record {
+impl HealthRecord {
     /// Notes a sign. An XID is an event, and new each time; all else is a state, and new when it changes.
-    pub fn note(&mut self, sign: Sign, at: TimestampMs, detail: &str) {
-        if let Sign::Xid(number) = sign {
+    pub fn note(&mut self, sign: Symptom, at: TimestampMs, detail: &str) {
+        if let Symptom::Xid(number) = sign {
             *self.xids.entry(number).or_default() += 1;
         }
         let Some(noted) = self.signs.iter_mut().find(|noted| noted.sign == sign) else {
-            return self.signs.push(Noted { sign, at, seen: at, detail: detail.to_owned() });
+            return self.signs.push(RecordedSymptom {
+                sign,
+                at,
+                seen: at,
+                detail: detail.to_owned(),
+            });
         };
         noted.seen = at;
-        if matches!(sign, Sign::Xid(_)) || noted.detail != detail {
+        if matches!(sign, Symptom::Xid(_)) || noted.detail != detail {
             (noted.at, noted.detail) = (at, detail.to_owned());
         }
     }
@@ -68,14 +75,14 @@ impl Record {
     /// Takes in a reading: what it no longer shows is over.
     pub fn read(&mut self, sample: &DeviceSample) {
         let shown = signs(sample);
-        let stays = |noted: &Noted| match noted.sign.rule().until {
-            Until::Gone => {
-                let is_withheld = noted.sign.rule().action > Action::Warn;
+        let stays = |noted: &RecordedSymptom| match noted.sign.rule().until {
+            ClearCondition::Gone => {
+                let is_withheld = noted.sign.rule().action > HealthAction::Warn;
                 shown.iter().any(|(sign, _)| *sign == noted.sign)
                     || (is_withheld && sample.at.since(noted.seen).0 < STEADY_MS)
             }
-            Until::Hour => sample.at.since(noted.seen).0 < REMEMBERED_MS,
-            Until::Checked | Until::Reset => true,
+            ClearCondition::Hour => sample.at.since(noted.seen).0 < REMEMBERED_MS,
+            ClearCondition::Checked | ClearCondition::Reset => true,
         };
         self.signs.retain(stays);
         if let Some(joules) = sample.energy_joules {
@@ -91,78 +98,79 @@ impl Record {
 
     /// A check of the device went well.
     pub(crate) fn passed(&mut self) {
-        self.signs.retain(|noted| noted.sign.rule().until != Until::Checked);
+        self.signs.retain(|noted| noted.sign.rule().until != ClearCondition::Checked);
     }
 
     /// Whether a check can show that the device may be offered again.
     pub(crate) fn awaits_check(&self) -> bool {
-        let withheld = || self.signs.iter().filter(|noted| noted.sign.rule().action > Action::Warn);
+        let withheld =
+            || self.signs.iter().filter(|noted| noted.sign.rule().action > HealthAction::Warn);
         withheld().next().is_some()
-            && withheld().all(|noted| noted.sign.rule().until == Until::Checked)
+            && withheld().all(|noted| noted.sign.rule().until == ClearCondition::Checked)
     }
 
     /// What follows for the device; `None` if it is well. Of several signs the gravest counts.
-    pub fn verdict(&self) -> Option<Verdict> {
-        let grave = |noted: &&Noted| (noted.sign.rule().action, noted.sign.rule().asks());
+    pub fn verdict(&self) -> Option<HealthVerdict> {
+        let grave = |noted: &&RecordedSymptom| (noted.sign.rule().action, noted.sign.rule().asks());
         let gravest = self.signs.iter().max_by_key(grave)?;
         let rule = gravest.sign.rule();
         let remedy =
             if rule.remedy.is_empty() { String::new() } else { format!("; {}", rule.remedy) };
-        Some(Verdict {
+        Some(HealthVerdict {
             action: rule.action,
             reason: format!("{}{remedy}", gravest.words()),
-            sign: (rule.action == Action::Warn && rule.asks()).then(|| gravest.name()),
+            sign: (rule.action == HealthAction::Warn && rule.asks()).then(|| gravest.name()),
         })
     }
 
     /// Whether the whole host is to be left alone.
     pub(crate) fn drains(&self) -> bool {
-        self.verdict().is_some_and(|verdict| verdict.action == Action::Drain)
+        self.verdict().is_some_and(|verdict| verdict.action == HealthAction::Drain)
     }
 
     /// What follows for work that has had the device since a time, and the sign in words. `in_part`: it has a MIG instance,
     /// and others may have the rest.
-    pub fn work(&self, since: TimestampMs, in_part: bool) -> Option<(Work, String)> {
-        let said = |noted: &Noted| match noted.sign {
+    pub fn work(&self, since: TimestampMs, in_part: bool) -> Option<(WorkloadImpact, String)> {
+        let said = |noted: &RecordedSymptom| match noted.sign {
             // Devices that can be divided contain such an error: it ends whom it hits, and XID 95 says if it may be anybody.
-            Sign::Xid(48) if in_part => Work::Excused,
+            Symptom::Xid(48) if in_part => WorkloadImpact::Excused,
             sign => sign.rule().work,
         };
         let seen = self.signs.iter().filter(|noted| noted.at >= since);
         let (work, gravest) =
             seen.map(|noted| (said(noted), noted)).max_by_key(|(work, _)| *work)?;
-        (work != Work::Untouched).then(|| (work, gravest.words()))
+        (work != WorkloadImpact::Untouched).then(|| (work, gravest.words()))
     }
 
     /// Whether a sign was new at a time, or later.
-    pub(crate) fn is_new_since(&self, sign: Sign, since: TimestampMs) -> bool {
+    pub(crate) fn is_new_since(&self, sign: Symptom, since: TimestampMs) -> bool {
         self.signs.iter().any(|noted| noted.sign == sign && noted.at >= since)
     }
 
     /// The newest error of the driver's that stands; 0 if there is none.
     pub(crate) fn last_xid(&self) -> u64 {
         let errors = self.signs.iter().filter_map(|noted| match noted.sign {
-            Sign::Xid(number) => Some((noted.at, number)),
+            Symptom::Xid(number) => Some((noted.at, number)),
             _ => None,
         });
         errors.max().map_or(0, |(_, number)| number)
     }
 
     /// The signs that stand.
-    pub(crate) fn signs(&self) -> Vec<Sign> {
+    pub(crate) fn signs(&self) -> Vec<Symptom> {
         self.signs.iter().map(|noted| noted.sign).collect()
     }
 }
 
-impl Noted {
+impl RecordedSymptom {
     fn stays_until_reset(&self) -> bool {
-        matches!(self.sign.rule().until, Until::Checked | Until::Reset)
+        matches!(self.sign.rule().until, ClearCondition::Checked | ClearCondition::Reset)
     }
 
     fn name(&self) -> String {
         let means = self.sign.rule().means;
         match self.sign {
-            Sign::Xid(number) => format!("XID {number}: {means}"),
+            Symptom::Xid(number) => format!("XID {number}: {means}"),
             _ => means.to_owned(),
         }
     }
@@ -176,23 +184,23 @@ impl Noted {
 }
 
 /// The signs that a reading shows, with the driver's words.
-fn signs(sample: &DeviceSample) -> Vec<(Sign, String)> {
+fn signs(sample: &DeviceSample) -> Vec<(Symptom, String)> {
     let mut shown = Vec::new();
     let mut note = |sign, detail: &str| shown.push((sign, detail.to_owned()));
     if let Some(fault) = &sample.fault {
-        note(Sign::Fault, fault);
+        note(Symptom::Fault, fault);
     }
     if sample.remap_pending == Some(true) {
-        note(Sign::RemapPending, "");
+        note(Symptom::RemapPending, "");
     }
     if sample.remap_failed == Some(true) {
-        note(Sign::RemapFailed, "");
+        note(Symptom::RemapFailed, "");
     }
     if let Some(count @ 1..) = sample.ecc_uncorrected {
-        note(Sign::Uncorrected, &format!("{count} since the driver was loaded"));
+        note(Symptom::Uncorrected, &format!("{count} since the driver was loaded"));
     }
     if let Some(slowed) = sample.slowed.as_deref().filter(|text| text.contains("hardware")) {
-        note(Sign::Slowed, slowed);
+        note(Symptom::Slowed, slowed);
     }
     shown
 }
@@ -208,14 +216,15 @@ mod tests {
     #[test]
     fn f37_each_row_of_the_table_is_played() {
         for rule in RULES {
-            let mut record = Record::default();
+            let mut record = HealthRecord::default();
             record.read(&at(1_000));
             record.note(rule.sign, TimestampMs(2_000), "");
             let verdict = record.verdict().expect("a sign has a verdict");
             assert_eq!(verdict.action, rule.action, "{}", rule.sign);
             assert!(verdict.reason.contains(rule.means) && verdict.reason.ends_with(rule.remedy));
-            let work =
-                record.work(TimestampMs(1_500), false).map_or(Work::Untouched, |(work, _)| work);
+            let work = record
+                .work(TimestampMs(1_500), false)
+                .map_or(WorkloadImpact::Untouched, |(work, _)| work);
             assert_eq!(work, rule.work, "{}", rule.sign);
             assert_eq!(
                 record.work(TimestampMs(2_001), false),
@@ -224,16 +233,26 @@ mod tests {
             );
 
             record.read(&at(3_000));
-            let is_brief = rule.until == Until::Gone && rule.action == Action::Warn;
+            let is_brief = rule.until == ClearCondition::Gone && rule.action == HealthAction::Warn;
             assert_eq!(record.signs().is_empty(), is_brief, "{}", rule.sign);
             record.read(&at(2_000 + STEADY_MS));
-            assert_eq!(record.signs().is_empty(), rule.until == Until::Gone, "{}", rule.sign);
+            assert_eq!(
+                record.signs().is_empty(),
+                rule.until == ClearCondition::Gone,
+                "{}",
+                rule.sign
+            );
             record.read(&at(2_000 + REMEMBERED_MS));
-            let stays = matches!(rule.until, Until::Checked | Until::Reset);
+            let stays = matches!(rule.until, ClearCondition::Checked | ClearCondition::Reset);
             assert_eq!(record.signs().is_empty(), !stays, "{}", rule.sign);
             let mut checked = record.clone();
             checked.passed();
-            assert_eq!(checked.signs().is_empty(), rule.until != Until::Reset, "{}", rule.sign);
+            assert_eq!(
+                checked.signs().is_empty(),
+                rule.until != ClearCondition::Reset,
+                "{}",
+                rule.sign
+            );
             let reset = DeviceSample { energy_joules: Some(1.0), ..at(3_000 + REMEMBERED_MS) };
             record.read(&reset);
             assert!(record.signs().is_empty(), "{}", rule.sign);
@@ -242,64 +261,64 @@ mod tests {
 
     #[test]
     fn f37_work_that_was_hit_does_not_get_the_device_again() {
-        for rule in RULES.iter().filter(|rule| rule.work >= Work::Excused) {
-            assert!(rule.action > Action::Warn, "{}", rule.sign);
+        for rule in RULES.iter().filter(|rule| rule.work >= WorkloadImpact::Excused) {
+            assert!(rule.action > HealthAction::Warn, "{}", rule.sign);
         }
     }
 
     #[test]
     fn a_sign_that_stands_excuses_only_the_work_that_saw_it_change() {
         let errors = |ms, count| DeviceSample { ecc_uncorrected: Some(count), ..at(ms) };
-        let mut record = Record::default();
+        let mut record = HealthRecord::default();
         record.read(&errors(1_000, 3));
         record.read(&errors(2_000, 3));
-        assert_eq!(record.work(TimestampMs(1_000), false).expect("hit").0, Work::Excused);
+        assert_eq!(record.work(TimestampMs(1_000), false).expect("hit").0, WorkloadImpact::Excused);
         assert_eq!(record.work(TimestampMs(1_500), false), None, "it began after that");
         record.read(&errors(3_000, 4));
-        assert_eq!(record.work(TimestampMs(1_500), false).expect("hit").0, Work::Excused);
+        assert_eq!(record.work(TimestampMs(1_500), false).expect("hit").0, WorkloadImpact::Excused);
     }
 
     #[test]
     fn the_gravest_sign_counts_and_an_unknown_one_only_warns() {
-        let mut record = Record::default();
-        record.note(Sign::Xid(31), TimestampMs(1), "");
-        record.note(Sign::Xid(77_777), TimestampMs(1), "");
+        let mut record = HealthRecord::default();
+        record.note(Symptom::Xid(31), TimestampMs(1), "");
+        record.note(Symptom::Xid(77_777), TimestampMs(1), "");
         let warned = record.verdict().expect("two signs");
-        assert_eq!(warned.action, Action::Warn);
-        record.note(Sign::Xid(79), TimestampMs(1), "");
-        record.note(Sign::RemapPending, TimestampMs(1), "");
+        assert_eq!(warned.action, HealthAction::Warn);
+        record.note(Symptom::Xid(79), TimestampMs(1), "");
+        record.note(Symptom::RemapPending, TimestampMs(1), "");
         let verdict = record.verdict().expect("signs");
-        assert_eq!(verdict.action, Action::Drain);
+        assert_eq!(verdict.action, HealthAction::Drain);
         assert!(verdict.reason.starts_with("XID 79: "), "{}", verdict.reason);
-        assert_eq!(record.work(TimestampMs(0), false).expect("hit").0, Work::Stopped);
+        assert_eq!(record.work(TimestampMs(0), false).expect("hit").0, WorkloadImpact::Stopped);
     }
 
     #[test]
     fn an_error_of_memory_that_is_contained_stops_nobody_who_has_another_part_of_the_device() {
         let work = |xids: &[u64], in_part| {
-            let mut record = Record::default();
-            xids.iter().for_each(|xid| record.note(Sign::Xid(*xid), TimestampMs(1), ""));
+            let mut record = HealthRecord::default();
+            xids.iter().for_each(|xid| record.note(Symptom::Xid(*xid), TimestampMs(1), ""));
             record.work(TimestampMs(0), in_part).expect("hit").0
         };
-        assert_eq!(work(&[48], false), Work::Stopped);
-        assert_eq!(work(&[48, 94], true), Work::Excused);
-        assert_eq!(work(&[48, 95], true), Work::Stopped);
+        assert_eq!(work(&[48], false), WorkloadImpact::Stopped);
+        assert_eq!(work(&[48, 94], true), WorkloadImpact::Excused);
+        assert_eq!(work(&[48, 95], true), WorkloadImpact::Stopped);
     }
 
     #[test]
     fn of_a_device_that_is_offered_an_operator_is_told_what_asks_for_him() {
-        let mut record = Record::default();
-        let sign = |record: &Record| record.verdict().expect("a sign").sign;
+        let mut record = HealthRecord::default();
+        let sign = |record: &HealthRecord| record.verdict().expect("a sign").sign;
         for programs in [13, 45, 77_777] {
-            record.note(Sign::Xid(programs), TimestampMs(1), "");
+            record.note(Symptom::Xid(programs), TimestampMs(1), "");
             assert_eq!(sign(&record), None, "{programs}");
         }
-        record.note(Sign::Slowed, TimestampMs(1), "hardware: too hot");
-        record.note(Sign::Xid(31), TimestampMs(2), "");
+        record.note(Symptom::Slowed, TimestampMs(1), "hardware: too hot");
+        record.note(Symptom::Xid(31), TimestampMs(2), "");
         let words = "its hardware holds its clocks down";
         assert_eq!(sign(&record).as_deref(), Some(words), "without what changes");
         assert!(record.verdict().expect("a sign").reason.contains("too hot"));
-        record.note(Sign::Xid(79), TimestampMs(2), "");
+        record.note(Symptom::Xid(79), TimestampMs(2), "");
         assert_eq!(sign(&record), None, "it is withheld, which says more");
     }
 
@@ -314,9 +333,14 @@ mod tests {
             fault: Some("GPU is lost".into()),
             ..at(1)
         };
-        let shown: Vec<Sign> = signs(&sick).into_iter().map(|(sign, _)| sign).collect();
-        let all =
-            [Sign::Fault, Sign::RemapPending, Sign::RemapFailed, Sign::Uncorrected, Sign::Slowed];
+        let shown: Vec<Symptom> = signs(&sick).into_iter().map(|(sign, _)| sign).collect();
+        let all = [
+            Symptom::Fault,
+            Symptom::RemapPending,
+            Symptom::RemapFailed,
+            Symptom::Uncorrected,
+            Symptom::Slowed,
+        ];
         assert_eq!(shown, all);
         let well = DeviceSample {
             ecc_uncorrected: Some(0),

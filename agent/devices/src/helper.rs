@@ -19,17 +19,17 @@ use nvml_wrapper::error::NvmlError;
 use serde::{Deserialize, Serialize};
 
 use crate::devices::now;
-use crate::nvml::{self, Reader};
-use crate::{DeviceInfo, DeviceSample, sums};
+use crate::nvml::{self, NvmlReader};
+use crate::{DeviceInfo, DeviceSample, self_test};
 
 /// The first argument by which the process knows what it is.
 pub(crate) const VERB: &str = "__devices";
 /// How long the driver is waited for at a time when it has no event to tell of.
-const EVENT_WITHIN_MS: u32 = 5_000;
+const EVENT_TIMEOUT_MS: u32 = 5_000;
 
 /// A line of the helper.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Said {
+pub(crate) enum HelperMessage {
     /// What there is now, in the driver's order.
     Devices(Vec<(DeviceInfo, DeviceSample)>),
     /// An error that the driver told of.
@@ -49,7 +49,7 @@ pub fn dispatch() {
     let mut library = || args.next().map(PathBuf::from);
     match verb.as_deref().and_then(OsStr::to_str) {
         Some(VERB) => serve(library()),
-        Some(sums::VERB) => sums::serve(library().as_deref()),
+        Some(self_test::VERB) => self_test::serve(library().as_deref()),
         _ => return,
     }
     std::process::exit(0);
@@ -76,16 +76,18 @@ fn serve(library: Option<PathBuf>) {
         Err(error) => {
             let library =
                 matches!(error, NvmlError::LibloadingError(_) | NvmlError::FailedToLoadSymbol(_));
-            return say(&Said::Gone { why: error.to_string(), library });
+            return say(&HelperMessage::Gone { why: error.to_string(), library });
         }
     };
-    let mut reader = Reader::new(nvml);
+    let mut reader = NvmlReader::new(nvml);
     // By uuid, whether its events are still listened to.
     let mut heard: BTreeMap<String, Arc<AtomicBool>> = BTreeMap::new();
     for () in asked {
         let devices = match reader.look(now()) {
             Ok(devices) => devices,
-            Err(error) => return say(&Said::Gone { why: error.to_string(), library: false }),
+            Err(error) => {
+                return say(&HelperMessage::Gone { why: error.to_string(), library: false });
+            }
         };
         heard.retain(|uuid, listens| {
             let is_found = devices.iter().any(|(info, _)| info.uuid == *uuid);
@@ -100,12 +102,12 @@ fn serve(library: Option<PathBuf>) {
                 heard.insert(info.uuid.clone(), listens);
             }
         }
-        say(&Said::Devices(devices));
+        say(&HelperMessage::Devices(devices));
     }
 }
 
 /// Writes a line. Whoever does not want it any more has ended, and this process with him.
-fn say(said: &Said) {
+fn say(said: &HelperMessage) {
     let Ok(mut line) = serde_json::to_vec(said) else { return };
     line.push(b'\n');
     let _ = std::io::stdout().lock().write_all(&line);
@@ -129,15 +131,15 @@ fn listen(nvml: &'static Nvml, info: &DeviceInfo) -> Option<Arc<AtomicBool>> {
     let (uuid, goes_on) = (info.uuid.clone(), listens.clone());
     std::thread::spawn(move || {
         while goes_on.load(Ordering::Relaxed) {
-            match set.wait(EVENT_WITHIN_MS) {
+            match set.wait(EVENT_TIMEOUT_MS) {
                 Ok(event) => {
                     if let Some(XidError::Value(number)) = event.event_data {
-                        say(&Said::Xid { uuid: uuid.clone(), number });
+                        say(&HelperMessage::Xid { uuid: uuid.clone(), number });
                     }
                 }
                 Err(NvmlError::Timeout) => {}
                 Err(NvmlError::GpuLost) => {
-                    say(&Said::Lost { uuid });
+                    say(&HelperMessage::Lost { uuid });
                     break;
                 }
                 // As after a reset: with the next look it is registered anew.

@@ -13,28 +13,28 @@ use runyard_types::TimestampMs;
 
 use crate::DeviceInfo;
 use crate::devices::now;
-use crate::health::Sign;
-use crate::pci::Address;
+use crate::health::Symptom;
+use crate::pci::PciAddress;
 
 /// More than the longest line: the kernel gives a line whole or not at all.
 const LINE_MAX: usize = 16 << 10;
 
 /// An error of a device, as it stands there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Logged {
+pub(crate) struct LoggedXid {
     /// The number of its line since the host was started.
     pub(crate) line: u64,
-    pub(crate) address: Address,
+    pub(crate) address: PciAddress,
     pub(crate) xid: u64,
     /// When the log was read before: it is newer than that.
     pub(crate) after: TimestampMs,
 }
 
-impl Logged {
+impl LoggedXid {
     /// Whether a device is the one whose error it is. Those of MIG instances are the whole device's.
     pub(crate) fn is_of(&self, info: &DeviceInfo) -> bool {
         info.slice_of.is_none()
-            && info.pci.as_deref().and_then(Address::parse) == Some(self.address)
+            && info.pci.as_deref().and_then(PciAddress::parse) == Some(self.address)
     }
 }
 
@@ -61,14 +61,14 @@ impl KernelLog {
     }
 
     /// The errors since the last time; at first all that the log still has.
-    pub(crate) fn news(&mut self) -> Vec<Logged> {
+    pub(crate) fn news(&mut self) -> Vec<LoggedXid> {
         let after = std::mem::replace(&mut self.read_at, now());
         let mut found = Vec::new();
         loop {
             match self.lines.read_until(b'\n', &mut self.line) {
                 Ok(_) if self.line.ends_with(b"\n") => {
                     let line = String::from_utf8_lossy(&self.line);
-                    found.extend(error(&line).map(|(line, address, xid)| Logged {
+                    found.extend(error(&line).map(|(line, address, xid)| LoggedXid {
                         line,
                         address,
                         xid,
@@ -87,35 +87,35 @@ impl KernelLog {
 
 /// The number of a line that tells of an error, with the device's address and the error:
 /// `4,1234,5678901,-;NVRM: Xid (PCI:0000:3b:00): 79, pid=7, name=python, GPU has fallen off the bus.`
-fn error(line: &str) -> Option<(u64, Address, u64)> {
+fn error(line: &str) -> Option<(u64, PciAddress, u64)> {
     let (head, text) = line.split_once(';')?;
     let (place, rest) = text.strip_prefix("NVRM: Xid (")?.split_once("): ")?;
     // Behind the address an instance may be named; old drivers have no `PCI:`.
     let address = place.strip_prefix("PCI:").unwrap_or(place).split(' ').next()?;
     let xid = rest.split(|after: char| !after.is_ascii_digit()).next()?;
-    Some((head.split(',').nth(1)?.parse().ok()?, Address::parse(address)?, xid.parse().ok()?))
+    Some((head.split(',').nth(1)?.parse().ok()?, PciAddress::parse(address)?, xid.parse().ok()?))
 }
 
 /// Errors of one kind of one device since the host was started.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PastErrors {
+pub struct DeviceErrorCount {
     /// `GPU 0`, or the address of one that the driver does not name.
     pub device: String,
-    pub sign: Sign,
+    pub sign: Symptom,
     pub times: usize,
 }
 
 /// What a log has of errors, by device and kind.
-pub(crate) fn past(log: &mut KernelLog, devices: &[DeviceInfo]) -> Vec<PastErrors> {
-    let mut all: Vec<PastErrors> = Vec::new();
+pub(crate) fn past(log: &mut KernelLog, devices: &[DeviceInfo]) -> Vec<DeviceErrorCount> {
+    let mut all: Vec<DeviceErrorCount> = Vec::new();
     for error in log.news() {
         let named = devices.iter().find(|info| error.is_of(info));
         let device =
             named.map_or_else(|| error.address.to_string(), |info| format!("GPU {}", info.index));
-        let sign = Sign::Xid(error.xid);
+        let sign = Symptom::Xid(error.xid);
         match all.iter_mut().find(|past| past.device == device && past.sign == sign) {
             Some(past) => past.times += 1,
-            None => all.push(PastErrors { device, sign, times: 1 }),
+            None => all.push(DeviceErrorCount { device, sign, times: 1 }),
         }
     }
     all
@@ -160,7 +160,7 @@ mod tests {
         let mut log = KernelLog::open(&path).expect("opened");
         let past = past(&mut log, &[known]);
         let told = past.iter().map(|past| (past.device.as_str(), past.sign, past.times));
-        let xid = Sign::Xid;
+        let xid = Symptom::Xid;
         let all = [
             ("GPU 3", xid(79), 1),
             ("0000:af:00", xid(94), 1),

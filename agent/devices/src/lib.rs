@@ -1,7 +1,7 @@
 //! Devices of a host: NVML, simulated devices, telemetry, health.
 //!
 //! The driver's library is called in a process of its own ([`dispatch`]), because it may hang or crash;
-//! [`Devices`] asks it once a second and says what became of it. What follows from a device's signs stands in
+//! [`DeviceManager`] asks it once a second and says what became of it. What follows from a device's signs stands in
 //! one table, [`health::RULES`].
 //!
 //! Invariant: a value that the driver does not give is absent, never a number that stands for
@@ -10,31 +10,32 @@
 mod check;
 mod cuda;
 mod device;
+mod device_files;
 mod devices;
 mod driver;
-mod fields;
-mod files;
 pub mod health;
+mod health_rules;
 mod helper;
 mod kernel_log;
-mod known;
+mod legacy_nvml;
+mod monitor;
 mod nvml;
-mod older;
+mod nvml_fields;
+mod occupancy;
 mod pci;
-mod recent;
-mod rules;
+mod registry;
+mod self_test;
 mod simulated;
-mod sums;
 mod usage;
-mod users;
-mod watch;
+mod utilization;
 
 pub use check::DeviceCheck;
-pub use device::{DeviceInfo, DeviceProcess, DeviceSample, Health};
+pub use device::{DeviceInfo, DeviceProcess, DeviceSample, HealthStatus};
 pub use devices::{
-    CUDA_LIB_VARIABLE, Config, Devices, DevicesError, FIRST_LOOK_WITHIN, NVML_LIB_VARIABLE,
+    CUDA_LIB_VARIABLE, DeviceManager, DevicesConfig, DevicesError, FIRST_POLL_TIMEOUT,
+    NVML_LIB_VARIABLE,
 };
 pub use helper::dispatch;
-pub use kernel_log::PastErrors;
-pub use recent::RecentUse;
-pub use usage::{DeviceUse, Uses};
+pub use kernel_log::DeviceErrorCount;
+pub use usage::{DeviceUse, WorkerDeviceUsage};
+pub use utilization::UtilizationWindow;

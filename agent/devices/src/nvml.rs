@@ -14,19 +14,19 @@ use nvml_wrapper::sys_exports::field_id;
 use nvml_wrapper::{Device, Nvml, cuda_driver_version_major, cuda_driver_version_minor};
 use runyard_types::{ByteSize, TimestampMs};
 
-use crate::fields::Fields;
-use crate::older::{self, Memory};
-use crate::pci::{self, Address};
-use crate::{DeviceInfo, DeviceProcess, DeviceSample, files};
+use crate::legacy_nvml::{self, MemoryInfo};
+use crate::nvml_fields::NvmlFields;
+use crate::pci::{self, PciAddress};
+use crate::{DeviceInfo, DeviceProcess, DeviceSample, device_files};
 
 /// What hardly ever changes is read anew with every so many looks.
-const FACTS_EVERY: u32 = 30;
+const POLLS_PER_REFRESH: u32 = 30;
 /// More NVLinks than any device has.
 const NVLINKS_MAX: u32 = 36;
 
 /// Reads devices.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub(crate) struct NvmlReader {
     nvml: &'static Nvml,
     driver: Option<String>,
     cuda: Option<String>,
@@ -44,7 +44,7 @@ pub(crate) fn open(library: Option<&Path>) -> Result<&'static Nvml, NvmlError> {
     Ok(Box::leak(Box::new(nvml)))
 }
 
-impl Reader {
+impl NvmlReader {
     pub(crate) fn new(nvml: &'static Nvml) -> Self {
         let cuda = nvml.sys_cuda_driver_version().ok();
         let cuda = cuda.map(|version| {
@@ -67,7 +67,7 @@ impl Reader {
         &mut self,
         at: TimestampMs,
     ) -> Result<Vec<(DeviceInfo, DeviceSample)>, NvmlError> {
-        let is_time = self.looks.is_multiple_of(FACTS_EVERY);
+        let is_time = self.looks.is_multiple_of(POLLS_PER_REFRESH);
         self.looks = self.looks.wrapping_add(1);
         let mut found = Vec::new();
         // Devices are looked up anew each time: a handle does not outlive a reset of its device.
@@ -76,7 +76,7 @@ impl Reader {
             // One that can't be opened or has no uuid can neither be offered nor named.
             let Ok(device) = self.nvml.device_by_index(index) else { continue };
             let Ok(uuid) = device.uuid() else { continue };
-            let memory = older::memory(self.nvml, &device);
+            let memory = legacy_nvml::memory(self.nvml, &device);
             let total = memory.as_ref().ok().map(|memory| memory.total);
             // Nor can one that has fallen off the bus.
             let Some(sample) = read(&device, uuid.clone(), memory, at) else { continue };
@@ -107,7 +107,7 @@ impl Reader {
     fn facts(&self, device: &Device<'_>, uuid: &str) -> (DeviceInfo, Option<u32>) {
         let (nvlinks, peers) = nvlinks(device);
         let pci = device.pci_info().ok().map(|pci| pci.bus_id);
-        let address = pci.as_deref().and_then(Address::parse);
+        let address = pci.as_deref().and_then(PciAddress::parse);
         let info = DeviceInfo {
             uuid: uuid.to_owned(),
             model: device.name().unwrap_or_else(|_| "unknown NVIDIA device".into()),
@@ -121,7 +121,7 @@ impl Reader {
             pci,
             numa_node: address.and_then(|address| address.numa_node(Path::new(pci::DEVICES))),
             nvlink_peers: peers,
-            files: files::of_device(device),
+            files: device_files::of_device(device),
             ..DeviceInfo::default()
         };
         (info, nvlinks)
@@ -134,17 +134,17 @@ impl Reader {
         whole: &DeviceInfo,
         at: TimestampMs,
     ) -> Vec<(DeviceInfo, DeviceSample)> {
-        let numbers = files::numbers();
+        let numbers = device_files::numbers();
         let slices = (0..parent.mig_device_count().unwrap_or(0)).filter_map(|index| {
             let slice = parent.mig_device_by_index(index).ok()?;
-            let (uuid, memory) = (slice.uuid().ok()?, older::memory(self.nvml, &slice).ok()?);
+            let (uuid, memory) = (slice.uuid().ok()?, legacy_nvml::memory(self.nvml, &slice).ok()?);
             let info = DeviceInfo {
                 uuid: uuid.clone(),
                 model: slice.name().unwrap_or_else(|_| whole.model.clone()),
                 memory: Some(memory.total),
                 slice_of: Some(whole.uuid.clone()),
                 divided: false,
-                files: files::of_slice(self.nvml, parent, &slice, &numbers),
+                files: device_files::of_slice(self.nvml, parent, &slice, &numbers),
                 ..whole.clone()
             };
             let (processes, memory_unowned) = processes(&slice, Some(memory.used));
@@ -202,7 +202,7 @@ fn topology(
 fn read(
     device: &Device<'_>,
     uuid: String,
-    memory: Result<Memory, NvmlError>,
+    memory: Result<MemoryInfo, NvmlError>,
     at: TimestampMs,
 ) -> Option<DeviceSample> {
     // Each working device tells of its memory; of other calls, this error may mean anything.
@@ -218,7 +218,7 @@ fn read(
     }
     let ecc = |kind, since| device.total_ecc_errors(kind, since).ok();
     let part = |percent: u32| f64::from(percent) / 100.0;
-    let fields = Fields::of(device);
+    let fields = NvmlFields::of(device);
     let told = |field| fields.get(field);
     let rows = |field| told(field).map(|rows| u32::try_from(rows).unwrap_or(u32::MAX));
     let bad_rows = rows(field_id::NVML_FI_DEV_REMAPPED_UNC);
@@ -276,9 +276,9 @@ fn processes(
     device: &Device<'_>,
     used: Option<ByteSize>,
 ) -> (Option<Vec<DeviceProcess>>, Option<ByteSize>) {
-    let Ok(mut computing) = older::computing(device) else { return (None, None) };
+    let Ok(mut computing) = legacy_nvml::compute_processes(device) else { return (None, None) };
     // Those of a desktop are no reason not to offer it; but their memory is theirs.
-    let drawing = older::drawing(device).unwrap_or_default();
+    let drawing = legacy_nvml::graphics_processes(device).unwrap_or_default();
     // Who does both is in both lists.
     computing.retain(|info| drawing.iter().all(|other| other.pid != info.pid));
     let process = |info: &ProcessInfo| DeviceProcess { pid: info.pid, memory_used: owned(info) };

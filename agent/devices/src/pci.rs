@@ -8,13 +8,13 @@ pub(crate) const DEVICES: &str = "/sys/bus/pci/devices";
 
 /// A place on the bus, without the functions of what is there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Address {
+pub(crate) struct PciAddress {
     domain: u32,
     bus: u32,
     slot: u32,
 }
 
-impl Address {
+impl PciAddress {
     /// Reads `00000000:3B:00.0`, as the driver has it, or `0000:3b:00`, as the kernel's log does.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (place, _) = text.split_once('.').unwrap_or((text, ""));
@@ -33,7 +33,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for PciAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:04x}:{:02x}:{:02x}", self.domain, self.bus, self.slot)
     }
@@ -45,11 +45,11 @@ mod tests {
 
     #[test]
     fn driver_and_kernel_mean_the_same_place() {
-        let place = Address::parse("00000000:3B:00.0").expect("the driver's way");
-        assert_eq!(Address::parse("0000:3b:00"), Some(place));
+        let place = PciAddress::parse("00000000:3B:00.0").expect("the driver's way");
+        assert_eq!(PciAddress::parse("0000:3b:00"), Some(place));
         assert_eq!(place.to_string(), "0000:3b:00");
         for other in ["", "3b:00", "0000:3b:00:00", "0000:xy:00", "[7]"] {
-            assert_eq!(Address::parse(other), None, "{other}");
+            assert_eq!(PciAddress::parse(other), None, "{other}");
         }
     }
 
@@ -60,10 +60,10 @@ mod tests {
             let own = devices.path().join(address);
             std::fs::create_dir(&own).expect("a device");
             std::fs::write(own.join("numa_node"), told).expect("written");
-            Address::parse(address).expect("an address").numa_node(devices.path())
+            PciAddress::parse(address).expect("an address").numa_node(devices.path())
         };
         assert_eq!(node("0000:3b:00.0", "1\n"), Some(1));
         assert_eq!(node("0000:af:00.0", "-1\n"), None);
-        assert_eq!(Address::parse("0000:01:00").expect("one").numa_node(devices.path()), None);
+        assert_eq!(PciAddress::parse("0000:01:00").expect("one").numa_node(devices.path()), None);
     }
 }

@@ -6,7 +6,7 @@
 
 use runyard_types::{ByteSize, Digest, TimestampMs};
 
-use crate::known::Holders;
+use crate::registry::DeviceHolders;
 use crate::{DeviceInfo, DeviceSample};
 
 const MODEL: &str = "simulated-gpu";
@@ -21,12 +21,12 @@ const FILL_S: f64 = 3.0;
 
 #[derive(Debug)]
 pub(crate) struct SimulatedDevices {
-    devices: Vec<Simulated>,
+    devices: Vec<SimulatedDevice>,
     memory: ByteSize,
 }
 
 #[derive(Debug)]
-struct Simulated {
+struct SimulatedDevice {
     uuid: String,
     /// Where its ripple begins, in radians, so that devices don't swing together.
     phase: f64,
@@ -41,7 +41,7 @@ impl SimulatedDevices {
                 let seed = Digest::of(format!("{node}/{index}").as_bytes());
                 let unit = |byte: u8| f64::from(byte) / 256.0;
                 let [first, second, ..] = *seed.as_bytes();
-                Simulated {
+                SimulatedDevice {
                     uuid: format!("SIM-{}-{index}", seed.short()),
                     phase: unit(first) * std::f64::consts::TAU,
                     appetite: 0.5 + 0.3 * unit(second),
@@ -55,7 +55,7 @@ impl SimulatedDevices {
     pub(crate) fn look(
         &self,
         at: TimestampMs,
-        holders: &Holders,
+        holders: &DeviceHolders,
     ) -> Vec<(DeviceInfo, DeviceSample)> {
         let seen = (0..).zip(&self.devices).map(|(index, device)| {
             let info = DeviceInfo {
@@ -73,7 +73,7 @@ impl SimulatedDevices {
     }
 }
 
-impl Simulated {
+impl SimulatedDevice {
     fn sample(&self, at: TimestampMs, held_ms: Option<u64>, memory: ByteSize) -> DeviceSample {
         let held_s = held_ms.map(|ms| ms as f64 / 1_000.0);
         let ripple = (at.get() as f64 / 1_000.0 * 0.7 + self.phase).sin();
@@ -111,7 +111,10 @@ mod tests {
     fn a_reading_depends_on_time_and_holder_alone() {
         assert_eq!(reading(5_000, None), reading(5_000, None));
         assert_ne!(reading(5_000, None), reading(6_000, None));
-        assert_eq!(one().look(TimestampMs(5_000), &Holders::new())[0].1, reading(5_000, None));
+        assert_eq!(
+            one().look(TimestampMs(5_000), &DeviceHolders::new())[0].1,
+            reading(5_000, None)
+        );
     }
 
     #[test]

@@ -36,9 +36,9 @@ pub struct DeviceUse {
 
 /// What a worker has made of its devices so far, in the form from which another agent can go on.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Uses(pub(crate) BTreeMap<String, Usage>);
+pub struct WorkerDeviceUsage(pub(crate) BTreeMap<String, UsageAccumulator>);
 
-impl Uses {
+impl WorkerDeviceUsage {
     /// What it comes to, for each device that was read.
     pub fn sums(&self) -> Vec<DeviceUse> {
         let read = self.0.iter().filter(|(_, usage)| usage.last.is_some());
@@ -48,7 +48,7 @@ impl Uses {
 
 /// Adds up readings.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Usage {
+pub(crate) struct UsageAccumulator {
     /// When the worker got the device.
     since: TimestampMs,
     /// When it was read last, and its count of energy then.
@@ -62,7 +62,7 @@ pub(crate) struct Usage {
     part_ms: u64,
 }
 
-impl Usage {
+impl UsageAccumulator {
     /// That of a worker which has the device from this time on.
     pub(crate) fn since(since: TimestampMs) -> Self {
         Self { since, ..Self::default() }
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_week_of_readings_is_summed_up_in_little() {
-        let mut usage = Usage::since(TimestampMs(5_000));
+        let mut usage = UsageAccumulator::since(TimestampMs(5_000));
         const WEEK: u64 = 7 * 86_400;
         for second in 0..=WEEK {
             let busy = second >= WEEK / 2;
@@ -171,7 +171,7 @@ mod tests {
             power_watts: watts,
             ..DeviceSample::default()
         };
-        let mut usage = Usage::since(TimestampMs(1_000));
+        let mut usage = UsageAccumulator::since(TimestampMs(1_000));
         usage.add(&at(1_000, None));
         usage.add(&at(2_000, None));
         let sum = usage.sum("GPU-1");
@@ -193,13 +193,15 @@ mod tests {
             energy_joules: Some(ms as f64 / 10.0),
             ..DeviceSample::default()
         };
-        let mut usage = Usage::since(TimestampMs(0));
+        let mut usage = UsageAccumulator::since(TimestampMs(0));
         (0..=HOUR).step_by(1_000).for_each(|ms| usage.add(&at(ms)));
-        let kept = serde_json::to_vec(&Uses(BTreeMap::from([("GPU-1".into(), usage)])));
-        let Uses(mut next) = serde_json::from_slice(&kept.expect("JSON")).expect("the same");
+        let kept =
+            serde_json::to_vec(&WorkerDeviceUsage(BTreeMap::from([("GPU-1".into(), usage)])));
+        let WorkerDeviceUsage(mut next) =
+            serde_json::from_slice(&kept.expect("JSON")).expect("the same");
         let usage = next.get_mut("GPU-1").expect("it is there");
         (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| usage.add(&at(ms)));
-        let sum = Uses(next).sums().remove(0);
+        let sum = WorkerDeviceUsage(next).sums().remove(0);
         assert_eq!((sum.time, sum.unread), (DurationMs(3 * HOUR), DurationMs(HOUR)));
         assert!((sum.energy_joules.expect("told") - 3.0 * 360_000.0).abs() < 1.0, "{sum:?}");
         assert_eq!(sum.utilization_ratio, Some(1.0), "it worked whenever it was read");
@@ -207,7 +209,7 @@ mod tests {
         assert!(parts.contains(&None) && parts.iter().flatten().all(|part| *part > 0.99));
 
         // One that knows nothing of the time before says so.
-        let mut anew = Usage::since(TimestampMs(0));
+        let mut anew = UsageAccumulator::since(TimestampMs(0));
         (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| anew.add(&at(ms)));
         let sum = anew.sum("GPU-1");
         assert_eq!((sum.time, sum.unread), (DurationMs(3 * HOUR), DurationMs(2 * HOUR)));

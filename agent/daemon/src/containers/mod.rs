@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
-use runyard_devices::Devices;
+use runyard_devices::DeviceManager;
 use runyard_proto::v1::HostCheck;
 use runyard_runtime::container::{Engine, ImageError, Leak, Names, NoEngine, cdi};
 use runyard_types::ImageRef;
@@ -121,7 +121,7 @@ impl Containers {
     }
 
     /// For the doctor, of a host with these devices, if they are known. What was upgraded since the last look counts. Blocks.
-    pub(crate) fn check(&self, devices: Option<&Devices>) -> HostCheck {
+    pub(crate) fn check(&self, devices: Option<&DeviceManager>) -> HostCheck {
         let known = self.engine.borrow().clone();
         let now = known.map(Engine::looked_through);
         self.engine.send_if_modified(|known| {
@@ -133,7 +133,7 @@ impl Containers {
         });
         match now {
             Ok(engine) => {
-                let mut all = devices.into_iter().flat_map(Devices::inventory);
+                let mut all = devices.into_iter().flat_map(DeviceManager::inventory);
                 check_engine(&engine, all.any(|device| !device.simulated), &cdi::FOLDERS)
             }
             Err(error @ NoEngine::Absent) => {

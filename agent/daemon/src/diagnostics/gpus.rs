@@ -5,9 +5,10 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_devices::health::Action;
+use runyard_devices::health::HealthAction;
 use runyard_devices::{
-    DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, Devices, DevicesError, Health, PastErrors,
+    DeviceCheck, DeviceErrorCount, DeviceInfo, DeviceManager, DeviceProcess, DeviceSample,
+    DevicesError, HealthStatus,
 };
 use runyard_proto::v1::HostCheck;
 use runyard_runtime::MARK;
@@ -20,13 +21,13 @@ const SELF_TEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What this agent offers, against what the driver's own tool sees. `beside_agent`: another process does, and knows whom it
 /// has given them to.
-pub(super) fn check(devices: &Devices, beside_agent: bool) -> HostCheck {
+pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
     let all = devices.inventory();
     let faulty: Vec<String> = all
         .iter()
         .filter_map(|device| match &device.health {
-            Health::Ok | Health::Warned(_) | Health::Busy(_) => None,
-            Health::Faulty(why) => Some(format!("{} ({}): {why}", device.index, device.uuid)),
+            HealthStatus::Ok | HealthStatus::Warned(_) | HealthStatus::Busy(_) => None,
+            HealthStatus::Faulty(why) => Some(format!("{} ({}): {why}", device.index, device.uuid)),
         })
         .collect();
     if !faulty.is_empty() {
@@ -35,7 +36,7 @@ pub(super) fn check(devices: &Devices, beside_agent: bool) -> HostCheck {
     }
     let samples = if beside_agent { devices.samples() } else { Vec::new() };
     let is_given = |device: &DeviceInfo| {
-        matches!(device.health, Health::Busy(_))
+        matches!(device.health, HealthStatus::Busy(_))
             && samples.iter().any(|sample| sample.uuid == device.uuid && is_of_workers(sample))
     };
     let odd: Vec<String> = all.iter().filter(|device| !is_given(device)).filter_map(odd).collect();
@@ -48,9 +49,9 @@ pub(super) fn check(devices: &Devices, beside_agent: bool) -> HostCheck {
 }
 
 /// Has all devices that nobody uses compute for a moment. Those that take long go on without us.
-pub(super) async fn compute(devices: &Arc<Devices>) {
+pub(super) async fn compute(devices: &Arc<DeviceManager>) {
     let is_free = |device: &DeviceInfo| {
-        let is_well = matches!(device.health, Health::Ok | Health::Warned(_));
+        let is_well = matches!(device.health, HealthStatus::Ok | HealthStatus::Warned(_));
         let is_usable = is_well || devices.awaits_check(&device.uuid);
         is_usable && !device.simulated && !device.divided && device.held_by.is_none()
     };
@@ -71,7 +72,7 @@ pub(super) async fn compute(devices: &Arc<Devices>) {
 }
 
 /// What the last checks of devices have shown; nothing where there are none.
-pub(super) fn computed(devices: &Devices) -> Option<HostCheck> {
+pub(super) fn computed(devices: &DeviceManager) -> Option<HostCheck> {
     const NAME: &str = "GPU checks";
     let (all, checks) = (devices.inventory(), devices.checks());
     let known: Vec<_> =
@@ -92,24 +93,24 @@ pub(super) fn computed(devices: &Devices) -> Option<HostCheck> {
 }
 
 /// What the kernel has logged of errors since the host was started; nothing where it can't be read, or there are no devices.
-pub(super) fn past(devices: &Devices) -> Option<HostCheck> {
+pub(super) fn past(devices: &DeviceManager) -> Option<HostCheck> {
     let past = devices.past_errors()?;
     (!past.is_empty() || devices.inventory().iter().any(|one| !one.simulated)).then(|| told(&past))
 }
 
-fn told(past: &[PastErrors]) -> HostCheck {
+fn told(past: &[DeviceErrorCount]) -> HostCheck {
     const NAME: &str = "GPU errors";
     const SINCE: &str = "since the host was started";
     if past.is_empty() {
         return HostCheck::ok(NAME, format!("none {SINCE}"));
     }
-    let one = |past: &PastErrors| {
+    let one = |past: &DeviceErrorCount| {
         let times = if past.times > 1 { format!(", {} times", past.times) } else { String::new() };
         format!("{}: {} ({}{times})", past.device, past.sign, past.sign.rule().means)
     };
     let found = format!("{SINCE}: {}", past.iter().map(one).collect::<Vec<_>>().join("; "));
     let gravest = past.iter().map(|past| past.sign.rule()).max_by_key(|rule| rule.action);
-    match gravest.filter(|rule| rule.action > Action::Warn) {
+    match gravest.filter(|rule| rule.action > HealthAction::Warn) {
         // Nobody but its agent knows what was done since.
         Some(rule) => {
             HostCheck::warn(NAME, found, format!("if it was not reset since: {}", rule.remedy))
@@ -135,9 +136,11 @@ fn is_of_workers(sample: &DeviceSample) -> bool {
 /// What is to be known of a device that is not ill.
 fn odd(device: &DeviceInfo) -> Option<String> {
     match &device.health {
-        Health::Warned(why) => Some(format!("{}: {why}", device.index)),
-        Health::Busy(user) if !device.divided => Some(format!("{}: busy ({user})", device.index)),
-        Health::Busy(_) | Health::Ok | Health::Faulty(_) => None,
+        HealthStatus::Warned(why) => Some(format!("{}: {why}", device.index)),
+        HealthStatus::Busy(user) if !device.divided => {
+            Some(format!("{}: busy ({user})", device.index))
+        }
+        HealthStatus::Busy(_) | HealthStatus::Ok | HealthStatus::Faulty(_) => None,
     }
 }
 
@@ -171,13 +174,17 @@ fn listed() -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use runyard_devices::health::Sign;
+    use runyard_devices::health::Symptom;
 
     use super::*;
 
     #[test]
     fn past_errors_are_told_and_those_of_the_hardware_with_what_helps() {
-        let past = |xid, times| PastErrors { device: "GPU 3".into(), sign: Sign::Xid(xid), times };
+        let past = |xid, times| DeviceErrorCount {
+            device: "GPU 3".into(),
+            sign: Symptom::Xid(xid),
+            times,
+        };
         assert_eq!(told(&[]).found, "none since the host was started");
         let programs = told(&[past(31, 4)]);
         assert_eq!(programs.state, "ok");

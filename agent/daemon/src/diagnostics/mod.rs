@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_devices::Devices;
+use runyard_devices::DeviceManager;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{CheckReport, CheckRequest};
 use runyard_proto::v1::HostCheck;
@@ -34,7 +34,7 @@ pub(crate) struct DiagnosticsContext {
     pub(crate) paths: Paths,
     pub(crate) host: Arc<ProcessHost>,
     pub(crate) containers: Arc<Containers>,
-    pub(crate) devices: Arc<Devices>,
+    pub(crate) devices: Arc<DeviceManager>,
     pub(crate) client: Arc<CoordinatorClient>,
 }
 
@@ -56,12 +56,12 @@ pub async fn look(dir: &Path) -> Vec<HostCheck> {
     let own = dir.to_owned();
     checks.push(blocking("disk speed", move || disk::check(&own)).await);
     checks.push(blocking("isolation", probe).await);
-    let devices = runyard_devices::Config {
+    let devices = runyard_devices::DevicesConfig {
         records: Some(dir.join(DEVICES_FILE)),
         beside_agent: true,
-        ..runyard_devices::Config::from_environment("")
+        ..runyard_devices::DevicesConfig::from_environment("")
     };
-    let devices = match tokio::task::spawn_blocking(move || Devices::open(&devices)).await {
+    let devices = match tokio::task::spawn_blocking(move || DeviceManager::open(&devices)).await {
         Ok(opened) => opened.map(Arc::new).map_err(|error| gpus::unusable(&error)),
         Err(error) => Err(failed("GPUs", &error)),
     };
@@ -114,7 +114,7 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
 }
 
 /// The devices as they are told, and what programs on the free ones show.
-async fn on_gpus(devices: Arc<Devices>, beside_agent: bool) -> Vec<HostCheck> {
+async fn on_gpus(devices: Arc<DeviceManager>, beside_agent: bool) -> Vec<HostCheck> {
     gpus::compute(&devices).await;
     let one = devices.clone();
     let checked = blocking("GPUs", move || gpus::check(&one, beside_agent)).await;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runyard_devices::{DeviceInfo, Devices, Health};
+use runyard_devices::{DeviceInfo, DeviceManager, HealthStatus};
 use runyard_runtime::clock;
 
 use tokio::task::JoinSet;
@@ -26,7 +26,7 @@ struct Seen {
 }
 
 /// Checks devices that nobody uses, one after the other, each after `every` at most. A worker that comes does not wait.
-pub(crate) async fn check_idle_devices(devices: Arc<Devices>, every: Duration) {
+pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, every: Duration) {
     let mut tick = tokio::time::interval(POLL_INTERVAL.min(every / IDLE_DIVISOR));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut seen = Seen::default();
@@ -55,8 +55,8 @@ impl Seen {
         since: Option<Duration>,
         every: Duration,
     ) -> bool {
-        let is_well = matches!(info.health, Health::Ok | Health::Warned(_));
-        if matches!(info.health, Health::Faulty(_)) {
+        let is_well = matches!(info.health, HealthStatus::Ok | HealthStatus::Warned(_));
+        if matches!(info.health, HealthStatus::Faulty(_)) {
             self.unhealthy.insert(info.uuid.clone());
         }
         if info.simulated || info.divided || info.held_by.is_some() || !(is_well || awaits) {
@@ -75,7 +75,7 @@ impl Seen {
 
 /// Checks the devices that a worker leaves, if it had them for long: others may wait for them already.
 pub(crate) async fn check_after_work(
-    devices: &Arc<Devices>,
+    devices: &Arc<DeviceManager>,
     uuids: &[String],
     began_ms: u64,
     every: Duration,
@@ -95,7 +95,7 @@ pub(crate) async fn check_after_work(
     while all.join_next().await.is_some() {}
 }
 
-async fn check(devices: &Arc<Devices>, uuid: &str) {
+async fn check(devices: &Arc<DeviceManager>, uuid: &str) {
     let (devices, uuid) = (devices.clone(), uuid.to_owned());
     // It can't fail but by a panic, which is logged.
     let _ = tokio::task::spawn_blocking(move || devices.check(&uuid)).await;
@@ -111,14 +111,14 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3_600);
 
-    fn device(health: Health) -> DeviceInfo {
+    fn device(health: HealthStatus) -> DeviceInfo {
         DeviceInfo { uuid: "GPU-1".into(), health, ..DeviceInfo::default() }
     }
 
     #[test]
     fn a_device_is_checked_when_it_is_free_for_a_while_and_was_not_for_long() {
         let mut seen = Seen::default();
-        let well = device(Health::Ok);
+        let well = device(HealthStatus::Ok);
         assert!(!seen.is_due(&well, false, None, HOUR), "it may be about to be used");
         let free =
             Instant::now().checked_sub(HOUR / IDLE_DIVISOR).expect("the clock began earlier");
@@ -126,7 +126,7 @@ mod tests {
         assert!(!seen.is_due(&well, false, Some(HOUR / 2), HOUR));
         assert!(seen.is_due(&well, false, Some(HOUR), HOUR));
         assert!(seen.is_due(&well, false, None, HOUR));
-        let busy = device(Health::Busy("anna".into()));
+        let busy = device(HealthStatus::Busy("anna".into()));
         assert!(!seen.is_due(&busy, false, None, HOUR));
         assert!(!seen.is_due(&well, false, None, HOUR), "it was free only now");
         let simulated = DeviceInfo { simulated: true, ..well };
@@ -137,10 +137,10 @@ mod tests {
     #[test]
     fn a_device_that_was_withheld_is_checked_when_that_is_over_or_to_end_it() {
         let mut seen = Seen::default();
-        let faulty = device(Health::Faulty("it hangs".into()));
+        let faulty = device(HealthStatus::Faulty("it hangs".into()));
         assert!(!seen.is_due(&faulty, false, None, HOUR), "it would hang as well");
-        assert!(seen.is_due(&device(Health::Ok), false, Some(HOUR / 2), HOUR));
-        assert!(!seen.is_due(&device(Health::Ok), false, Some(HOUR / 2), HOUR), "once");
+        assert!(seen.is_due(&device(HealthStatus::Ok), false, Some(HOUR / 2), HOUR));
+        assert!(!seen.is_due(&device(HealthStatus::Ok), false, Some(HOUR / 2), HOUR), "once");
         assert!(!seen.is_due(&faulty, true, Some(HOUR / 10), HOUR));
         assert!(seen.is_due(&faulty, true, Some(HOUR / RECHECK_DIVISOR), HOUR));
     }

@@ -1,11 +1,11 @@
 //! Converts devices and their readings to protocol messages.
 
-use runyard_devices::{DeviceCheck, DeviceInfo, DeviceSample, Devices, Health};
+use runyard_devices::{DeviceCheck, DeviceInfo, DeviceManager, DeviceSample, HealthStatus};
 use runyard_proto::v1;
 use runyard_types::ByteSize;
 
 /// All devices as they are now.
-pub(crate) fn inventory(devices: &Devices) -> Vec<v1::Device> {
+pub(crate) fn inventory(devices: &DeviceManager) -> Vec<v1::Device> {
     let (samples, checks) = (devices.samples(), devices.checks());
     let of = |info: &DeviceInfo| samples.iter().find(|sample| sample.uuid == info.uuid);
     let told = |info: &DeviceInfo| v1::Device {
@@ -17,10 +17,10 @@ pub(crate) fn inventory(devices: &Devices) -> Vec<v1::Device> {
 
 fn device(info: &DeviceInfo, sample: Option<&DeviceSample>) -> v1::Device {
     let (health, busy, warning) = match &info.health {
-        Health::Ok => ("ok", "", ""),
-        Health::Warned(why) => ("ok", "", why.as_str()),
-        Health::Busy(user) => ("ok", user.as_str(), ""),
-        Health::Faulty(why) => (why.as_str(), "", ""),
+        HealthStatus::Ok => ("ok", "", ""),
+        HealthStatus::Warned(why) => ("ok", "", why.as_str()),
+        HealthStatus::Busy(user) => ("ok", user.as_str(), ""),
+        HealthStatus::Faulty(why) => (why.as_str(), "", ""),
     };
     let processes = sample.and_then(|sample| sample.processes.as_deref()).unwrap_or_default();
     let process = |process: &runyard_devices::DeviceProcess| v1::DeviceProcess {

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use runyard_devices::Devices;
-use runyard_devices::health::Work;
+use runyard_devices::DeviceManager;
+use runyard_devices::health::WorkloadImpact;
 use runyard_proto::v1;
 use tokio::sync::watch;
 
@@ -15,7 +15,7 @@ use crate::worker::WorkerRegistry;
 
 /// Keeps the devices in `latest` as they are, and tells of workers whose device fails them.
 pub(crate) async fn watch_gpus(
-    devices: Arc<Devices>,
+    devices: Arc<DeviceManager>,
     registry: Arc<WorkerRegistry>,
     outbox: Arc<Board>,
     latest: watch::Sender<Vec<v1::Device>>,
@@ -43,9 +43,9 @@ pub(crate) async fn watch_gpus(
 }
 
 /// Tells of workers that can't go on: the group stops them, and tries their tasks again elsewhere.
-fn report_device_faults(devices: &Devices, registry: &WorkerRegistry, outbox: &Board) {
+fn report_device_faults(devices: &DeviceManager, registry: &WorkerRegistry, outbox: &Board) {
     for key in registry.device_holders() {
-        let Some((Work::Stopped, words)) = devices.work(&key) else { continue };
+        let Some((WorkloadImpact::Stopped, words)) = devices.work(&key) else { continue };
         let is_news = |report: &runyard_proto::agent::WorkerReport| report.struck != words;
         if outbox.get(&key).as_ref().is_some_and(is_news) {
             tracing::warn!(worker = %key, words, "a device fails a worker");

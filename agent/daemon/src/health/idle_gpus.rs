@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_devices::{DeviceInfo, DeviceSample, Devices, RecentUse};
+use runyard_devices::{DeviceInfo, DeviceManager, DeviceSample, UtilizationWindow};
 use runyard_proto::agent::{IdleRule, Phase};
 use runyard_types::{DurationMs, WorkerKey};
 
@@ -13,12 +13,17 @@ use crate::worker::{WorkerRegistry, duration};
 /// How busy the devices of workers were lately, by uuid.
 #[derive(Debug, Default)]
 pub(crate) struct Idleness {
-    of: BTreeMap<WorkerKey, BTreeMap<String, RecentUse>>,
+    of: BTreeMap<WorkerKey, BTreeMap<String, UtilizationWindow>>,
 }
 
 impl Idleness {
     /// Takes in the newest readings, and tells of who has idle devices now, or no longer.
-    pub(crate) fn update(&mut self, devices: &Devices, registry: &WorkerRegistry, outbox: &Board) {
+    pub(crate) fn update(
+        &mut self,
+        devices: &DeviceManager,
+        registry: &WorkerRegistry,
+        outbox: &Board,
+    ) {
         let holding = registry.device_holders();
         self.of.retain(|key, _| holding.contains(key));
         if holding.is_empty() {
@@ -55,14 +60,14 @@ impl Idleness {
 
 /// Whether a device is idle by the rule, with its newest reading.
 fn is_idle(
-    seen: &mut BTreeMap<String, RecentUse>,
+    seen: &mut BTreeMap<String, UtilizationWindow>,
     sample: &DeviceSample,
     rule: &IdleRule,
     was_idle: bool,
 ) -> bool {
     let recent = seen
         .entry(sample.uuid.clone())
-        .or_insert_with(|| RecentUse::new(DurationMs(rule.after_ms)));
+        .or_insert_with(|| UtilizationWindow::new(DurationMs(rule.after_ms)));
     recent.add(sample);
     let below = f64::from(rule.below_permille) / 1_000.0;
     // One at the limit would be news each second.

@@ -17,7 +17,7 @@ use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use runyard_devices::Devices;
+use runyard_devices::DeviceManager;
 use runyard_proto::agent::Phase;
 use runyard_telemetry::{GpuMetrics, PrometheusEncoder};
 use runyard_types::NodeName;
@@ -45,7 +45,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct MetricsContext {
     pub(crate) node: NodeName,
     pub(crate) state_dir: PathBuf,
-    pub(crate) devices: Arc<Devices>,
+    pub(crate) devices: Arc<DeviceManager>,
     pub(crate) outbox: Arc<Board>,
     /// Whether a session is open.
     pub(crate) connected: watch::Receiver<bool>,

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runyard_devices::Devices;
+use runyard_devices::DeviceManager;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -31,7 +31,7 @@ pub(crate) struct Room {
 /// works.
 pub(crate) async fn watch_pressure(
     cache: Arc<CacheContext>,
-    devices: Arc<Devices>,
+    devices: Arc<DeviceManager>,
     disk: watch::Receiver<String>,
     latest: watch::Sender<Room>,
 ) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_devices::Devices;
+use runyard_devices::DeviceManager;
 use runyard_gateway::Gateway;
 use tokio::sync::{Notify, watch};
 
@@ -31,7 +31,7 @@ pub(super) struct Components {
     pub(super) paths: Paths,
     pub(super) host: Arc<ProcessHost>,
     pub(super) stores: Arc<LocalStores>,
-    pub(super) devices: Arc<Devices>,
+    pub(super) devices: Arc<DeviceManager>,
     pub(super) gateway: Option<Arc<Gateway>>,
     pub(super) mount_scanner: Arc<Surveys>,
     pub(super) registry: Arc<WorkerRegistry>,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use runyard_blobs::BlobCache;
-use runyard_devices::Devices;
+use runyard_devices::DeviceManager;
 use runyard_runtime::cgroup::Layout;
 use runyard_runtime::environment::Environments;
 use runyard_runtime::{Isolation, Launcher, Spares};
@@ -22,7 +22,7 @@ pub(super) struct Host {
     pub(super) file_cache: Arc<BlobCache>,
     pub(super) environments: Environments,
     pub(super) containers: Containers,
-    pub(super) devices: Arc<Devices>,
+    pub(super) devices: Arc<DeviceManager>,
     pub(super) inventory: Inventory,
 }
 
@@ -35,13 +35,13 @@ impl Host {
         };
         // Both are slow to answer; the rest is looked at meanwhile.
         let containers = Containers::begin();
-        let mut devices = runyard_devices::Config::from_environment(config.node.as_str());
+        let mut devices = runyard_devices::DevicesConfig::from_environment(config.node.as_str());
         devices.simulated = config.simulated_devices;
         devices.records = Some(paths.devices());
         if let Some(exe) = &config.exe {
             devices.exe.clone_from(exe);
         }
-        let devices = Devices::begin(&devices)?;
+        let devices = DeviceManager::begin(&devices)?;
         let launcher = match &config.exe {
             Some(exe) => Launcher::new(exe)?,
             None => Launcher::from_this_binary()?,

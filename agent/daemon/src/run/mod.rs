@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use runyard_agent_core::{Core, Found, Input};
-use runyard_devices::{Devices, FIRST_LOOK_WITHIN};
+use runyard_devices::{DeviceManager, FIRST_POLL_TIMEOUT};
 use runyard_gateway::{Gateway, Options};
 use runyard_runtime::container::Visitors;
 use runyard_transport::ClusterTarget;
@@ -173,13 +173,13 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<Found>, AgentError> {
 /// Waits for what was begun to be looked at with the agent. It is slow to answer, or hangs.
 fn wait_for_probes(
     containers: &Containers,
-    devices: &Devices,
+    devices: &DeviceManager,
     adopts: bool,
 ) -> Result<(), AgentError> {
     let within = |most: Duration| if adopts { PROBE_TIMEOUT_WHEN_ADOPTING } else { most };
     let begun = Instant::now();
     containers.wait_for_first_probe(within(containers::FIRST_PROBE_TIMEOUT));
-    let left = within(FIRST_LOOK_WITHIN).saturating_sub(begun.elapsed());
+    let left = within(FIRST_POLL_TIMEOUT).saturating_sub(begun.elapsed());
     Ok(devices.first_look(left)?)
 }
 

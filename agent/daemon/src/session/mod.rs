@@ -12,7 +12,7 @@ mod stream;
 
 use std::sync::Arc;
 
-use runyard_devices::Devices;
+use runyard_devices::DeviceManager;
 use runyard_gateway::Gateway;
 
 use heartbeat::Beat;
@@ -37,7 +37,7 @@ pub(crate) struct SessionContext {
     pub(crate) paths: Paths,
     pub(crate) host: Arc<ProcessHost>,
     pub(crate) containers: Arc<Containers>,
-    pub(crate) devices: Arc<Devices>,
+    pub(crate) devices: Arc<DeviceManager>,
     pub(crate) gateway: Option<Arc<Gateway>>,
     pub(crate) registry: Arc<WorkerRegistry>,
     pub(crate) outbox: Arc<Board>,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_agent_core::{Desired, Input, parse_desired_set};
-use runyard_devices::{DeviceInfo, Health};
+use runyard_devices::{DeviceInfo, HealthStatus};
 use runyard_proto::agent as wire;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{FromAgent, Hello, ToAgent, from_agent, to_agent};
@@ -287,7 +287,7 @@ impl Session {
 
 /// Whether a worker is about to be gone whose device may be ill. That has to be known by then: others wait for the device.
 fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool {
-    let is_ill = devices.iter().any(|device| matches!(device.health, Health::Faulty(_)));
+    let is_ill = devices.iter().any(|device| matches!(device.health, HealthStatus::Faulty(_)));
     report.workers.iter().any(|worker| {
         !worker.struck.is_empty() || (is_ill && worker.phase() == wire::Phase::Released)
     })
@@ -347,7 +347,8 @@ mod tests {
             ..wire::Report::default()
         };
         let well = DeviceInfo::default();
-        let ill = DeviceInfo { health: Health::Faulty("XID 94".into()), ..DeviceInfo::default() };
+        let ill =
+            DeviceInfo { health: HealthStatus::Faulty("XID 94".into()), ..DeviceInfo::default() };
         let devices = [well.clone(), ill];
         assert!(frees_unhealthy_device(&report(wire::Phase::Released, ""), &devices));
         assert!(

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_devices::Devices;
+use runyard_devices::DeviceManager;
 use runyard_runtime::{Account, Isolation, Launcher, Spares};
 
 use super::directory_pool::SpareSpaces;
@@ -23,7 +23,7 @@ pub(crate) struct WorkerContext {
     pub(crate) paths: Paths,
     pub(crate) host: Arc<ProcessHost>,
     pub(crate) stores: Arc<LocalStores>,
-    pub(crate) devices: Arc<Devices>,
+    pub(crate) devices: Arc<DeviceManager>,
     pub(crate) mount_scanner: Arc<Surveys>,
     pub(crate) registry: Arc<WorkerRegistry>,
     pub(crate) outbox: Arc<Board>,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use runyard_agent_core::Input;
-use runyard_devices::Devices;
-use runyard_devices::health::Work;
+use runyard_devices::DeviceManager;
+use runyard_devices::health::WorkloadImpact;
 use runyard_runtime::kill_marked;
 
 use super::{Job, WorkerContext};
@@ -36,7 +36,7 @@ pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
     let begun = Instant::now();
     refresh(&ctx.devices).await;
     if job.status(&ctx.paths).ok().flatten().is_none_or(|status| status.code != Some(0))
-        && ctx.devices.work(&job.key).is_none_or(|(work, _)| work == Work::Untouched)
+        && ctx.devices.work(&job.key).is_none_or(|(work, _)| work == WorkloadImpact::Untouched)
     {
         tokio::time::sleep(ERROR_REPORT_DELAY).await;
         refresh(&ctx.devices).await;
@@ -83,7 +83,7 @@ pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
 ///
 /// A process that can't be seen may be one of its own that is about to end. When it still is there after a while,
 /// it is somebody's whose processes are hidden from us.
-fn left_on(devices: &Devices, uuid: &str, is_wedged: bool) -> Option<String> {
+fn left_on(devices: &DeviceManager, uuid: &str, is_wedged: bool) -> Option<String> {
     let (processes, words) = devices.left_on(uuid)?;
     let is_elses = |pid: u32| match std::fs::read(format!("/proc/{pid}/environ")) {
         // One that is about to end has none any more.
@@ -101,7 +101,7 @@ fn is_ours(environ: &[u8]) -> bool {
     environ.split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))
 }
 
-async fn refresh(devices: &Arc<Devices>) {
+async fn refresh(devices: &Arc<DeviceManager>) {
     let devices = devices.clone();
     let looked = blocking(move || {
         devices.look();

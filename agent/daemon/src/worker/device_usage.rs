@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_devices::{Devices, Uses};
+use runyard_devices::{DeviceManager, WorkerDeviceUsage};
 use runyard_proto::v1;
 use runyard_types::NodeName;
 
@@ -20,7 +20,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub(crate) struct DeviceUsageRecorder {
     pub(crate) paths: Paths,
-    pub(crate) devices: Arc<Devices>,
+    pub(crate) devices: Arc<DeviceManager>,
     pub(crate) registry: Arc<WorkerRegistry>,
 }
 
@@ -54,7 +54,7 @@ impl DeviceUsageRecorder {
     }
 }
 
-fn uses(devices: &Devices, job: &Job) -> Uses {
+fn uses(devices: &DeviceManager, job: &Job) -> WorkerDeviceUsage {
     match job.adopted() {
         // What its devices have done since an end that no agent saw is not its own.
         Some(Adopted { runs: false, uses }) => uses,
@@ -63,7 +63,7 @@ fn uses(devices: &Devices, job: &Job) -> Uses {
 }
 
 /// What a worker has made of its devices.
-pub(super) fn to_wire(devices: &Devices, node: &NodeName, job: &Job) -> Vec<v1::DeviceUse> {
+pub(super) fn to_wire(devices: &DeviceManager, node: &NodeName, job: &Job) -> Vec<v1::DeviceUse> {
     let told = uses(devices, job).sums().into_iter().map(|one| v1::DeviceUse {
         worker: job.key.to_string(),
         node: node.to_string(),

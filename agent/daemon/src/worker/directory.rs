@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use fs_err as fs;
 use prost::Message as _;
-use runyard_devices::Uses;
+use runyard_devices::WorkerDeviceUsage;
 use runyard_proto::agent::{DesiredWorker, WorkerReport};
 use runyard_runtime::workspace::{Marks, Workspace, remove_all};
 use runyard_runtime::{WorkerDir, WorkerError};
@@ -78,12 +78,12 @@ pub(super) fn load_report(folder: &Path) -> Option<WorkerReport> {
 }
 
 /// Keeps what a worker has made of its devices so far.
-pub(super) fn save_device_usage(folder: &Path, uses: &Uses) -> std::io::Result<()> {
+pub(super) fn save_device_usage(folder: &Path, uses: &WorkerDeviceUsage) -> std::io::Result<()> {
     replace(&folder.join(USES), &serde_json::to_vec(uses)?)
 }
 
 /// The same as it was kept last; nothing where it was not.
-pub(super) fn load_device_usage(folder: &Path) -> Uses {
+pub(super) fn load_device_usage(folder: &Path) -> WorkerDeviceUsage {
     let kept = fs::read(folder.join(USES)).ok();
     kept.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use runyard_agent_core::Status;
-use runyard_devices::Uses;
+use runyard_devices::WorkerDeviceUsage;
 use runyard_proto::agent as wire;
 use runyard_runtime::environment::Pin;
 use runyard_runtime::workspace::{Marks, Workspace};
@@ -64,7 +64,7 @@ pub(crate) struct Adopted {
     /// It ran then.
     pub(crate) runs: bool,
     /// What it had made of its devices by then.
-    pub(crate) uses: Uses,
+    pub(crate) uses: WorkerDeviceUsage,
 }
 
 /// What an ended worker left on the disk and nowhere else.

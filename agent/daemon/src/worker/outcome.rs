@@ -1,6 +1,6 @@
 //! From how a shim saw its stage end to an outcome in words.
 
-use runyard_devices::health::Work;
+use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent::{Exit, WorkerSpec};
 use runyard_runtime::{ExitStatus, Reason};
 use runyard_types::{Cause, Outcome};
@@ -61,16 +61,16 @@ pub(super) fn outcome(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Ou
 }
 
 /// The same, with what its devices have shown meanwhile: a failure on a device that failed is the machine's error.
-pub(super) fn blamed(outcome: Outcome, shown: Option<(Work, String)>) -> Outcome {
+pub(super) fn blamed(outcome: Outcome, shown: Option<(WorkloadImpact, String)>) -> Outcome {
     match (outcome, shown) {
         (
             Outcome::Ended { cause: Cause::Failure, reason },
-            Some((Work::Excused | Work::Stopped, words)),
+            Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, words)),
         ) => Outcome::Ended {
             cause: Cause::Error,
             reason: format!("{words} (it ended by {reason})"),
         },
-        (Outcome::Ended { cause: Cause::Failure, reason }, Some((Work::Own, words))) => {
+        (Outcome::Ended { cause: Cause::Failure, reason }, Some((WorkloadImpact::Own, words))) => {
             let reason = format!("{reason}; {words}, which is the program's own doing as a rule");
             Outcome::Ended { cause: Cause::Failure, reason }
         }
@@ -267,19 +267,19 @@ mod tests {
             Outcome::Ended { cause, reason } => (cause, reason),
             Outcome::Succeeded => panic!("it ended otherwise"),
         };
-        let (cause, reason) = said(failed(), Work::Excused);
+        let (cause, reason) = said(failed(), WorkloadImpact::Excused);
         assert_eq!(
             (cause, reason.as_str()),
             (Cause::Error, "GPU 0: XID (it ended by exit status 1)")
         );
-        assert_eq!(said(failed(), Work::Stopped).0, Cause::Error);
-        let (cause, reason) = said(failed(), Work::Own);
+        assert_eq!(said(failed(), WorkloadImpact::Stopped).0, Cause::Error);
+        let (cause, reason) = said(failed(), WorkloadImpact::Own);
         assert_eq!(cause, Cause::Failure);
         assert!(reason.starts_with("exit status 1; GPU 0: XID"), "{reason}");
         let stopped = Outcome::Ended { cause: Cause::Cancelled, reason: "asked to".into() };
-        assert_eq!(said(stopped, Work::Stopped), (Cause::Cancelled, "asked to".into()));
+        assert_eq!(said(stopped, WorkloadImpact::Stopped), (Cause::Cancelled, "asked to".into()));
         assert_eq!(
-            blamed(Outcome::Succeeded, Some((Work::Stopped, "XID".into()))),
+            blamed(Outcome::Succeeded, Some((WorkloadImpact::Stopped, "XID".into()))),
             Outcome::Succeeded
         );
         assert_eq!(blamed(failed(), None), failed());

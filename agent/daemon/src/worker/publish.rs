@@ -7,7 +7,7 @@ use runyard_agent_core::Input;
 use runyard_blobs::client::TransferError;
 use runyard_blobs::files::FileError;
 use runyard_blobs::{PublishedTree, RelPath, Uploader};
-use runyard_devices::health::Work;
+use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent::{WorkerReport, WorkerSpec};
 use runyard_proto::v1::Output;
 use runyard_runtime::workspace::Workspace;
@@ -190,7 +190,7 @@ fn ended(
     report.started_ms = status.started_ms;
     let struck = ctx.devices.work(&job.key);
     let ended = outcome::outcome(&status, spec, stopped);
-    if let Some((Work::Excused | Work::Stopped, words)) = &struck {
+    if let Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, words)) = &struck {
         match ended {
             Outcome::Succeeded => warn(report, format!("look at what it made: {words}")),
             // Its gang ends by that, whoever ended first.

@@ -1,6 +1,6 @@
 //! The page on health has the rules as they are.
 
-use runyard_devices::health::{Action, RULES, Source, Until, Work};
+use runyard_devices::health::{ClearCondition, HealthAction, RULES, RuleSource, WorkloadImpact};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/health.md");
 const BEGIN: &str = "<!-- rules -->\n";
@@ -12,29 +12,29 @@ fn printed() -> String {
         .to_owned();
     for rule in RULES {
         let action = match rule.action {
-            Action::Warn => "warn",
-            Action::Cordon => "cordon",
-            Action::Drain => "drain",
+            HealthAction::Warn => "warn",
+            HealthAction::Cordon => "cordon",
+            HealthAction::Drain => "drain",
         };
         let work = match rule.work {
-            Work::Untouched => "",
-            Work::Own => "its own",
-            Work::Excused => "excused",
-            Work::Stopped => "stopped",
+            WorkloadImpact::Untouched => "",
+            WorkloadImpact::Own => "its own",
+            WorkloadImpact::Excused => "excused",
+            WorkloadImpact::Stopped => "stopped",
         };
         let until = match rule.until {
-            Until::Gone => "it is gone",
-            Until::Hour => "an hour without it",
-            Until::Checked => "a check that goes well",
-            Until::Reset => "a reset",
+            ClearCondition::Gone => "it is gone",
+            ClearCondition::Hour => "an hour without it",
+            ClearCondition::Checked => "a check that goes well",
+            ClearCondition::Reset => "a reset",
         };
         let source = match rule.source {
-            Source::Catalogue => "XIDs",
-            Source::Guidelines => "guidelines",
-            Source::Plugin => "plugin",
-            Source::Dcgm => "DCGM",
-            Source::Nvml => "NVML",
-            Source::Own => "",
+            RuleSource::Catalogue => "XIDs",
+            RuleSource::Guidelines => "guidelines",
+            RuleSource::Plugin => "plugin",
+            RuleSource::Dcgm => "DCGM",
+            RuleSource::Nvml => "NVML",
+            RuleSource::Own => "",
         };
         let (sign, means, remedy) = (rule.sign, rule.means, rule.remedy);
         text +=

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use runyard_devices::health::Work;
-use runyard_devices::{Config, DeviceInfo, Devices, DevicesError, Health};
+use runyard_devices::health::WorkloadImpact;
+use runyard_devices::{DeviceInfo, DeviceManager, DevicesConfig, DevicesError, HealthStatus};
 use runyard_fake_driver::{
     Compute, Gpu, Process, Rows, SCENE_VARIABLE, Scene, Slice, Trouble, Xid, library,
 };
@@ -64,25 +64,29 @@ impl Host {
         log.write_all(text.as_bytes()).expect("written");
     }
 
-    fn config(&self) -> Config {
-        Config {
+    fn config(&self) -> DevicesConfig {
+        DevicesConfig {
             nvml_library: Some(library()),
             cuda_library: Some(library()),
             exe: self.exe(),
             records: Some(self.dir.path().join("devices.json")),
             kernel_log: self.kernel_log(),
-            ..Config::from_environment("a")
+            ..DevicesConfig::from_environment("a")
         }
     }
 
-    fn open(&self) -> Devices {
-        Devices::open(&self.config()).expect("opened")
+    fn open(&self) -> DeviceManager {
+        DeviceManager::open(&self.config()).expect("opened")
     }
 }
 
 /// Waits until the devices are as they should be.
 #[track_caller]
-fn until(devices: &Devices, what: &str, is_so: impl Fn(&[DeviceInfo]) -> bool) -> Vec<DeviceInfo> {
+fn until(
+    devices: &DeviceManager,
+    what: &str,
+    is_so: impl Fn(&[DeviceInfo]) -> bool,
+) -> Vec<DeviceInfo> {
     let begun = Instant::now();
     loop {
         let now = devices.inventory();
@@ -96,7 +100,7 @@ fn until(devices: &Devices, what: &str, is_so: impl Fn(&[DeviceInfo]) -> bool) -
 
 fn faulty(info: &DeviceInfo) -> Option<&str> {
     match &info.health {
-        Health::Faulty(why) => Some(why),
+        HealthStatus::Faulty(why) => Some(why),
         _ => None,
     }
 }
@@ -167,7 +171,7 @@ fn all_that_the_driver_tells_is_known_and_what_it_does_not_support_is_absent() {
     assert_eq!((sample.pcie_sent, sample.ecc_uncorrected, sample.remap_failed), (None, None, None));
     assert_eq!(sample.fault, None, "that is no fault");
     assert!(
-        matches!(&info.health, Health::Warned(why) if why.contains("how much memory")),
+        matches!(&info.health, HealthStatus::Warned(why) if why.contains("how much memory")),
         "{info:?}"
     );
 }
@@ -184,7 +188,7 @@ fn a_driver_of_before_510_tells_of_memory_and_processes_too() {
     );
     assert_eq!(sample.processes.as_ref().expect("told")[0].pid, process.pid);
     assert_eq!(sample.memory_unowned, Some(ByteSize(1 << 20)));
-    assert!(matches!(info.health, Health::Busy(_)), "{info:?}");
+    assert!(matches!(info.health, HealthStatus::Busy(_)), "{info:?}");
 }
 
 #[test]
@@ -192,7 +196,7 @@ fn f38_a_driver_that_hangs_crashes_or_is_unloaded_leaves_no_device_to_offer_unti
     let well = Scene::of([Gpu::new(0)]);
     let host = Host::new(&well);
     let devices = host.open();
-    assert_eq!(devices.inventory()[0].health, Health::Ok);
+    assert_eq!(devices.inventory()[0].health, HealthStatus::Ok);
     for (scene, words) in [
         (Scene { trouble: Some(Trouble::Hangs), ..well.clone() }, "it hangs"),
         (Scene { trouble: Some(Trouble::Crashes), ..well.clone() }, "died"),
@@ -205,7 +209,7 @@ fn f38_a_driver_that_hangs_crashes_or_is_unloaded_leaves_no_device_to_offer_unti
         host.play(&well);
         until(&devices, "it is read again", |_| devices.samples()[0].power_watts.is_some());
     }
-    until(&devices, "it is back for good", |all| all[0].health == Health::Ok);
+    until(&devices, "it is back for good", |all| all[0].health == HealthStatus::Ok);
 }
 
 #[test]
@@ -219,9 +223,9 @@ fn devices_that_come_are_offered_and_those_that_go_are_missed() {
     host.play(&Scene::of([lost, Gpu::new(1)]));
     let is_lost = |why: &str| why.starts_with("the driver has lost it; ");
     let all = until(&devices, "a loss", |all| faulty(&all[0]).is_some_and(is_lost));
-    assert_eq!(all[1].health, Health::Ok);
+    assert_eq!(all[1].health, HealthStatus::Ok);
     host.play(&Scene::of([Gpu::new(0), Gpu::new(1)]));
-    until(&devices, "its return", |all| all.iter().all(|info| info.health == Health::Ok));
+    until(&devices, "its return", |all| all.iter().all(|info| info.health == HealthStatus::Ok));
 }
 
 #[test]
@@ -237,11 +241,11 @@ fn f37_an_xid_is_told_at_once_outlasts_the_agent_and_is_over_with_a_reset() {
     let all = until(&devices, "XID 79", |all| faulty(&all[0]).is_some());
     let why = faulty(&all[0]).expect("faulty").to_owned();
     assert!(why.starts_with("XID 79: it has fallen off the bus; start the host anew"), "{why}");
-    assert_eq!(all[1].health, Health::Ok);
+    assert_eq!(all[1].health, HealthStatus::Ok);
     assert_eq!(devices.drains(), Some(format!("GPU 0: {why}")));
     assert_eq!(devices.samples()[0].xids.get(&79), Some(&1));
     let (work, words) = devices.work(&worker()).expect("it is hit");
-    assert_eq!(work, Work::Stopped);
+    assert_eq!(work, WorkloadImpact::Stopped);
     assert_eq!(words, format!("GPU 0 ({uuid}): XID 79: it has fallen off the bus"));
 
     drop(devices);
@@ -251,13 +255,13 @@ fn f37_an_xid_is_told_at_once_outlasts_the_agent_and_is_over_with_a_reset() {
     assert_eq!(devices.work(&worker()), None, "it began after that");
     scene.gpus[0].millijoules = Some(17);
     host.play(&scene);
-    until(&devices, "a reset", |all| all[0].health == Health::Ok);
+    until(&devices, "a reset", |all| all[0].health == HealthStatus::Ok);
     drop(devices);
-    assert_eq!(host.open().inventory()[0].health, Health::Ok);
+    assert_eq!(host.open().inventory()[0].health, HealthStatus::Ok);
 }
 
 /// A fault; how it is scripted; what becomes of the device and of the work that has it.
-type Fault = (&'static str, fn(&mut Scene), (&'static str, Work));
+type Fault = (&'static str, fn(&mut Scene), (&'static str, WorkloadImpact));
 
 #[test]
 fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
@@ -270,65 +274,93 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
     }
     // As the faults have it that a host is to withstand, not as the rules have it.
     const FAULTS: &[Fault] = &[
-        ("a program's error", |scene| xid(scene, 13), ("offered, with a word", Work::Own)),
-        ("a program's page fault", |scene| xid(scene, 31), ("offered, with a word", Work::Own)),
-        ("memory, uncorrectable", |scene| xid(scene, 48), ("its node is drained", Work::Stopped)),
+        (
+            "a program's error",
+            |scene| xid(scene, 13),
+            ("offered, with a word", WorkloadImpact::Own),
+        ),
+        (
+            "a program's page fault",
+            |scene| xid(scene, 31),
+            ("offered, with a word", WorkloadImpact::Own),
+        ),
+        (
+            "memory, uncorrectable",
+            |scene| xid(scene, 48),
+            ("its node is drained", WorkloadImpact::Stopped),
+        ),
         (
             "a row is replaced",
             |scene| xid(scene, 63),
-            ("offered, for an operator", Work::Untouched),
+            ("offered, for an operator", WorkloadImpact::Untouched),
         ),
-        ("a row can't be", |scene| xid(scene, 64), ("its node is drained", Work::Excused)),
-        ("NVLink", |scene| xid(scene, 74), ("withheld", Work::Excused)),
-        ("off the bus", |scene| xid(scene, 79), ("its node is drained", Work::Stopped)),
-        ("memory, contained", |scene| xid(scene, 94), ("withheld", Work::Excused)),
-        ("memory, uncontained", |scene| xid(scene, 95), ("its node is drained", Work::Stopped)),
-        ("its own processor", |scene| xid(scene, 119), ("withheld", Work::Stopped)),
+        (
+            "a row can't be",
+            |scene| xid(scene, 64),
+            ("its node is drained", WorkloadImpact::Excused),
+        ),
+        ("NVLink", |scene| xid(scene, 74), ("withheld", WorkloadImpact::Excused)),
+        ("off the bus", |scene| xid(scene, 79), ("its node is drained", WorkloadImpact::Stopped)),
+        ("memory, contained", |scene| xid(scene, 94), ("withheld", WorkloadImpact::Excused)),
+        (
+            "memory, uncontained",
+            |scene| xid(scene, 95),
+            ("its node is drained", WorkloadImpact::Stopped),
+        ),
+        ("its own processor", |scene| xid(scene, 119), ("withheld", WorkloadImpact::Stopped)),
         // The driver says by XID 92 when they are too many.
         (
             "corrected errors grow",
             |scene| scene.gpus[0].ecc_errors = Some([5_000, 0]),
-            ("offered", Work::Untouched),
+            ("offered", WorkloadImpact::Untouched),
         ),
-        ("too many of them", |scene| xid(scene, 92), ("offered, for an operator", Work::Untouched)),
+        (
+            "too many of them",
+            |scene| xid(scene, 92),
+            ("offered, for an operator", WorkloadImpact::Untouched),
+        ),
         (
             "uncorrected errors grow",
             |scene| scene.gpus[0].ecc_errors = Some([0, 2]),
-            ("withheld", Work::Excused),
+            ("withheld", WorkloadImpact::Excused),
         ),
         (
             "a remap is pending",
             |scene| rows(scene, Rows { pending: true, ..Rows::default() }),
-            ("offered, for an operator", Work::Untouched),
+            ("offered, for an operator", WorkloadImpact::Untouched),
         ),
         (
             "a remap has failed",
             |scene| rows(scene, Rows { failed: true, ..Rows::default() }),
-            ("its node is drained", Work::Excused),
+            ("its node is drained", WorkloadImpact::Excused),
         ),
         // By NVML's bits: too hot; at its power limit, as each that works hard.
         (
             "throttled by heat",
             |scene| scene.gpus[0].slowed = Some(0x40),
-            ("offered, for an operator", Work::Untouched),
+            ("offered, for an operator", WorkloadImpact::Untouched),
         ),
         (
             "throttled by power",
             |scene| scene.gpus[0].slowed = Some(0x4),
-            ("offered", Work::Untouched),
+            ("offered", WorkloadImpact::Untouched),
         ),
-        ("lost", |scene| scene.gpus[0].lost = true, ("withheld", Work::Stopped)),
+        ("lost", |scene| scene.gpus[0].lost = true, ("withheld", WorkloadImpact::Stopped)),
         (
             "the driver hangs",
             |scene| scene.trouble = Some(Trouble::Hangs),
-            ("withheld", Work::Untouched),
+            ("withheld", WorkloadImpact::Untouched),
         ),
         (
             "the driver crashes",
             |scene| scene.trouble = Some(Trouble::Crashes),
-            ("withheld", Work::Untouched),
+            ("withheld", WorkloadImpact::Untouched),
         ),
-        ("the driver is loaded anew", |scene| scene.unloaded = true, ("withheld", Work::Untouched)),
+        (
+            "the driver is loaded anew",
+            |scene| scene.unloaded = true,
+            ("withheld", WorkloadImpact::Untouched),
+        ),
     ];
     for (fault, script, outcome) in FAULTS {
         let mut scene = Scene::of([Gpu::new(0)]);
@@ -341,12 +373,12 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         until(&devices, fault, |all| {
             let device = match &all[0].health {
                 _ if devices.drains().is_some() => "its node is drained",
-                Health::Faulty(_) => "withheld",
+                HealthStatus::Faulty(_) => "withheld",
                 _ if all[0].sign.is_some() => "offered, for an operator",
-                Health::Warned(_) => "offered, with a word",
-                Health::Ok | Health::Busy(_) => "offered",
+                HealthStatus::Warned(_) => "offered, with a word",
+                HealthStatus::Ok | HealthStatus::Busy(_) => "offered",
             };
-            let work = devices.work(&worker()).map_or(Work::Untouched, |(work, _)| work);
+            let work = devices.work(&worker()).map_or(WorkloadImpact::Untouched, |(work, _)| work);
             (device, work) == *outcome
         });
     }
@@ -364,8 +396,13 @@ fn f37_work_on_a_device_that_is_named_no_more_is_stopped_and_a_driver_that_is_lo
     until(&reloaded, "no driver", |all| faulty(&all[1]).is_some());
     host.play(&Scene::of([Gpu::new(0)]));
     until(&devices, "it is missed", |all| faulty(&all[1]).is_some());
-    assert_eq!(devices.work(&worker()).expect("it is hit").0, Work::Excused, "it may come back");
-    let is_stopped = || devices.work(&worker()).is_some_and(|(work, _)| work == Work::Stopped);
+    assert_eq!(
+        devices.work(&worker()).expect("it is hit").0,
+        WorkloadImpact::Excused,
+        "it may come back"
+    );
+    let is_stopped =
+        || devices.work(&worker()).is_some_and(|(work, _)| work == WorkloadImpact::Stopped);
     until(&devices, "its end", |_| is_stopped());
     assert_eq!(reloaded.work(&worker()), None, "for as long");
 }
@@ -378,7 +415,7 @@ fn f37_errors_that_came_while_no_agent_listened_are_found_in_the_kernels_log() {
     // Nobody knows what was done about what came before the first agent.
     host.log(40, &first, 79);
     let devices = host.open();
-    let ill = |devices: &Devices| -> Vec<u32> {
+    let ill = |devices: &DeviceManager| -> Vec<u32> {
         let all = devices.inventory();
         all.iter().filter(|info| faulty(info).is_some()).map(|info| info.index).collect()
     };
@@ -413,7 +450,7 @@ fn a_device_that_somebody_else_uses_is_busy_and_not_ill() {
     let host = Host::new(&Scene::of([used.clone(), hidden]));
     let devices = host.open();
     let busy = |info: &DeviceInfo| match &info.health {
-        Health::Busy(who) => who.clone(),
+        HealthStatus::Busy(who) => who.clone(),
         other => panic!("{other:?}"),
     };
     let all = devices.inventory();
@@ -424,7 +461,7 @@ fn a_device_that_somebody_else_uses_is_busy_and_not_ill() {
     assert_eq!(left[0].memory_used, Some(ByteSize(9 << 30)));
     // One of ours is no reason.
     devices.set_holder(&used.uuid, Some(worker()));
-    assert_eq!(devices.inventory()[0].health, Health::Ok);
+    assert_eq!(devices.inventory()[0].health, HealthStatus::Ok);
     host.play(&Scene::of([Gpu::new(0), Gpu::new(1)]));
     devices.look();
     assert_eq!(devices.left_on(&used.uuid), None);
@@ -443,7 +480,7 @@ fn of_a_device_in_mig_mode_its_instances_are_offered() {
     let host = Host::new(&scene);
     let devices = host.open();
     let all = devices.inventory();
-    let offered = all.iter().filter(|info| info.health == Health::Ok);
+    let offered = all.iter().filter(|info| info.health == HealthStatus::Ok);
     let offered: Vec<&str> = offered.map(|info| info.uuid.as_str()).collect();
     assert_eq!(offered, ["MIG-1", "MIG-2", scene.gpus[1].uuid.as_str()]);
     assert_eq!(all[1].memory, Some(ByteSize(40 << 30)));
@@ -459,7 +496,7 @@ fn of_a_device_in_mig_mode_its_instances_are_offered() {
 fn a_library_that_was_named_must_be_one() {
     let host = Host::new(&Scene::default());
     let named = Some(PathBuf::from("/nonexistent/libnvidia-ml.so"));
-    let refused = Devices::open(&Config { nvml_library: named, ..host.config() });
+    let refused = DeviceManager::open(&DevicesConfig { nvml_library: named, ..host.config() });
     let error = refused.expect_err("refused");
     assert!(matches!(error, DevicesError::Library { .. }));
     let text = error.to_string();
@@ -470,8 +507,8 @@ fn a_library_that_was_named_must_be_one() {
 #[test]
 fn the_hosts_own_devices_are_read_or_there_are_none() {
     let host = Host::new(&Scene::default());
-    let own = Config { nvml_library: None, ..host.config() };
-    let devices = Devices::open(&own).expect("a host without a driver is fine");
+    let own = DevicesConfig { nvml_library: None, ..host.config() };
+    let devices = DeviceManager::open(&own).expect("a host without a driver is fine");
     let inventory = devices.inventory();
     assert!(inventory.iter().all(|device| !device.simulated && device.memory.is_some()));
     assert_eq!(devices.samples().len(), inventory.len());
@@ -499,11 +536,11 @@ fn a_device_that_computes_wrongly_hangs_or_fails_is_withheld_until_a_check_or_a_
     let passed: Vec<_> = uuids.iter().map(|uuid| checks[uuid].passed).collect();
     let (well, ill, unknown) = (Some(true), Some(false), None);
     assert_eq!(passed, [well, ill, ill, ill, ill, unknown], "{checks:#?}");
-    assert_eq!((&all[0].health, &all[5].health), (&Health::Ok, &Health::Ok));
+    assert_eq!((&all[0].health, &all[5].health), (&HealthStatus::Ok, &HealthStatus::Ok));
     assert!(checks[&uuids[0]].copied > checks[&uuids[3]].copied, "{checks:#?}");
     let said = |index: usize| match &all[index].health {
-        Health::Faulty(why) => format!("withheld: {why}"),
-        Health::Warned(why) => format!("warned: {why}"),
+        HealthStatus::Faulty(why) => format!("withheld: {why}"),
+        HealthStatus::Warned(why) => format!("warned: {why}"),
         other => panic!("{other:?}"),
     };
     assert!(said(1).starts_with("withheld: it gives wrong results: 1 of 4096 sums"), "{}", said(1));
@@ -517,7 +554,8 @@ fn a_device_that_computes_wrongly_hangs_or_fails_is_withheld_until_a_check_or_a_
     scene.gpus.iter_mut().for_each(|gpu| gpu.compute = Compute::Rightly);
     host.play(&scene);
     uuids.iter().for_each(|uuid| devices.check(uuid));
-    let ill = |all: &[DeviceInfo]| all.iter().filter(|info| info.health != Health::Ok).count();
+    let ill =
+        |all: &[DeviceInfo]| all.iter().filter(|info| info.health != HealthStatus::Ok).count();
     assert_eq!(ill(&devices.inventory()), 1, "{:#?}", devices.inventory());
     scene.gpus[1].millijoules = Some(17);
     host.play(&scene);
@@ -537,10 +575,13 @@ fn a_check_gives_way_to_a_worker_and_one_that_hangs_is_a_sign() {
         devices.set_holder(&uuid, Some(worker()));
     });
     assert!(begun.elapsed() < Duration::from_secs(20), "it was waited for");
-    assert_eq!((devices.inventory()[0].health.clone(), devices.checks().len()), (Health::Ok, 0));
+    assert_eq!(
+        (devices.inventory()[0].health.clone(), devices.checks().len()),
+        (HealthStatus::Ok, 0)
+    );
     // The same while the worker has it, as at its end.
     devices.check(&uuid);
     let all = devices.inventory();
     assert!(faulty(&all[0]).is_some_and(|why| why.contains("did not end")), "{all:?}");
-    assert_eq!(devices.work(&worker()).expect("it is hit").0, Work::Excused);
+    assert_eq!(devices.work(&worker()).expect("it is hit").0, WorkloadImpact::Excused);
 }

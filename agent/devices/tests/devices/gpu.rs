@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use runyard_devices::{Config, DeviceInfo, Devices, Health};
+use runyard_devices::{DeviceInfo, DeviceManager, DevicesConfig, HealthStatus};
 use runyard_testkit::{AllowedSkip, skip_allowed};
 
 const HELPER: &str = env!("CARGO_BIN_EXE_runyard-devices-test");
@@ -16,21 +16,21 @@ const READINGS: usize = 20;
 const APART: f64 = 0.02;
 
 /// The devices of this host, for one test at a time; `None`, and told, where it has none.
-fn devices() -> Option<(Devices, MutexGuard<'static, ()>)> {
+fn devices() -> Option<(DeviceManager, MutexGuard<'static, ()>)> {
     static ONE: Mutex<()> = Mutex::new(());
     if !Path::new("/dev/nvidiactl").exists() {
         skip_allowed(AllowedSkip::RealGpu, "no GPU here");
         return None;
     }
     let alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let config = Config { exe: HELPER.into(), ..Config::from_environment("a") };
-    let devices = Devices::open(&config).expect("opened");
+    let config = DevicesConfig { exe: HELPER.into(), ..DevicesConfig::from_environment("a") };
+    let devices = DeviceManager::open(&config).expect("opened");
     assert!(!devices.inventory().is_empty(), "there is a driver, and it names no device");
     Some((devices, alone))
 }
 
 fn is_free(info: &DeviceInfo) -> bool {
-    matches!(info.health, Health::Ok | Health::Warned(_))
+    matches!(info.health, HealthStatus::Ok | HealthStatus::Warned(_))
 }
 
 /// What NVIDIA's own tool tells, a row for each thing; of one GPU, or of all.
@@ -110,7 +110,7 @@ impl Drop for Load {
 /// What is compared: used memory in MiB, power in watts, temperature in degrees. Devices need not tell all.
 type Reading = [Option<f64>; 3];
 
-fn ours(devices: &Devices, uuid: &str) -> Reading {
+fn ours(devices: &DeviceManager, uuid: &str) -> Reading {
     devices.look();
     let sample = devices.samples().into_iter().find(|one| one.uuid == uuid).expect("it is read");
     let mib = sample.memory_used.map(|bytes| bytes.get() as f64 / f64::from(1 << 20));

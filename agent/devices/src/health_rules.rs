@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Something that tells of a device's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Sign {
+pub enum Symptom {
     /// An error that the driver told of, by NVIDIA's number.
     Xid(u64),
     /// The driver has lost the device, or has not named it for a while.
@@ -37,7 +37,7 @@ pub enum Sign {
 
 /// What a sign does to what is offered. The graver, the later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Action {
+pub enum HealthAction {
     /// It is told.
     Warn,
     /// The device is not offered.
@@ -48,7 +48,7 @@ pub enum Action {
 
 /// What a sign says of the work that has the device. The graver, the later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Work {
+pub enum WorkloadImpact {
     /// Nothing.
     Untouched,
     /// It is the program's own doing, as a rule: if it fails, that is said with its failure.
@@ -61,7 +61,7 @@ pub enum Work {
 
 /// What clears a sign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Until {
+pub enum ClearCondition {
     /// It is no longer seen; where the device was withheld for it, not for half a minute.
     Gone,
     /// It was not seen for an hour.
@@ -75,22 +75,22 @@ pub enum Until {
 
 /// One row.
 #[derive(Debug)]
-pub struct Rule {
-    pub sign: Sign,
+pub struct HealthRule {
+    pub sign: Symptom,
     /// In a few words, for whoever reads the reason.
     pub means: &'static str,
-    pub action: Action,
-    pub work: Work,
-    pub until: Until,
+    pub action: HealthAction,
+    pub work: WorkloadImpact,
+    pub until: ClearCondition,
     /// What an operator does about it; empty where nothing is to be done.
     pub remedy: &'static str,
     /// Where this is from.
-    pub source: Source,
+    pub source: RuleSource,
 }
 
 /// Who says so.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum RuleSource {
     /// NVIDIA's catalogue of XIDs.
     Catalogue,
     /// NVIDIA's guidelines for whoever looks for a fault.
@@ -113,214 +113,235 @@ const REPLACE: &str = "have the device replaced";
 const fn xid(
     number: u64,
     means: &'static str,
-    (action, work, until): (Action, Work, Until),
+    (action, work, until): (HealthAction, WorkloadImpact, ClearCondition),
     remedy: &'static str,
-    source: Source,
-) -> Rule {
-    Rule { sign: Sign::Xid(number), means, action, work, until, remedy, source }
+    source: RuleSource,
+) -> HealthRule {
+    HealthRule { sign: Symptom::Xid(number), means, action, work, until, remedy, source }
 }
 
 /// The program's own errors: the device is as good as before.
-const PROGRAMS: (Action, Work, Until) = (Action::Warn, Work::Own, Until::Hour);
+const PROGRAMS: (HealthAction, WorkloadImpact, ClearCondition) =
+    (HealthAction::Warn, WorkloadImpact::Own, ClearCondition::Hour);
 /// The device can't be worked with until it is reset.
-const BROKEN: (Action, Work, Until) = (Action::Cordon, Work::Stopped, Until::Reset);
+const BROKEN: (HealthAction, WorkloadImpact, ClearCondition) =
+    (HealthAction::Cordon, WorkloadImpact::Stopped, ClearCondition::Reset);
 /// The same, and the whole host has to be seen to.
-const FATAL: (Action, Work, Until) = (Action::Drain, Work::Stopped, Until::Reset);
+const FATAL: (HealthAction, WorkloadImpact, ClearCondition) =
+    (HealthAction::Drain, WorkloadImpact::Stopped, ClearCondition::Reset);
 
 /// All rows. An XID without one warns for an hour. What says that work was hit withholds the device, too: that work is never tried
 /// again on it before the sign is over, also where there is no other.
-pub const RULES: &[Rule] = &[
-    xid(13, "a kernel went wrong, as by an access out of bounds", PROGRAMS, "", Source::Plugin),
-    xid(31, "a kernel read or wrote memory that it does not have", PROGRAMS, "", Source::Plugin),
-    xid(43, "a program's own error stopped its kernels", PROGRAMS, "", Source::Plugin),
+pub const RULES: &[HealthRule] = &[
+    xid(13, "a kernel went wrong, as by an access out of bounds", PROGRAMS, "", RuleSource::Plugin),
+    xid(
+        31,
+        "a kernel read or wrote memory that it does not have",
+        PROGRAMS,
+        "",
+        RuleSource::Plugin,
+    ),
+    xid(43, "a program's own error stopped its kernels", PROGRAMS, "", RuleSource::Plugin),
     xid(
         45,
         "kernels were taken down, as after a kill",
-        (Action::Warn, Work::Untouched, Until::Hour),
+        (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour),
         "",
-        Source::Plugin,
+        RuleSource::Plugin,
     ),
-    xid(46, "the device stopped working", BROKEN, RESET, Source::Catalogue),
+    xid(46, "the device stopped working", BROKEN, RESET, RuleSource::Catalogue),
     // To be reset, a host is to be empty. Whose work it hit is another question: see `Record::work`.
-    xid(48, "its memory had an error that can't be corrected", FATAL, RESET, Source::Guidelines),
-    xid(62, "its power management has halted", BROKEN, RESET, Source::Catalogue),
+    xid(
+        48,
+        "its memory had an error that can't be corrected",
+        FATAL,
+        RESET,
+        RuleSource::Guidelines,
+    ),
+    xid(62, "its power management has halted", BROKEN, RESET, RuleSource::Catalogue),
     xid(
         63,
         "a bad row of its memory will be replaced",
-        (Action::Warn, Work::Untouched, Until::Reset),
+        (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Reset),
         RESET,
-        Source::Catalogue,
+        RuleSource::Catalogue,
     ),
     xid(
         64,
         "a bad row of its memory could not be replaced",
-        (Action::Drain, Work::Excused, Until::Reset),
+        (HealthAction::Drain, WorkloadImpact::Excused, ClearCondition::Reset),
         REPLACE,
-        Source::Catalogue,
+        RuleSource::Catalogue,
     ),
-    xid(68, "its video decoder met an error", PROGRAMS, "", Source::Plugin),
+    xid(68, "its video decoder met an error", PROGRAMS, "", RuleSource::Plugin),
     xid(
         74,
         "an NVLink to another device failed",
-        (Action::Cordon, Work::Excused, Until::Reset),
+        (HealthAction::Cordon, WorkloadImpact::Excused, ClearCondition::Reset),
         RESET,
-        Source::Catalogue,
+        RuleSource::Catalogue,
     ),
-    xid(79, "it has fallen off the bus", FATAL, REBOOT, Source::Catalogue),
+    xid(79, "it has fallen off the bus", FATAL, REBOOT, RuleSource::Catalogue),
     xid(
         92,
         "its memory has many errors, though they are corrected",
-        (Action::Warn, Work::Untouched, Until::Reset),
+        (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Reset),
         RESET,
-        Source::Catalogue,
+        RuleSource::Catalogue,
     ),
     xid(
         94,
         "an error of its memory hit one program alone",
-        (Action::Cordon, Work::Excused, Until::Reset),
+        (HealthAction::Cordon, WorkloadImpact::Excused, ClearCondition::Reset),
         RESET,
-        Source::Catalogue,
+        RuleSource::Catalogue,
     ),
-    xid(95, "an error of its memory may have hit any program", FATAL, REBOOT, Source::Catalogue),
-    xid(109, "a program's kernels could not be switched in time", PROGRAMS, "", Source::Plugin),
-    xid(119, "its own processor does not answer the driver", BROKEN, RESET, Source::Catalogue),
-    xid(120, "its own processor has failed", BROKEN, RESET, Source::Catalogue),
-    xid(140, "its memory had an error that was not mended", BROKEN, RESET, Source::Catalogue),
-    Rule {
-        sign: Sign::Missing,
+    xid(
+        95,
+        "an error of its memory may have hit any program",
+        FATAL,
+        REBOOT,
+        RuleSource::Catalogue,
+    ),
+    xid(109, "a program's kernels could not be switched in time", PROGRAMS, "", RuleSource::Plugin),
+    xid(119, "its own processor does not answer the driver", BROKEN, RESET, RuleSource::Catalogue),
+    xid(120, "its own processor has failed", BROKEN, RESET, RuleSource::Catalogue),
+    xid(140, "its memory had an error that was not mended", BROKEN, RESET, RuleSource::Catalogue),
+    HealthRule {
+        sign: Symptom::Missing,
         means: "the driver has lost it",
-        action: Action::Cordon,
-        work: Work::Stopped,
-        until: Until::Gone,
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Stopped,
+        until: ClearCondition::Gone,
         remedy: REBOOT,
-        source: Source::Nvml,
+        source: RuleSource::Nvml,
     },
-    Rule {
-        sign: Sign::Silent,
+    HealthRule {
+        sign: Symptom::Silent,
         means: "the driver does not answer",
-        action: Action::Cordon,
-        work: Work::Untouched,
-        until: Until::Gone,
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Untouched,
+        until: ClearCondition::Gone,
         remedy: "`nvidia-smi` should work; else load the driver anew, or start the host anew",
-        source: Source::Own,
+        source: RuleSource::Own,
     },
-    Rule {
-        sign: Sign::Fault,
+    HealthRule {
+        sign: Symptom::Fault,
         means: "it does not answer as a working one does",
-        action: Action::Cordon,
-        work: Work::Excused,
-        until: Until::Gone,
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Gone,
         remedy: REBOOT,
-        source: Source::Nvml,
+        source: RuleSource::Nvml,
     },
-    Rule {
-        sign: Sign::RemapPending,
+    HealthRule {
+        sign: Symptom::RemapPending,
         means: "a bad row of its memory waits to be replaced",
-        action: Action::Warn,
-        work: Work::Untouched,
-        until: Until::Gone,
+        action: HealthAction::Warn,
+        work: WorkloadImpact::Untouched,
+        until: ClearCondition::Gone,
         remedy: RESET,
-        source: Source::Dcgm,
+        source: RuleSource::Dcgm,
     },
-    Rule {
-        sign: Sign::RemapFailed,
+    HealthRule {
+        sign: Symptom::RemapFailed,
         means: "a bad row of its memory can't be replaced",
-        action: Action::Drain,
-        work: Work::Excused,
-        until: Until::Gone,
+        action: HealthAction::Drain,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Gone,
         remedy: REPLACE,
-        source: Source::Dcgm,
+        source: RuleSource::Dcgm,
     },
-    Rule {
-        sign: Sign::Uncorrected,
+    HealthRule {
+        sign: Symptom::Uncorrected,
         means: "its memory had errors that can't be corrected",
-        action: Action::Cordon,
-        work: Work::Excused,
-        until: Until::Gone,
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Gone,
         remedy: RESET,
-        source: Source::Dcgm,
+        source: RuleSource::Dcgm,
     },
-    Rule {
-        sign: Sign::Slowed,
+    HealthRule {
+        sign: Symptom::Slowed,
         means: "its hardware holds its clocks down",
-        action: Action::Warn,
-        work: Work::Untouched,
+        action: HealthAction::Warn,
+        work: WorkloadImpact::Untouched,
         // It may come and go by the second.
-        until: Until::Hour,
+        until: ClearCondition::Hour,
         remedy: "see to its cooling and its power",
-        source: Source::Dcgm,
+        source: RuleSource::Dcgm,
     },
-    Rule {
-        sign: Sign::WrongResults,
+    HealthRule {
+        sign: Symptom::WrongResults,
         means: "it gives wrong results",
-        action: Action::Cordon,
-        work: Work::Excused,
-        until: Until::Reset,
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Reset,
         remedy: "see to what it did last; reset it, and if it comes again, have it replaced",
-        source: Source::Own,
+        source: RuleSource::Own,
     },
-    Rule {
-        sign: Sign::CheckFails,
+    HealthRule {
+        sign: Symptom::CheckFails,
         means: "a program that was to check it met an error",
-        action: Action::Cordon,
-        work: Work::Excused,
-        until: Until::Checked,
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Checked,
         remedy: RESET,
-        source: Source::Own,
+        source: RuleSource::Own,
     },
-    Rule {
-        sign: Sign::CheckHangs,
+    HealthRule {
+        sign: Symptom::CheckHangs,
         means: "a program that was to check it did not end",
-        action: Action::Cordon,
-        work: Work::Excused,
-        until: Until::Checked,
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Checked,
         remedy: RESET,
-        source: Source::Own,
+        source: RuleSource::Own,
     },
-    Rule {
-        sign: Sign::NoCuda,
+    HealthRule {
+        sign: Symptom::NoCuda,
         means: "no program can begin on it",
-        action: Action::Warn,
-        work: Work::Untouched,
-        until: Until::Checked,
+        action: HealthAction::Warn,
+        work: WorkloadImpact::Untouched,
+        until: ClearCondition::Checked,
         remedy: "a driver that was upgraded wants a new start of the host, NVSwitches want `nvidia-fabricmanager`",
-        source: Source::Own,
+        source: RuleSource::Own,
     },
-    Rule {
-        sign: Sign::SlowCopies,
+    HealthRule {
+        sign: Symptom::SlowCopies,
         means: "it copies from the host's memory as by less than one lane",
-        action: Action::Warn,
-        work: Work::Untouched,
-        until: Until::Checked,
+        action: HealthAction::Warn,
+        work: WorkloadImpact::Untouched,
+        until: ClearCondition::Checked,
         remedy: "`nvidia-smi -q -d PCIE` tells the lanes that it has; see to its seat",
-        source: Source::Own,
+        source: RuleSource::Own,
     },
 ];
 
 /// Of an XID that has no row.
-static UNLISTED: Rule = xid(
+static UNLISTED: HealthRule = xid(
     0,
     "an error that has no rule",
-    (Action::Warn, Work::Untouched, Until::Hour),
+    (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour),
     "look it up in NVIDIA's catalogue of XIDs",
-    Source::Own,
+    RuleSource::Own,
 );
 
-impl Rule {
+impl HealthRule {
     /// Whether an operator has something to do about it, and it is known what.
     pub(crate) fn asks(&self) -> bool {
         !self.remedy.is_empty() && self.sign != UNLISTED.sign
     }
 }
 
-impl Sign {
+impl Symptom {
     /// What it does.
-    pub fn rule(self) -> &'static Rule {
+    pub fn rule(self) -> &'static HealthRule {
         RULES.iter().find(|rule| rule.sign == self).unwrap_or(&UNLISTED)
     }
 }
 
-impl fmt::Display for Sign {
+impl fmt::Display for Symptom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Xid(number) => write!(f, "XID {number}"),

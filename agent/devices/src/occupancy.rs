@@ -13,11 +13,11 @@ const KEPT_MAX: ByteSize = ByteSize(512 << 20);
 const KEPT_MORE: ByteSize = ByteSize(128 << 20);
 
 /// Who or what uses a device, by its uuid. One that is empty, as far as the driver tells, is not in it.
-pub(crate) type InUse = BTreeMap<String, String>;
+pub(crate) type DeviceOccupants = BTreeMap<String, String>;
 
 /// Knows users by their uid, and drivers by what they keep for themselves.
 #[derive(Debug, Default)]
-pub(crate) struct Users {
+pub(crate) struct OccupancyTracker {
     /// Each is asked for once: a host may have to ask a server for them.
     names: BTreeMap<u32, String>,
     /// The least memory that was in use of each device while no process was on it.
@@ -26,10 +26,14 @@ pub(crate) struct Users {
     helper: u32,
 }
 
-impl Users {
+impl OccupancyTracker {
     /// Who or what uses these devices, which a helper has read. It may block: nothing that others wait for is to be held
     /// meanwhile.
-    pub(crate) fn on(&mut self, helper: u32, found: &[(DeviceInfo, DeviceSample)]) -> InUse {
+    pub(crate) fn on(
+        &mut self,
+        helper: u32,
+        found: &[(DeviceInfo, DeviceSample)],
+    ) -> DeviceOccupants {
         if std::mem::replace(&mut self.helper, helper) != helper {
             self.kept.clear();
         }
@@ -77,7 +81,7 @@ mod tests {
 
     #[test]
     fn memory_that_is_left_is_more_than_the_driver_keeps_for_itself() {
-        let mut users = Users::default();
+        let mut users = OccupancyTracker::default();
         let mut is_used = |helper, mib: u64| {
             let memory_unowned = Some(ByteSize(mib << 20));
             let uuid = "a".to_owned();

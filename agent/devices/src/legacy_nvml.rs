@@ -10,7 +10,7 @@ use runyard_types::ByteSize;
 
 /// What a device has of memory.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryInfo {
     pub(crate) total: ByteSize,
     pub(crate) used: ByteSize,
     /// Old drivers count it as used.
@@ -18,7 +18,7 @@ pub(crate) struct Memory {
 }
 
 /// The memory of a device, or of an instance.
-pub(crate) fn memory(nvml: &Nvml, device: &Device<'_>) -> Result<Memory, NvmlError> {
+pub(crate) fn memory(nvml: &Nvml, device: &Device<'_>) -> Result<MemoryInfo, NvmlError> {
     let told = device.memory_info();
     let told = told.map(|memory| (memory.total, memory.used, Some(ByteSize(memory.reserved))));
     let (total, used, reserved) = or_older(told, || {
@@ -32,16 +32,16 @@ pub(crate) fn memory(nvml: &Nvml, device: &Device<'_>) -> Result<Memory, NvmlErr
         };
         Ok((memory.total, memory.used, None))
     })?;
-    Ok(Memory { total: ByteSize(total), used: ByteSize(used), reserved })
+    Ok(MemoryInfo { total: ByteSize(total), used: ByteSize(used), reserved })
 }
 
 /// The processes that compute on a device.
-pub(crate) fn computing(device: &Device<'_>) -> Result<Vec<ProcessInfo>, NvmlError> {
+pub(crate) fn compute_processes(device: &Device<'_>) -> Result<Vec<ProcessInfo>, NvmlError> {
     or_older(device.running_compute_processes(), || device.running_compute_processes_v2())
 }
 
 /// Those that draw there.
-pub(crate) fn drawing(device: &Device<'_>) -> Result<Vec<ProcessInfo>, NvmlError> {
+pub(crate) fn graphics_processes(device: &Device<'_>) -> Result<Vec<ProcessInfo>, NvmlError> {
     or_older(device.running_graphics_processes(), || device.running_graphics_processes_v2())
 }
 

@@ -6,43 +6,43 @@ use std::path::{Path, PathBuf};
 use runyard_types::{ByteSize, TimestampMs, WorkerKey};
 use serde::{Deserialize, Serialize};
 
-use crate::check::Checked;
-use crate::health::{Action, Record, Sign, Verdict, Work};
-use crate::kernel_log::Logged;
-use crate::usage::{Usage, Uses};
-use crate::users::InUse;
-use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, Health};
+use crate::check::CheckOutcome;
+use crate::health::{HealthAction, HealthRecord, HealthVerdict, Symptom, WorkloadImpact};
+use crate::kernel_log::LoggedXid;
+use crate::occupancy::DeviceOccupants;
+use crate::usage::{UsageAccumulator, WorkerDeviceUsage};
+use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, HealthStatus};
 
 /// Looks until a device is forgotten that only an earlier agent has seen, and that is no reason to leave the host
 /// alone: the next job of a cluster's scheduler may be given other devices, and the same folder.
-const RESTORED_LOOKS: u32 = 60;
+const RESTORED_POLLS: u32 = 60;
 /// A device that the driver has not named for so long is lost. One whose driver is loaded anew is there again by then.
 const LOST_AFTER_MS: u64 = 10_000;
 /// Looks between two writings of the file when nothing else is new: counts of energy are to be fresh, by which the next
 /// agent knows of a reset.
-const WRITTEN_EVERY: u32 = 3_600;
+const POLLS_PER_WRITE: u32 = 3_600;
 
 /// A worker on a device, since when.
 #[derive(Debug, Clone)]
-pub(crate) struct Holder {
+pub(crate) struct DeviceHolder {
     pub(crate) worker: WorkerKey,
     pub(crate) since: TimestampMs,
-    pub(crate) usage: Usage,
+    pub(crate) usage: UsageAccumulator,
 }
 
 /// Who holds which device, by uuid.
-pub(crate) type Holders = BTreeMap<String, Holder>;
+pub(crate) type DeviceHolders = BTreeMap<String, DeviceHolder>;
 
 /// The devices as they are known.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct DeviceRegistry {
     devices: Vec<(DeviceInfo, DeviceSample)>,
     /// By the uuid of the hardware.
-    records: BTreeMap<String, Record>,
-    pub(crate) holders: Holders,
+    records: BTreeMap<String, HealthRecord>,
+    pub(crate) holders: DeviceHolders,
     /// Who uses devices by the last reading, and by the last two.
-    in_use: InUse,
-    busy: InUse,
+    in_use: DeviceOccupants,
+    busy: DeviceOccupants,
     looks: u32,
     /// Hardware that the driver does not name, since when.
     missed: BTreeMap<String, TimestampMs>,
@@ -56,59 +56,59 @@ pub(crate) struct Known {
     logged: Option<u64>,
     /// Where records are kept, and what stands there.
     file: Option<PathBuf>,
-    pub(crate) written: Mark,
+    pub(crate) written: RecordsVersion,
 }
 
 /// By which it is known whether the file has what is to be kept.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Mark {
+pub(crate) struct RecordsVersion {
     /// The signs of each device that has some.
-    signs: Vec<(String, Vec<Sign>)>,
+    signs: Vec<(String, Vec<Symptom>)>,
     logged: Option<u64>,
-    /// Grows with the looks, by [`WRITTEN_EVERY`].
+    /// Grows with the looks, by [`POLLS_PER_WRITE`].
     age: u32,
 }
 
 /// Records as they are kept: they are of the boot in which they were made.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Kept {
+struct PersistedRecords {
     boot: String,
     /// Those that were withheld.
     devices: Vec<DeviceInfo>,
     /// All others.
     #[serde(default)]
     offered: Vec<DeviceInfo>,
-    records: BTreeMap<String, Record>,
+    records: BTreeMap<String, HealthRecord>,
     #[serde(default)]
     logged: Option<u64>,
 }
 
 /// Records that differ from those that stand in the file.
 #[derive(Debug)]
-pub(crate) struct Unwritten {
+pub(crate) struct UnsavedRecords {
     file: PathBuf,
-    kept: Kept,
-    mark: Mark,
+    kept: PersistedRecords,
+    mark: RecordsVersion,
 }
 
-impl Known {
+impl DeviceRegistry {
     /// With what an earlier agent has noted since the host was started, and with what the kernel has `logged` since that agent
     /// ended. What came before the first one is not judged: nobody knows what was done about it.
     pub(crate) fn load(
         file: Option<PathBuf>,
-        logged: Option<Vec<Logged>>,
+        logged: Option<Vec<LoggedXid>>,
         at: TimestampMs,
     ) -> Self {
         let read = |file: &PathBuf| fs_err::read(file).ok();
         let kept = file.as_ref().and_then(read).and_then(|bytes| {
-            serde_json::from_slice::<Kept>(&bytes)
+            serde_json::from_slice::<PersistedRecords>(&bytes)
                 .inspect_err(
                     |error| tracing::warn!(%error, "the noted faults of GPUs are unreadable"),
                 )
                 .ok()
         });
         let mut kept = kept.filter(|kept| kept.boot == boot()).unwrap_or_default();
-        let written = Mark { signs: signs(&kept.records), logged: kept.logged, age: 0 };
+        let written = RecordsVersion { signs: signs(&kept.records), logged: kept.logged, age: 0 };
         for error in logged.iter().flatten() {
             let mut all = kept.devices.iter().chain(&kept.offered);
             if kept.logged.is_some_and(|last| error.line > last)
@@ -116,7 +116,7 @@ impl Known {
             {
                 tracing::warn!(uuid = info.uuid, xid = error.xid, "a GPU met an error meanwhile");
                 let record = kept.records.entry(info.uuid.clone()).or_default();
-                record.note(Sign::Xid(error.xid), at, "");
+                record.note(Symptom::Xid(error.xid), at, "");
             }
         }
         let newly = kept.offered.into_iter().filter(|info| is_withheld(&kept.records, info));
@@ -126,7 +126,7 @@ impl Known {
             (info, sample)
         };
         let devices = kept.devices.into_iter().map(unread).collect();
-        let drains = |(uuid, record): (&String, &Record)| (uuid.clone(), record.drains());
+        let drains = |(uuid, record): (&String, &HealthRecord)| (uuid.clone(), record.drains());
         let earlier = kept.records.iter().map(drains).collect();
         // In a log without errors the next one is the first.
         let logged = logged.map(|all| all.last().map_or(0, |error| error.line));
@@ -142,7 +142,7 @@ impl Known {
     pub(crate) fn take(
         &mut self,
         found: Vec<(DeviceInfo, DeviceSample)>,
-        in_use: InUse,
+        in_use: DeviceOccupants,
         at: TimestampMs,
     ) {
         self.note_users(in_use);
@@ -164,7 +164,7 @@ impl Known {
             // Instances of a device that is there were made anew by somebody.
             !is_found(&info.uuid)
                 && !info.slice_of.as_deref().is_some_and(is_found)
-                && (is_ours || drains || self.looks < RESTORED_LOOKS)
+                && (is_ours || drains || self.looks < RESTORED_POLLS)
         });
         let missing: Vec<_> = missing.map(|(info, sample)| (info, unread(&sample))).collect();
         self.missed.retain(|uuid, _| missing.iter().any(|(info, _)| info.hardware() == uuid));
@@ -172,9 +172,9 @@ impl Known {
             let since = *self.missed.entry(info.hardware().to_owned()).or_insert(at);
             let record = self.records.entry(info.hardware().to_owned()).or_default();
             if at.since(since).0 < LOST_AFTER_MS {
-                record.note(Sign::Fault, at, "the driver no longer names it");
+                record.note(Symptom::Fault, at, "the driver no longer names it");
             } else {
-                record.note(Sign::Missing, at, "");
+                record.note(Symptom::Missing, at, "");
             }
         }
         self.devices = found;
@@ -183,7 +183,7 @@ impl Known {
     }
 
     /// A device is busy when two readings in a row say so: one alone may have met what is gone at once.
-    fn note_users(&mut self, mut in_use: InUse) {
+    fn note_users(&mut self, mut in_use: DeviceOccupants) {
         in_use.retain(|uuid, _| !self.checking.contains(uuid));
         let is_read = |uuid: &str| {
             self.devices.iter().any(|(info, sample)| info.uuid == uuid && sample.at.get() > 0)
@@ -203,46 +203,46 @@ impl Known {
         for (info, sample) in &mut self.devices {
             *sample = unread(sample);
             let record = self.records.entry(info.hardware().to_owned()).or_default();
-            record.note(Sign::Silent, at, why);
+            record.note(Symptom::Silent, at, why);
         }
     }
 
     /// Notes an error that the driver told of.
     pub(crate) fn xid(&mut self, uuid: &str, number: u64, at: TimestampMs) {
-        self.records.entry(uuid.to_owned()).or_default().note(Sign::Xid(number), at, "");
+        self.records.entry(uuid.to_owned()).or_default().note(Symptom::Xid(number), at, "");
     }
 
     /// Notes errors that the kernel has logged. Of most the driver has told already.
-    pub(crate) fn logged(&mut self, news: &[Logged], at: TimestampMs) {
+    pub(crate) fn logged(&mut self, news: &[LoggedXid], at: TimestampMs) {
         for error in news {
             self.logged = Some(error.line);
             let Some((info, _)) = self.devices.iter().find(|(info, _)| error.is_of(info)) else {
                 continue;
             };
             let record = self.records.entry(info.uuid.clone()).or_default();
-            if !record.is_new_since(Sign::Xid(error.xid), error.after) {
-                record.note(Sign::Xid(error.xid), at, "");
+            if !record.is_new_since(Symptom::Xid(error.xid), error.after) {
+                record.note(Symptom::Xid(error.xid), at, "");
             }
         }
     }
 
     /// Notes that the driver has lost a device.
     pub(crate) fn lost(&mut self, uuid: &str, at: TimestampMs) {
-        self.records.entry(uuid.to_owned()).or_default().note(Sign::Missing, at, "");
+        self.records.entry(uuid.to_owned()).or_default().note(Symptom::Missing, at, "");
         // It is not waited for.
         self.missed.insert(uuid.to_owned(), TimestampMs(0));
     }
 
     /// Notes what a check has shown.
-    pub(crate) fn checked(&mut self, uuid: &str, checked: Checked, at: TimestampMs) {
+    pub(crate) fn checked(&mut self, uuid: &str, checked: CheckOutcome, at: TimestampMs) {
         let Some((info, _)) = self.devices.iter().find(|(info, _)| info.uuid == uuid) else {
             return;
         };
         let record = self.records.entry(info.hardware().to_owned()).or_default();
         let check = match checked {
-            Checked::Unwanted => return,
-            Checked::Unknown(found) => DeviceCheck { at, passed: None, found, copied: None },
-            Checked::Done { copied, sign } => {
+            CheckOutcome::Unwanted => return,
+            CheckOutcome::Unknown(found) => DeviceCheck { at, passed: None, found, copied: None },
+            CheckOutcome::Done { copied, sign } => {
                 record.passed();
                 let passed = Some(sign.is_none());
                 let found = match &sign {
@@ -262,14 +262,14 @@ impl Known {
     pub(crate) fn awaits_check(&self, uuid: &str) -> bool {
         let found = self.devices.iter().find(|(info, _)| info.uuid == uuid);
         let record = found.and_then(|(info, _)| self.records.get(info.hardware()));
-        record.is_some_and(Record::awaits_check)
+        record.is_some_and(HealthRecord::awaits_check)
     }
 
     /// All devices, with who has them and whether they can be offered.
     pub(crate) fn inventory(&self) -> Vec<DeviceInfo> {
         let described = self.devices.iter().map(|(info, _)| {
             let held_by = self.holders.get(&info.uuid).map(|holder| holder.worker.clone());
-            let verdict = self.records.get(info.hardware()).and_then(Record::verdict);
+            let verdict = self.records.get(info.hardware()).and_then(HealthRecord::verdict);
             let sign = verdict.as_ref().and_then(|verdict| verdict.sign.clone());
             let health = self.health(info, verdict, held_by.is_some());
             DeviceInfo { held_by, health, sign, ..info.clone() }
@@ -277,17 +277,26 @@ impl Known {
         described.collect()
     }
 
-    fn health(&self, info: &DeviceInfo, verdict: Option<Verdict>, held: bool) -> Health {
+    fn health(
+        &self,
+        info: &DeviceInfo,
+        verdict: Option<HealthVerdict>,
+        held: bool,
+    ) -> HealthStatus {
         let busy = if held { None } else { self.busy.get(&info.uuid).cloned() };
         match (verdict, busy) {
-            (Some(verdict), _) if verdict.action > Action::Warn => Health::Faulty(verdict.reason),
-            _ if info.divided => Health::Busy("divided: its MIG instances are offered".into()),
-            (_, Some(user)) => Health::Busy(user),
-            (Some(verdict), None) => Health::Warned(verdict.reason),
-            (None, None) if info.memory.is_none() => {
-                Health::Warned("the driver does not tell how much memory it has".into())
+            (Some(verdict), _) if verdict.action > HealthAction::Warn => {
+                HealthStatus::Faulty(verdict.reason)
             }
-            (None, None) => Health::Ok,
+            _ if info.divided => {
+                HealthStatus::Busy("divided: its MIG instances are offered".into())
+            }
+            (_, Some(user)) => HealthStatus::Busy(user),
+            (Some(verdict), None) => HealthStatus::Warned(verdict.reason),
+            (None, None) if info.memory.is_none() => {
+                HealthStatus::Warned("the driver does not tell how much memory it has".into())
+            }
+            (None, None) => HealthStatus::Ok,
         }
     }
 
@@ -313,7 +322,7 @@ impl Known {
             let is_real = !info.simulated && sample.at.get() > 0;
             let record = is_real.then(|| self.records.get(info.hardware())).flatten();
             let xids = record.map(|record| record.xids.clone()).unwrap_or_default();
-            DeviceSample { last_xid: record.map(Record::last_xid), xids, ..sample.clone() }
+            DeviceSample { last_xid: record.map(HealthRecord::last_xid), xids, ..sample.clone() }
         };
         self.devices.iter().map(read).collect()
     }
@@ -328,7 +337,7 @@ impl Known {
     }
 
     /// What the signs that its devices have shown since it has them say of a worker.
-    pub(crate) fn work(&self, worker: &WorkerKey) -> Option<(Work, String)> {
+    pub(crate) fn work(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
         let held = self.holders.iter().filter(|(_, holder)| holder.worker == *worker);
         let hits = held.filter_map(|(uuid, holder)| {
             let (info, _) = self.devices.iter().find(|(info, _)| info.uuid == *uuid)?;
@@ -340,9 +349,9 @@ impl Known {
     }
 
     /// What a worker has made of its devices so far.
-    pub(crate) fn uses(&self, worker: &WorkerKey) -> Uses {
+    pub(crate) fn uses(&self, worker: &WorkerKey) -> WorkerDeviceUsage {
         let held = self.holders.iter().filter(|(_, holder)| holder.worker == *worker);
-        Uses(held.map(|(uuid, holder)| (uuid.clone(), holder.usage.clone())).collect())
+        WorkerDeviceUsage(held.map(|(uuid, holder)| (uuid.clone(), holder.usage.clone())).collect())
     }
 
     /// What is left on a device, whoever it is of; `None` if it is empty, or nobody can tell.
@@ -353,29 +362,29 @@ impl Known {
     }
 
     /// The records, if the file has others or old ones.
-    pub(crate) fn unwritten(&self) -> Option<Unwritten> {
+    pub(crate) fn unwritten(&self) -> Option<UnsavedRecords> {
         let file = self.file.clone()?;
-        let age = self.looks.div_ceil(WRITTEN_EVERY);
-        let mark = Mark { signs: signs(&self.records), logged: self.logged, age };
+        let age = self.looks.div_ceil(POLLS_PER_WRITE);
+        let mark = RecordsVersion { signs: signs(&self.records), logged: self.logged, age };
         if mark == self.written {
             return None;
         }
         let all = self.devices.iter().map(|(info, _)| info.clone());
         let (devices, offered) = all.partition(|info| is_withheld(&self.records, info));
         let (records, logged) = (self.records.clone(), self.logged);
-        let kept = Kept { boot: boot(), devices, offered, records, logged };
-        Some(Unwritten { file, kept, mark })
+        let kept = PersistedRecords { boot: boot(), devices, offered, records, logged };
+        Some(UnsavedRecords { file, kept, mark })
     }
 }
 
-fn is_withheld(records: &BTreeMap<String, Record>, info: &DeviceInfo) -> bool {
-    let verdict = records.get(info.hardware()).and_then(Record::verdict);
-    verdict.is_some_and(|verdict| verdict.action > Action::Warn)
+fn is_withheld(records: &BTreeMap<String, HealthRecord>, info: &DeviceInfo) -> bool {
+    let verdict = records.get(info.hardware()).and_then(HealthRecord::verdict);
+    verdict.is_some_and(|verdict| verdict.action > HealthAction::Warn)
 }
 
-impl Unwritten {
+impl UnsavedRecords {
     /// Writes them down; answers what then stands there, and `None` if it fails.
-    pub(crate) fn write(self) -> Option<Mark> {
+    pub(crate) fn write(self) -> Option<RecordsVersion> {
         match write(&self.file, &self.kept) {
             Ok(()) => Some(self.mark),
             Err(error) => {
@@ -386,12 +395,12 @@ impl Unwritten {
     }
 }
 
-fn signs(records: &BTreeMap<String, Record>) -> Vec<(String, Vec<Sign>)> {
-    let of = |(uuid, record): (&String, &Record)| (uuid.clone(), record.signs());
+fn signs(records: &BTreeMap<String, HealthRecord>) -> Vec<(String, Vec<Symptom>)> {
+    let of = |(uuid, record): (&String, &HealthRecord)| (uuid.clone(), record.signs());
     records.iter().map(of).filter(|(_, signs)| !signs.is_empty()).collect()
 }
 
-fn write(file: &Path, kept: &Kept) -> std::io::Result<()> {
+fn write(file: &Path, kept: &PersistedRecords) -> std::io::Result<()> {
     let new = file.with_extension("new");
     fs_err::write(&new, serde_json::to_vec(kept)?)?;
     fs_err::rename(&new, file)
@@ -421,16 +430,16 @@ mod tests {
 
     #[test]
     fn a_device_is_busy_when_two_readings_in_a_row_say_so() {
-        let used = || InUse::from([("a".to_owned(), "pid 7, anna".to_owned())]);
-        let busy = Health::Busy("pid 7, anna".into());
-        let mut known = Known::default();
-        let mut health = |in_use: InUse, ms: u64| {
+        let used = || DeviceOccupants::from([("a".to_owned(), "pid 7, anna".to_owned())]);
+        let busy = HealthStatus::Busy("pid 7, anna".into());
+        let mut known = DeviceRegistry::default();
+        let mut health = |in_use: DeviceOccupants, ms: u64| {
             known.take(vec![read_at(ms)], in_use, TimestampMs(ms));
             known.inventory()[0].health.clone()
         };
         assert_eq!(health(used(), 1_000), busy, "the first has none before it");
-        assert_eq!(health(InUse::new(), 2_000), Health::Ok);
-        assert_eq!(health(used(), 3_000), Health::Ok);
+        assert_eq!(health(DeviceOccupants::new(), 2_000), HealthStatus::Ok);
+        assert_eq!(health(used(), 3_000), HealthStatus::Ok);
         assert_eq!(health(used(), 4_000), busy);
     }
 
@@ -450,7 +459,7 @@ mod tests {
             device("one", &["gpu1", "memory", "half"]),
             device("other", &["gpu1", "memory", "other half"]),
         ];
-        let known = Known { devices, ..Known::default() };
+        let known = DeviceRegistry { devices, ..DeviceRegistry::default() };
         let others = |own: &str| known.files_of_others(&[own.to_owned()]);
         let paths = |files: &[&str]| files.iter().map(PathBuf::from).collect::<Vec<_>>();
         assert_eq!(others("one"), paths(&["gpu0", "other half"]));
@@ -460,12 +469,12 @@ mod tests {
 
     #[test]
     fn a_device_that_only_an_earlier_agent_saw_is_forgotten_after_a_while() {
-        let mut known = Known { devices: vec![read_at(0)], ..Known::default() };
-        for _ in 1..RESTORED_LOOKS {
-            known.take(Vec::new(), InUse::new(), TimestampMs(1_000));
+        let mut known = DeviceRegistry { devices: vec![read_at(0)], ..DeviceRegistry::default() };
+        for _ in 1..RESTORED_POLLS {
+            known.take(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
         }
-        assert!(matches!(known.inventory()[0].health, Health::Faulty(_)), "it is missed");
-        known.take(Vec::new(), InUse::new(), TimestampMs(1_000));
+        assert!(matches!(known.inventory()[0].health, HealthStatus::Faulty(_)), "it is missed");
+        known.take(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
         assert_eq!(known.inventory(), []);
     }
 
@@ -478,15 +487,15 @@ mod tests {
             let uuid = uuid.to_owned();
             (DeviceInfo { uuid: uuid.clone(), ..info }, DeviceSample { uuid, ..sample })
         };
-        let mut before = Known { file: Some(file.clone()), ..Known::default() };
-        before.take(vec![device("a"), device("b")], InUse::new(), TimestampMs(1_000));
+        let mut before = DeviceRegistry { file: Some(file.clone()), ..DeviceRegistry::default() };
+        before.take(vec![device("a"), device("b")], DeviceOccupants::new(), TimestampMs(1_000));
         before.xid("a", 79, TimestampMs(2_000));
         before.unwritten().expect("a new sign").write().expect("it is written");
 
         let next_sees = |uuid: &str| {
-            let mut next = Known::load(Some(file.clone()), None, TimestampMs(3_000));
-            for look in 0..2 * u64::from(RESTORED_LOOKS) {
-                next.take(vec![device(uuid)], InUse::new(), TimestampMs(3_000 + look));
+            let mut next = DeviceRegistry::load(Some(file.clone()), None, TimestampMs(3_000));
+            for look in 0..2 * u64::from(RESTORED_POLLS) {
+                next.take(vec![device(uuid)], DeviceOccupants::new(), TimestampMs(3_000 + look));
             }
             next.drains()
         };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cuda::{Cuda, Refused};
+use crate::cuda::{Cuda, CudaError};
 use crate::helper;
 
 /// The first argument by which the process knows what it is.
@@ -25,7 +25,7 @@ const COPIES: u32 = 16;
 
 /// What became of it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Found {
+pub(crate) enum SelfTestResult {
     /// It computes and copies right; from the host so many bytes a second.
     Right { copied_per_second: u64 },
     /// It does not: what came out is not what must.
@@ -46,20 +46,20 @@ pub(crate) fn serve(library: Option<&Path>) {
     });
     let found = match Cuda::open(library) {
         Ok(cuda) => check(&cuda),
-        Err(error) => Found::Unchecked { why: format!("there is no CUDA here ({error})") },
+        Err(error) => SelfTestResult::Unchecked { why: format!("there is no CUDA here ({error})") },
     };
     if let Ok(line) = serde_json::to_vec(&found) {
         let _ = std::io::stdout().lock().write_all(&line);
     }
 }
 
-fn check(cuda: &Cuda) -> Found {
+fn check(cuda: &Cuda) -> SelfTestResult {
     if let Err(refused) = cuda.start() {
-        return Found::NoCuda { why: refused.to_string() };
+        return SelfTestResult::NoCuda { why: refused.to_string() };
     }
     on_device(cuda).unwrap_or_else(|refused| match is_its_fault(refused.code) {
-        true => Found::Failed { why: refused.to_string() },
-        false => Found::Unchecked { why: refused.to_string() },
+        true => SelfTestResult::Failed { why: refused.to_string() },
+        false => SelfTestResult::Unchecked { why: refused.to_string() },
     })
 }
 
@@ -70,7 +70,7 @@ fn is_its_fault(code: i32) -> bool {
     matches!(code, 214 | 220 | 700 | 702 | 714..=719 | 999)
 }
 
-fn on_device(cuda: &Cuda) -> Result<Found, Refused> {
+fn on_device(cuda: &Cuda) -> Result<SelfTestResult, CudaError> {
     cuda.begin()?;
     let memory = cuda.allocate(BYTES)?;
     let (sent, back) = (cuda.allocate_host(BYTES)?, cuda.allocate_host(BYTES)?);
@@ -85,7 +85,9 @@ fn on_device(cuda: &Cuda) -> Result<Found, Refused> {
     }
     cuda.download(&memory, back)?;
     if sent != back {
-        return Ok(Found::Wrong { what: "what was copied to it came back changed".into() });
+        return Ok(SelfTestResult::Wrong {
+            what: "what was copied to it came back changed".into(),
+        });
     }
     let sums = cuda.sums()?;
     for _ in 0..RUNS {
@@ -96,10 +98,10 @@ fn on_device(cuda: &Cuda) -> Result<Found, Refused> {
     let wrong = back.chunks_exact(right.len()).filter(|part| *part != right).count();
     if wrong > 0 {
         let all = BYTES / right.len();
-        return Ok(Found::Wrong { what: format!("{wrong} of {all} sums were wrong") });
+        return Ok(SelfTestResult::Wrong { what: format!("{wrong} of {all} sums were wrong") });
     }
     let per_second = BYTES as f64 / fastest.as_secs_f64().max(1e-9);
-    Ok(Found::Right { copied_per_second: per_second as u64 })
+    Ok(SelfTestResult::Right { copied_per_second: per_second as u64 })
 }
 
 /// What a thread of the device's program comes to: whole numbers and fractions, each step exact by its standard.

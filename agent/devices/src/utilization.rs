@@ -18,21 +18,21 @@ const GAP_MS_MAX: u64 = 10_000;
 
 /// A device's use over the last `span`.
 #[derive(Debug, Clone)]
-pub struct RecentUse {
+pub struct UtilizationWindow {
     span: DurationMs,
     first: Option<TimestampMs>,
     last: TimestampMs,
-    parts: VecDeque<Part>,
+    parts: VecDeque<UtilizationBucket>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Part {
+struct UtilizationBucket {
     number: u64,
     busy_ms: f64,
     known_ms: f64,
 }
 
-impl RecentUse {
+impl UtilizationWindow {
     /// Of the time from now on.
     pub fn new(span: DurationMs) -> Self {
         Self { span, first: None, last: TimestampMs(0), parts: VecDeque::new() }
@@ -52,7 +52,7 @@ impl RecentUse {
         }
         let Some(ratio) = sample.utilization_ratio.filter(|_| gap_ms <= GAP_MS_MAX) else { return };
         if self.parts.back().is_none_or(|part| part.number < number) {
-            self.parts.push_back(Part { number, ..Part::default() });
+            self.parts.push_back(UtilizationBucket { number, ..UtilizationBucket::default() });
         }
         if let Some(part) = self.parts.back_mut() {
             part.busy_ms += ratio * gap_ms as f64;
@@ -64,7 +64,7 @@ impl RecentUse {
     /// it is known.
     pub fn busy(&self) -> Option<f64> {
         let is_over = self.first.is_some_and(|first| self.last.since(first) >= self.span);
-        let sum = |read: fn(&Part) -> f64| self.parts.iter().map(read).sum::<f64>();
+        let sum = |read: fn(&UtilizationBucket) -> f64| self.parts.iter().map(read).sum::<f64>();
         let known_ms = sum(|part| part.known_ms);
         let is_known = is_over && known_ms >= KNOWN_MIN * self.span.0 as f64;
         is_known.then(|| sum(|part| part.busy_ms) / known_ms)
@@ -78,8 +78,8 @@ mod tests {
     const SPAN: u64 = 600;
 
     /// A device that was read every second, so busy in each.
-    fn read(ratios: impl IntoIterator<Item = Option<f64>>) -> RecentUse {
-        let mut recent = RecentUse::new(DurationMs(SPAN * 1_000));
+    fn read(ratios: impl IntoIterator<Item = Option<f64>>) -> UtilizationWindow {
+        let mut recent = UtilizationWindow::new(DurationMs(SPAN * 1_000));
         for (second, ratio) in (0..).zip(ratios) {
             let at = TimestampMs(5_000 + second * 1_000);
             recent.add(&DeviceSample { at, utilization_ratio: ratio, ..DeviceSample::default() });

@@ -35,9 +35,9 @@ const ALL_LINKS: c_uint = c_uint::MAX;
 
 /// What a device tells of itself so. Counts are since the driver was loaded.
 #[derive(Debug, Default)]
-pub(crate) struct Fields([Option<u64>; FIELDS.len()]);
+pub(crate) struct NvmlFields([Option<u64>; FIELDS.len()]);
 
-impl Fields {
+impl NvmlFields {
     pub(crate) fn of(device: &Device<'_>) -> Self {
         let told = read(device).unwrap_or_default();
         let mut all = Self::default();
