@@ -56,7 +56,7 @@ pub use upgrade::{NewProgram, Upgraded};
 /// Goes into the part of its control group in which an agent works, and so do all that this process starts: for who looks
 /// after an agent. Where there is no such part, nothing happens.
 pub fn join_agent_cgroup() {
-    let _ = runyard_runtime::cgroup::Layout::detect();
+    let _ = runyard_runtime::cgroup::CgroupLayout::detect();
 }
 
 /// Becomes a zygote, a shim, what enters a worker or what calls the GPU driver when the command line says so; returns otherwise.

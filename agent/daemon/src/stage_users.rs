@@ -60,12 +60,12 @@ impl fmt::Display for StageUsers {
 
 #[cfg(test)]
 mod tests {
-    use runyard_runtime::User;
+    use runyard_runtime::UnixUser;
 
     use super::*;
 
     fn account(name: &str, uid: u32) -> Account {
-        Account { name: name.into(), user: User { uid, ..User::default() } }
+        Account { name: name.into(), user: UnixUser { uid, ..UnixUser::default() } }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use runyard_blobs::BlobCache;
-use runyard_runtime::environment::Environments;
+use runyard_runtime::environment::EnvironmentCache;
 
 use crate::containers::{Containers, Images};
 
@@ -12,7 +12,7 @@ use crate::containers::{Containers, Images};
 pub(crate) struct LocalStores {
     /// Code, inputs and models, by content.
     pub(crate) files: Arc<BlobCache>,
-    pub(crate) environments: Environments,
+    pub(crate) environments: EnvironmentCache,
     /// The container engine, which stores the images.
     pub(crate) containers: Arc<Containers>,
     /// Which images stages have used, and when.

@@ -11,8 +11,10 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use runyard_runtime::spool::{Body, SpoolReader};
-use runyard_runtime::{Isolate, Launcher, Limits, Spares, WorkerDir, WorkerSpec};
+use runyard_runtime::spool::{RecordBody, SpoolReader};
+use runyard_runtime::{
+    CgroupLimits, IsolationMode, Launcher, WorkerDir, WorkerDirPool, WorkerSpec,
+};
 
 const SLOTS: u32 = 2;
 const ROUNDS: usize = 5;
@@ -33,11 +35,11 @@ fn main() {
     };
     let launcher = launcher.expect("a launcher");
     let root = tempfile::tempdir().expect("a folder");
-    let spares = Spares::open(root.path()).expect("spares");
+    let spares = WorkerDirPool::open(root.path()).expect("spares");
     let kinds = [
-        ("no namespaces", Isolate::None, false),
-        ("PID and mount namespace", Isolate::Auto, false),
-        ("the same, private /tmp and /dev/shm, limit of processes", Isolate::Auto, true),
+        ("no namespaces", IsolationMode::None, false),
+        ("PID and mount namespace", IsolationMode::Auto, false),
+        ("the same, private /tmp and /dev/shm, limit of processes", IsolationMode::Auto, true),
     ];
     let mut bare = Vec::new();
     let mut shims = kinds.map(|_| Vec::new());
@@ -183,10 +185,10 @@ fn rate(count: u32, one: impl Fn(u32) + Sync) -> f64 {
 /// Folder, spec, launch, wait for the end, status, remove: all that an agent does for a task.
 fn one(
     launcher: &Launcher,
-    spares: &Spares,
+    spares: &WorkerDirPool,
     root: &Path,
     n: u32,
-    isolation: Isolate,
+    isolation: IsolationMode,
     private: bool,
 ) {
     // The agent uses these again, too.
@@ -201,7 +203,7 @@ fn one(
         isolation,
         tmp: private.then(|| tmp.clone()),
         private_shm: private,
-        limits: Limits { pids: private.then_some(32_768), ..Limits::default() },
+        limits: CgroupLimits { pids: private.then_some(32_768), ..CgroupLimits::default() },
         ..WorkerSpec::default()
     };
     let begin = Instant::now();
@@ -233,14 +235,14 @@ fn log_seconds(launcher: &Launcher, root: &Path, script: &str) -> f64 {
     let worker = WorkerDir::create(root, &spec).expect("a worker");
     let begin = Instant::now();
     launcher.launch(worker.path(), &[]).expect("launched");
-    let mut watch = runyard_runtime::notify::Watch::new().expect("inotify");
+    let mut watch = runyard_runtime::notify::WorkerDirWatcher::new().expect("inotify");
     watch.worker(&worker).expect("watched");
     let mut reader: SpoolReader = worker.output();
     let mut cut = 0;
     while !reader.ended() {
         let records = reader.poll_new(4 << 20).expect("readable");
         for r in &records {
-            if let Body::Cut { len, .. } = r.body {
+            if let RecordBody::Cut { len, .. } = r.body {
                 cut += len;
             }
         }

@@ -5,7 +5,7 @@ use std::io;
 
 use nix::unistd::{Gid, Uid, getgrouplist};
 
-use crate::spec::User;
+use crate::spec::UnixUser;
 use crate::sys;
 
 /// A user of this host.
@@ -14,7 +14,7 @@ pub struct Account {
     /// Its name.
     pub name: String,
     /// Its numbers, with those of all groups that it is in: they open devices to it, such as GPUs.
-    pub user: User,
+    pub user: UnixUser,
 }
 
 impl Account {
@@ -29,7 +29,7 @@ impl Account {
         }
         let Some(found) = found else { return Ok(None) };
         let groups = getgrouplist(&CString::new(found.name.as_str())?, found.gid)?;
-        let user = User {
+        let user = UnixUser {
             uid: found.uid.as_raw(),
             gid: found.gid.as_raw(),
             groups: groups.into_iter().map(Gid::as_raw).collect(),

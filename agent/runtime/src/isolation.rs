@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cgroup::Layout;
+use crate::cgroup::CgroupLayout;
 use crate::launcher::{LaunchError, Launcher};
-use crate::spec::{Limits, User, WorkerSpec};
-use crate::status::{ExitStatus, Reason};
+use crate::spec::{CgroupLimits, UnixUser, WorkerSpec};
+use crate::status::{ExitReason, ExitStatus};
 use crate::worker::{WorkerDir, WorkerError};
 
 /// The kernel refuses a PID namespace fewer numbers than 301, the init's among them.
@@ -42,7 +42,7 @@ pub struct Isolation {
     /// (since Linux 6.14); no cgroup is needed for it.
     pub pids_by_namespace: bool,
     /// cgroups and what can be limited by them.
-    pub cgroups: Layout,
+    pub cgroups: CgroupLayout,
     /// What could not be had, each with its reason.
     pub missing: Vec<String>,
 }
@@ -65,14 +65,14 @@ impl Isolation {
     /// Runs a worker that does nothing below `scratch`, an existing folder, and reads off what it
     /// got. Takes a few milliseconds.
     pub fn probe(launcher: &Launcher, scratch: &Path) -> Result<Self, ProbeError> {
-        Self::probe_with(launcher, scratch, Layout::detect())
+        Self::probe_with(launcher, scratch, CgroupLayout::detect())
     }
 
     /// The same, with what is known already of the host's cgroups.
     pub fn probe_with(
         launcher: &Launcher,
         scratch: &Path,
-        cgroups: Layout,
+        cgroups: CgroupLayout,
     ) -> Result<Self, ProbeError> {
         let uid = name();
         let tmp = scratch.join(format!("{uid}.tmp"));
@@ -89,7 +89,7 @@ impl Isolation {
             keep: vec![fixed.clone()],
             read_only: vec![(fixed.clone(), fixed.clone())],
             closed: vec!["/dev/full".into()],
-            limits: Limits { pids: Some(PIDS_BY_NAMESPACE_MIN), ..Limits::default() },
+            limits: CgroupLimits { pids: Some(PIDS_BY_NAMESPACE_MIN), ..CgroupLimits::default() },
             ..WorkerSpec::default()
         };
         let status = run(launcher, scratch, &spec)?;
@@ -102,7 +102,7 @@ impl Isolation {
     pub fn probe_user(
         launcher: &Launcher,
         scratch: &Path,
-        user: &User,
+        user: &UnixUser,
         folder: &Path,
     ) -> Result<Option<String>, ProbeError> {
         let spec = WorkerSpec {
@@ -113,13 +113,13 @@ impl Isolation {
             ..WorkerSpec::default()
         };
         let status = run(launcher, scratch, &spec)?;
-        let is_well = status.reason == Reason::Exit && status.code == Some(0);
+        let is_well = status.reason == ExitReason::Exit && status.code == Some(0);
         Ok((!is_well).then(|| {
             status.error.unwrap_or_else(|| format!("`true` ended with {:?}", status.code))
         }))
     }
 
-    fn read(words: &str, cgroups: Layout) -> Self {
+    fn read(words: &str, cgroups: CgroupLayout) -> Self {
         let has = |w: &str| words.split(' ').any(|x| x == w);
         // That a namespace can't hold it matters only where no cgroup can; that is said below.
         let refused = |word: &str| {
@@ -201,17 +201,17 @@ mod tests {
     #[test]
     fn words_are_read_and_what_is_missing_is_said() {
         let words = "no-root-namespaces:EPERM pid-namespace mount-namespace user-namespace no-private-tmp:EACCES";
-        let got = Isolation::read(words, Layout::default());
+        let got = Isolation::read(words, CgroupLayout::default());
         assert!(got.pid_namespace && got.user_namespace && !got.private_tmp);
         assert!(got.missing.contains(&"root namespaces: EPERM".to_string()), "{:?}", got.missing);
         assert!(got.missing.iter().any(|m| m.starts_with("cgroup memory")), "{:?}", got.missing);
-        assert!(Isolation::read("", Layout::default()).promise().starts_with("WEAKER"));
+        assert!(Isolation::read("", CgroupLayout::default()).promise().starts_with("WEAKER"));
     }
 
     #[test]
     fn that_mounts_could_be_written_to_is_said_with_the_reason() {
         let said = |words: &str| {
-            let got = Isolation::read(words, Layout::default());
+            let got = Isolation::read(words, CgroupLayout::default());
             let of_mounts = got.missing.iter().filter(|m| m.starts_with("read-only mounts"));
             (got.read_only_mounts, of_mounts.cloned().collect::<Vec<_>>().join("|"))
         };

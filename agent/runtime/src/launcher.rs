@@ -16,10 +16,10 @@ use nix::sys::socket::{
 };
 use nix::unistd::pipe2;
 
-use crate::enter;
-use crate::secrets::{SECRETS_MAX, Secrets, in_memory};
+use crate::exec_helper;
+use crate::secrets::{SECRETS_MAX, StageSecrets, in_memory};
 use crate::shim::FREE;
-use crate::spec::Isolate;
+use crate::spec::IsolationMode;
 use crate::worker::WorkerDir;
 use crate::zygote::{PATH_MAX, ZYGOTE};
 
@@ -129,7 +129,7 @@ impl Launcher {
             return Err(request("its path is relative or longer than 4095 bytes".into()));
         }
         // Its namespaces are a matter of its fork, which is before it reads its spec itself.
-        let isolate = Isolate::of(&std::fs::read(dir.join("spec")).unwrap_or_default());
+        let isolate = IsolationMode::of(&std::fs::read(dir.join("spec")).unwrap_or_default());
         let mut tries = 0;
         loop {
             let secrets = secret_file(secrets).map_err(&request)?;
@@ -164,7 +164,7 @@ impl Launcher {
         has_terminal: bool,
     ) -> Command {
         let mut command = self.program();
-        enter::ask(&mut command, worker, argv, env, has_terminal);
+        exec_helper::ask(&mut command, worker, argv, env, has_terminal);
         command
     }
 
@@ -176,7 +176,7 @@ impl Launcher {
     /// With `anew` no keeper that waits is asked: several may be leaving at once.
     fn ask(
         &self,
-        isolate: Isolate,
+        isolate: IsolationMode,
         dir: &Path,
         secrets: Option<&OwnedFd>,
         anew: bool,
@@ -319,7 +319,7 @@ fn secret_file(secrets: &[(String, String)]) -> Result<Option<OwnedFd>, String> 
             ));
         }
     }
-    let bytes = Secrets::encode(secrets);
+    let bytes = StageSecrets::encode(secrets);
     if bytes.len() > SECRETS_MAX {
         return Err(format!("its secrets have {} bytes, 1 MiB fit", bytes.len()));
     }
@@ -348,7 +348,7 @@ mod tests {
                 pipes.push(pipe);
             }
             let file = secret_file(&[("TOKEN".into(), "x".repeat(50_000))]).expect("made");
-            let secrets = Secrets::take(&File::from(file.expect("some"))).expect("read");
+            let secrets = StageSecrets::take(&File::from(file.expect("some"))).expect("read");
             return assert_eq!(secrets.pairs().map(<[u8]>::len).sum::<usize>(), 50_006);
         }
         if !Uid::effective().is_root() {

@@ -11,8 +11,8 @@ mod account;
 pub mod cgroup;
 pub mod clock;
 pub mod container;
-mod enter;
 pub mod environment;
+mod exec_helper;
 mod isolation;
 mod launcher;
 pub mod notify;
@@ -32,11 +32,13 @@ mod zygote;
 pub use account::Account;
 pub use isolation::{Isolation, PIDS_BY_NAMESPACE_MIN, ProbeError};
 pub use launcher::{LaunchError, Launcher};
-pub use processes::{MARK, Remain, kill_marked};
-pub use spec::{Isolate, Limits, SpecError, SpoolLimits, User, WorkerSpec};
-pub use status::{ExitStatus, Reason, StatusError};
-pub use terminal::Terminal;
-pub use worker::{ShimAnswer, Spares, State, WorkerDir, WorkerError, sync_file_system};
+pub use processes::{LeftoverProcess, MARK, kill_marked};
+pub use spec::{CgroupLimits, IsolationMode, SpecError, SpoolLimits, UnixUser, WorkerSpec};
+pub use status::{ExitReason, ExitStatus, StatusError};
+pub use terminal::PtyMaster;
+pub use worker::{
+    PingResponse, WorkerDir, WorkerDirPool, WorkerDirState, WorkerError, sync_file_system,
+};
 
 /// Becomes a zygote, or enters a worker, when the command line says so; returns otherwise.
 ///
@@ -44,5 +46,5 @@ pub use worker::{ShimAnswer, Spares, State, WorkerDir, WorkerError, sync_file_sy
 /// is that of whatever ran before.
 pub fn dispatch() {
     zygote::dispatch();
-    enter::dispatch();
+    exec_helper::dispatch();
 }

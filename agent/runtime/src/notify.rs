@@ -13,7 +13,7 @@ use crate::worker::WorkerDir;
 
 /// Something happened to a worker. A hint: look at the folder to know.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Notice {
+pub enum WorkerNotification {
     /// Its spool has grown.
     Output(String),
     /// Its status appeared, or its lock was let go.
@@ -25,13 +25,13 @@ pub enum Notice {
 /// Watches workers. Readable (as a descriptor, for epoll or tokio's `AsyncFd`) when there are
 /// notices.
 #[derive(Debug)]
-pub struct Watch {
+pub struct WorkerDirWatcher {
     inotify: Inotify,
     /// What each watch is of: (uid, is it the spool).
     of: HashMap<WatchDescriptor, (String, bool)>,
 }
 
-impl Watch {
+impl WorkerDirWatcher {
     /// An instance without workers. A user may have 128 by default: make one, not one per worker.
     pub fn new() -> io::Result<Self> {
         let flags = InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC;
@@ -64,7 +64,7 @@ impl Watch {
     }
 
     /// What has happened since the last call, each once. Never blocks.
-    pub fn events(&mut self) -> io::Result<Vec<Notice>> {
+    pub fn events(&mut self) -> io::Result<Vec<WorkerNotification>> {
         let mut notices = Vec::new();
         loop {
             let events = match self.inotify.read_events() {
@@ -75,7 +75,7 @@ impl Watch {
             };
             for event in events {
                 if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
-                    notices.push(Notice::All);
+                    notices.push(WorkerNotification::All);
                     continue;
                 }
                 if event.mask.contains(AddWatchFlags::IN_IGNORED) {
@@ -85,9 +85,9 @@ impl Watch {
                 let Some((uid, is_spool)) = self.of.get(&event.wd) else { continue };
                 let name = event.name.as_deref().and_then(|n| n.to_str()).unwrap_or_default();
                 if *is_spool {
-                    notices.push(Notice::Output(uid.clone()));
+                    notices.push(WorkerNotification::Output(uid.clone()));
                 } else if name == "status" || name == "lock" {
-                    notices.push(Notice::State(uid.clone()));
+                    notices.push(WorkerNotification::State(uid.clone()));
                 }
             }
         }
@@ -106,7 +106,7 @@ impl Watch {
     }
 }
 
-impl AsFd for Watch {
+impl AsFd for WorkerDirWatcher {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.inotify.as_fd()
     }

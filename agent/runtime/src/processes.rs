@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use crate::sys::{pidfd_open, pidfd_signal};
 
 /// Whether others are ended before this process when memory runs out. Its children have that from it.
-pub(crate) fn is_spared() -> bool {
+pub(crate) fn is_oom_protected() -> bool {
     static IS_SPARED: OnceLock<bool> = OnceLock::new();
     let read = || std::fs::read_to_string(oom_score("self")).is_ok_and(|s| s.starts_with('-'));
     *IS_SPARED.get_or_init(read)
@@ -23,8 +23,8 @@ pub(crate) fn is_spared() -> bool {
 
 /// Has a process, or `self`, be no longer spared because its parent is: what users bring may take all the memory there is,
 /// and others would be ended for it.
-pub(crate) fn spare_no_longer(process: impl Display) {
-    if is_spared() {
+pub(crate) fn drop_oom_protection(process: impl Display) {
+    if is_oom_protected() {
         // It may have ended.
         let _ = std::fs::write(oom_score(process), "0");
     }
@@ -43,7 +43,7 @@ pub(crate) const VISIT: &str = "RUNYARD_VISIT";
 
 /// A process that is left of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remain {
+pub struct LeftoverProcess {
     /// Its number, now.
     pub pid: i32,
     /// Its name, as `ps` shows it.
@@ -53,7 +53,7 @@ pub struct Remain {
 }
 
 #[derive(Debug)]
-struct Stat {
+struct ProcStat {
     name: String,
     state: char,
     parent: i32,
@@ -62,13 +62,13 @@ struct Stat {
 
 /// A process that no later one of its number is taken for (F30).
 #[derive(Debug)]
-pub(crate) enum Handle {
+pub(crate) enum ProcessHandle {
     Pidfd(OwnedFd),
     /// Before Linux 5.3, or where a container's engine refuses the call: its number, and when it began.
     Number(Pid, u64),
 }
 
-impl Handle {
+impl ProcessHandle {
     pub(crate) fn open(pid: Pid) -> io::Result<Self> {
         match pidfd_open(pid) {
             // Older container engines refuse with EPERM what they do not know.
@@ -184,7 +184,7 @@ pub(crate) fn contained(uid: &str, since: u64) -> Vec<Pid> {
 fn notify(processes: Vec<Pid>, signal: Signal) -> usize {
     let notified = processes.into_iter().filter(|pid| {
         let began = began(pid.as_raw());
-        let Ok(handle) = Handle::open(*pid) else { return false };
+        let Ok(handle) = ProcessHandle::open(*pid) else { return false };
         // The number may be another's since (F30).
         handles(*pid, signal) && self::began(pid.as_raw()) == began && handle.signal(signal).is_ok()
     });
@@ -207,7 +207,7 @@ fn pids() -> Vec<i32> {
     entries.flatten().filter_map(|e| e.file_name().to_str()?.parse().ok()).collect()
 }
 
-fn stat(pid: i32) -> Option<Stat> {
+fn stat(pid: i32) -> Option<ProcStat> {
     let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     // The name may contain blanks and parentheses; the last `)` ends it.
@@ -217,7 +217,7 @@ fn stat(pid: i32) -> Option<Stat> {
     let parent = rest.next()?.parse().ok()?;
     // The 22nd field of all.
     let began = rest.nth(17)?.parse().ok()?;
-    Some(Stat { name: text[open + 1..close].to_string(), state, parent, began })
+    Some(ProcStat { name: text[open + 1..close].to_string(), state, parent, began })
 }
 
 /// All living descendants of a process. With a subreaper at their head, none can leave its tree.
@@ -265,14 +265,14 @@ pub(crate) fn kill_descendants(of: Pid) {
 }
 
 /// The processes whose environment carries this worker's mark, and those the cgroup names.
-pub(crate) fn remains(uid: &str, members: &[i32]) -> Vec<Remain> {
+pub(crate) fn leftover_processes(uid: &str, members: &[i32]) -> Vec<LeftoverProcess> {
     let mut found = Vec::new();
     for pid in pids() {
         if !members.contains(&pid) && !is_marked(pid, uid) {
             continue;
         }
         if let Some(s) = stat(pid).filter(|s| s.state != 'Z' && s.state != 'X') {
-            found.push(Remain { pid, name: s.name, state: s.state });
+            found.push(LeftoverProcess { pid, name: s.name, state: s.state });
         }
     }
     found
@@ -295,8 +295,8 @@ pub fn kill_marked(uid: &str) {
 
 /// A handle on a process that carries the mark. That is read *after* the handle was opened, so a number that was taken over
 /// by a foreign process meanwhile can't be hit (F30).
-pub(crate) fn open_marked(pid: i32, uid: &str) -> Option<Handle> {
-    let handle = Handle::open(Pid::from_raw(pid)).ok()?;
+pub(crate) fn open_marked(pid: i32, uid: &str) -> Option<ProcessHandle> {
+    let handle = ProcessHandle::open(Pid::from_raw(pid)).ok()?;
     is_marked(pid, uid).then_some(handle)
 }
 
@@ -307,7 +307,7 @@ fn is_marked(pid: i32, uid: &str) -> bool {
 }
 
 /// Sends a signal to the processes of all visits whose names begin so, and to what these have started, each once.
-pub(crate) fn signal_visitors(visits: &str, signal: Signal) {
+pub(crate) fn signal_exec_processes(visits: &str, signal: Signal) {
     let mark = format!("{VISIT}={visits}");
     let is_visitor = |pid: i32| {
         let env = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
@@ -321,7 +321,7 @@ pub(crate) fn signal_visitors(visits: &str, signal: Signal) {
     };
     let mut told = BTreeSet::new();
     for visitor in pids().into_iter().filter(|pid| is_visitor(*pid)) {
-        let open = |pid: Pid| Some((pid, Handle::open(pid).ok()?));
+        let open = |pid: Pid| Some((pid, ProcessHandle::open(pid).ok()?));
         let handles: Vec<_> = family(visitor).into_iter().filter_map(open).collect();
         // Whoever is still of it was so when its handle was opened (F30).
         let still = family(visitor);

@@ -21,17 +21,17 @@ pub(crate) const SECRETS_MAX: usize = 1 << 20;
 
 /// Secrets of one stage; wiped when dropped.
 #[derive(Default)]
-pub(crate) struct Secrets {
+pub(crate) struct StageSecrets {
     bytes: Vec<u8>,
 }
 
-impl std::fmt::Debug for Secrets {
+impl std::fmt::Debug for StageSecrets {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Secrets({} bytes)", self.bytes.len())
     }
 }
 
-impl Secrets {
+impl StageSecrets {
     /// Reads them to the end.
     pub(crate) fn read(from: impl Read) -> io::Result<Self> {
         let mut bytes = Vec::new();
@@ -64,7 +64,7 @@ impl Secrets {
     }
 
     /// A mask for one stream. `None` when there is nothing to mask.
-    pub(crate) fn mask(&self) -> Option<Mask> {
+    pub(crate) fn mask(&self) -> Option<SecretMasker> {
         let mut patterns: Vec<Vec<u8>> = Vec::new();
         for pair in self.pairs() {
             let at = pair.iter().position(|b| *b == b'=').map_or(0, |p| p + 1);
@@ -81,11 +81,11 @@ impl Secrets {
         for p in &patterns {
             first[usize::from(p[0])] = true;
         }
-        (!patterns.is_empty()).then_some(Mask { patterns, first, carry: Vec::new() })
+        (!patterns.is_empty()).then_some(SecretMasker { patterns, first, carry: Vec::new() })
     }
 }
 
-impl Drop for Secrets {
+impl Drop for StageSecrets {
     fn drop(&mut self) {
         self.bytes.fill(0);
         std::hint::black_box(&mut self.bytes);
@@ -110,19 +110,19 @@ pub(crate) fn in_memory(mut text: Vec<u8>) -> io::Result<OwnedFd> {
 }
 
 /// A streaming matcher: what may be the beginning of a secret is held back until it is decided.
-pub(crate) struct Mask {
+pub(crate) struct SecretMasker {
     patterns: Vec<Vec<u8>>,
     first: [bool; 256],
     carry: Vec<u8>,
 }
 
-impl std::fmt::Debug for Mask {
+impl std::fmt::Debug for SecretMasker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Mask({} patterns)", self.patterns.len())
     }
 }
 
-impl Mask {
+impl SecretMasker {
     /// Masks `input`, to which earlier bytes may have been held back.
     pub(crate) fn push(&mut self, input: &[u8]) -> Vec<u8> {
         let mut text = std::mem::take(&mut self.carry);
@@ -178,10 +178,10 @@ impl Mask {
 mod tests {
     use super::*;
 
-    fn mask(pairs: &[(&str, &str)]) -> Mask {
+    fn mask(pairs: &[(&str, &str)]) -> SecretMasker {
         let pairs: Vec<_> = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
-        let bytes = Secrets::encode(&pairs);
-        Secrets::read(&bytes[..]).expect("from memory").mask().expect("patterns")
+        let bytes = StageSecrets::encode(&pairs);
+        StageSecrets::read(&bytes[..]).expect("from memory").mask().expect("patterns")
     }
 
     #[test]

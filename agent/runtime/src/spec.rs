@@ -30,7 +30,7 @@ pub struct WorkerSpec {
     /// Working directory of the stage.
     pub cwd: PathBuf,
     /// How much isolation to try.
-    pub isolation: Isolate,
+    pub isolation: IsolationMode,
     /// A folder to show as `/tmp` and `/var/tmp`, where a mount namespace can be had.
     pub tmp: Option<PathBuf>,
     /// Give the stage a `/dev/shm` of its own, where a mount namespace can be had.
@@ -46,7 +46,7 @@ pub struct WorkerSpec {
     /// no error.
     pub closed: Vec<PathBuf>,
     /// User and groups of the stage; needs root. `None`: those of the agent.
-    pub user: Option<User>,
+    pub user: Option<UnixUser>,
     /// Resource limits by kernel number: (resource, soft, hard).
     pub rlimits: Vec<(i32, u64, u64)>,
     /// Bounds of the spool.
@@ -54,7 +54,7 @@ pub struct WorkerSpec {
     /// cgroup directories to make for the worker: (controller, path); see [`crate::cgroup`].
     pub cgroups: Vec<(String, PathBuf)>,
     /// Limits to set in them.
-    pub limits: Limits,
+    pub limits: CgroupLimits,
     /// Between TERM and KILL when the shim stops by itself, in ms.
     pub grace_ms: u64,
     /// The stage's time limit in ms of boot time, counted from its start.
@@ -66,7 +66,7 @@ pub struct WorkerSpec {
 
 /// How much isolation a shim tries; it degrades by itself and says what it got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Isolate {
+pub enum IsolationMode {
     /// The best that works here: namespaces as root, else through a user namespace, else none.
     #[default]
     Auto,
@@ -78,7 +78,7 @@ pub enum Isolate {
 
 /// A unix user for the stage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct User {
+pub struct UnixUser {
     /// User id.
     pub uid: u32,
     /// Primary group.
@@ -106,7 +106,7 @@ impl Default for SpoolLimits {
 
 /// What a cgroup holds a worker to. `None`: nothing was asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Limits {
+pub struct CgroupLimits {
     /// Resident memory and page cache, in bytes.
     pub memory_bytes: Option<u64>,
     /// Processes and threads.
@@ -300,7 +300,7 @@ impl WorkerSpec {
 
     /// Reads the file's bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, SpecError> {
-        let mut fields = Fields { bytes, at: HEADER.len() };
+        let mut fields = SpecFieldReader { bytes, at: HEADER.len() };
         if !bytes.starts_with(HEADER) {
             return Err(SpecError::Header);
         }
@@ -330,7 +330,8 @@ impl WorkerSpec {
             "!inner" => self.inner.push(pair().ok_or(refuse("no `=` in it"))?),
             "cwd" => self.cwd = path(),
             "isolation" => {
-                self.isolation = Isolate::parse(value).ok_or(refuse("not auto, user or none"))?;
+                self.isolation =
+                    IsolationMode::parse(value).ok_or(refuse("not auto, user or none"))?;
             }
             "tmp" => self.tmp = Some(path()),
             "shm" => self.private_shm = value == b"private",
@@ -348,7 +349,7 @@ impl WorkerSpec {
                     return Err(refuse("not a user and a group id"));
                 };
                 let groups = groups.iter().map(|g| id(*g)).collect::<Result<_, _>>()?;
-                self.user = Some(User { uid: id(*uid)?, gid: id(*gid)?, groups });
+                self.user = Some(UnixUser { uid: id(*uid)?, gid: id(*gid)?, groups });
             }
             "rlimit" => {
                 let [r, soft, hard] = exactly::<3>(name, value)?;
@@ -377,11 +378,11 @@ impl WorkerSpec {
     }
 }
 
-impl Isolate {
+impl IsolationMode {
     /// What an encoded spec asks for, without the rest of it. One that is damaged asks for nothing
     /// special: its shim says what is wrong.
     pub(crate) fn of(spec: &[u8]) -> Self {
-        let mut fields = Fields { bytes: spec, at: HEADER.len() };
+        let mut fields = SpecFieldReader { bytes: spec, at: HEADER.len() };
         let found =
             std::iter::from_fn(|| fields.next().ok()).find(|(name, _)| *name == "isolation");
         found.and_then(|(_, word)| Self::parse(word)).unwrap_or_default()
@@ -413,12 +414,12 @@ pub(crate) fn check_uid(uid: &str) -> Result<(), SpecError> {
     })
 }
 
-struct Fields<'a> {
+struct SpecFieldReader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> SpecFieldReader<'a> {
     fn next(&mut self) -> Result<(&'a str, &'a [u8]), SpecError> {
         let at = self.at;
         let field = self.parse();
@@ -473,17 +474,17 @@ mod tests {
             ],
             inner: vec![("B".into(), "x=\ny".into())],
             cwd: "/w".into(),
-            isolation: Isolate::User,
+            isolation: IsolationMode::User,
             tmp: Some("/t".into()),
             private_shm: true,
             keep: vec!["/tmp/x y".into()],
             read_only: vec![("/mnt/a b".into(), "/w/data".into()), ("/n".into(), "/n".into())],
             closed: vec!["/dev/nvidia1".into(), "/dev/nvidia-caps/nvidia-cap3".into()],
-            user: Some(User { uid: 7, gid: 8, groups: vec![8, 9] }),
+            user: Some(UnixUser { uid: 7, gid: 8, groups: vec![8, 9] }),
             rlimits: vec![(4, 0, u64::MAX)],
             spool: SpoolLimits { segment_bytes: 4096, head_bytes: 1, tail_bytes: 2 },
             cgroups: vec![("memory".into(), "/sys/fs/cgroup/memory/x".into())],
-            limits: Limits { memory_bytes: Some(1), pids: Some(2), cpu_milli: Some(3) },
+            limits: CgroupLimits { memory_bytes: Some(1), pids: Some(2), cpu_milli: Some(3) },
             grace_ms: 5,
             timeout_ms: Some(6),
             deadline_ms: Some(7),

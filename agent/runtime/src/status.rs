@@ -13,7 +13,7 @@ pub struct ExitStatus {
     /// The signal that ended it otherwise.
     pub signal: Option<i32>,
     /// What made it end.
-    pub reason: Reason,
+    pub reason: ExitReason,
     /// The stage could not be started, or the shim failed: what was tried, and why it failed.
     pub error: Option<String>,
     /// Times the kernel's OOM killer struck inside the worker's memory cgroup.
@@ -39,7 +39,7 @@ pub struct ExitStatus {
 
 /// What made a worker end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Reason {
+pub enum ExitReason {
     /// The stage ended by itself.
     #[default]
     Exit,
@@ -53,7 +53,7 @@ pub enum Reason {
     NotStarted,
 }
 
-impl Reason {
+impl ExitReason {
     const ALL: [(Self, &str); 5] = [
         (Self::Exit, "exit"),
         (Self::Stopped, "stopped"),
@@ -78,7 +78,7 @@ pub struct StatusError {
 impl ExitStatus {
     /// True when the stage's own code succeeded: exit 0, by itself.
     pub fn success(&self) -> bool {
-        self.code == Some(0) && self.error.is_none() && self.reason == Reason::Exit
+        self.code == Some(0) && self.error.is_none() && self.reason == ExitReason::Exit
     }
 
     /// True when the worker failed because memory ran out in its cgroup.
@@ -130,7 +130,7 @@ impl ExitStatus {
                 "exit" => status.code = Some(small()?),
                 "signal" => status.signal = Some(small()?),
                 "reason" => {
-                    let known = Reason::ALL.iter().find(|(_, w)| *w == value);
+                    let known = ExitReason::ALL.iter().find(|(_, w)| *w == value);
                     status.reason = known.ok_or(refuse(line))?.0;
                 }
                 "error" => status.error = Some(unescape(value)),
@@ -175,7 +175,7 @@ mod tests {
         let status = ExitStatus {
             code: None,
             signal: Some(9),
-            reason: Reason::Timeout,
+            reason: ExitReason::Timeout,
             error: Some("a\nb\\n c".into()),
             oom_kills: 1,
             peak_memory_bytes: 2,
@@ -200,7 +200,7 @@ mod tests {
     fn success_and_oom() {
         let done = ExitStatus { code: Some(0), oom_kills: 1, ..ExitStatus::default() };
         assert!(done.success() && !done.oom());
-        let stopped = ExitStatus { reason: Reason::Stopped, ..done.clone() };
+        let stopped = ExitStatus { reason: ExitReason::Stopped, ..done.clone() };
         assert!(!stopped.success());
         let killed = ExitStatus { code: None, signal: Some(9), ..done };
         assert!(killed.oom());

@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use crate::processes;
 
 /// Milliseconds between two looks whether a step was called off.
-pub(crate) const LOOK_EVERY_MS: u16 = 100;
+pub(crate) const CANCEL_POLL_MS: u16 = 100;
 /// Lines of a failed step's output that its error carries.
 const TAIL_LINES: usize = 30;
 /// Bytes of a line; what is longer is given out in parts.
@@ -35,7 +35,7 @@ pub struct StepError {
 }
 
 /// How a step ended.
-pub(crate) enum Ended {
+pub(crate) enum StepOutcome {
     /// With this status, and these last lines.
     Status(ExitStatus, String),
     /// Its log called it off.
@@ -49,7 +49,7 @@ pub(crate) fn run(
     command: &mut Command,
     lock: &File,
     log: &mut impl FnMut(&str) -> ControlFlow<()>,
-) -> Result<Ended, StepError> {
+) -> Result<StepOutcome, StepError> {
     let program = PathBuf::from(command.get_program());
     let failed = |what| {
         let program = program.clone();
@@ -61,29 +61,34 @@ pub(crate) fn run(
     command.stdin(lock).stdout(writer).stderr(again).process_group(0);
     let mut child = command.spawn().map_err(failed("run"))?;
     // A package that is compiled may need more memory than a training.
-    processes::spare_no_longer(child.id());
+    processes::drop_oom_protection(child.id());
     // The command holds the writing ends; the reader's end comes with the child's.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut lines = Lines { log, part: Vec::new(), tail: VecDeque::new() };
+    let mut lines = LineSplitter { log, part: Vec::new(), tail: VecDeque::new() };
     let went = follow(reader, &mut lines);
     if !matches!(went, Ok(ControlFlow::Continue(()))) {
         end_all(&mut child);
     }
     let status = child.wait().map_err(failed("wait for"))?;
     Ok(match went.map_err(failed("read the output of"))? {
-        ControlFlow::Break(()) => Ended::Cancelled,
-        ControlFlow::Continue(()) => Ended::Status(status, lines.tail.make_contiguous().join("\n")),
+        ControlFlow::Break(()) => StepOutcome::Cancelled,
+        ControlFlow::Continue(()) => {
+            StepOutcome::Status(status, lines.tail.make_contiguous().join("\n"))
+        }
     })
 }
 
-fn follow<L>(mut reader: io::PipeReader, lines: &mut Lines<'_, L>) -> io::Result<ControlFlow<()>>
+fn follow<L>(
+    mut reader: io::PipeReader,
+    lines: &mut LineSplitter<'_, L>,
+) -> io::Result<ControlFlow<()>>
 where
     L: FnMut(&str) -> ControlFlow<()>,
 {
     let mut bytes = [0; LINE_MAX];
     loop {
         let mut fds = [PollFd::new(reader.as_fd(), PollFlags::POLLIN)];
-        let ready = match poll(&mut fds, PollTimeout::from(LOOK_EVERY_MS)) {
+        let ready = match poll(&mut fds, PollTimeout::from(CANCEL_POLL_MS)) {
             Ok(ready) => ready,
             Err(nix::errno::Errno::EINTR) => continue,
             Err(error) => return Err(error.into()),
@@ -110,13 +115,13 @@ fn end_all(child: &mut Child) {
     }
 }
 
-struct Lines<'a, L> {
+struct LineSplitter<'a, L> {
     log: &'a mut L,
     part: Vec<u8>,
     tail: VecDeque<String>,
 }
 
-impl<L: FnMut(&str) -> ControlFlow<()>> Lines<'_, L> {
+impl<L: FnMut(&str) -> ControlFlow<()>> LineSplitter<'_, L> {
     fn take(&mut self, mut bytes: &[u8]) -> ControlFlow<()> {
         while let Some(at) = bytes.iter().position(|byte| *byte == b'\n') {
             self.part.extend_from_slice(&bytes[..at]);

@@ -8,7 +8,7 @@ use nix::libc;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use crate::spec::User;
+use crate::spec::UnixUser;
 
 /// Proof that this process had one thread when it was made. A child forked from it may therefore
 /// allocate and lock as it likes: nobody else can have held a lock at the moment of the fork.
@@ -207,7 +207,7 @@ pub(crate) fn restrict_mount(point: &std::ffi::CStr, attributes: u64) -> io::Res
 }
 
 /// Makes a terminal the one that controls this process, which leads a session and has none.
-pub(crate) fn control_by(terminal: BorrowedFd<'_>) -> io::Result<()> {
+pub(crate) fn set_controlling_terminal(terminal: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: a live descriptor and an integer.
     match unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSCTTY, 0) } {
         0 => Ok(()),
@@ -296,7 +296,7 @@ pub(crate) fn set_rlimit(resource: i32, soft: u64, hard: u64) -> io::Result<()> 
 }
 
 /// Makes this thread, and no other, one that file systems take for `user`, without root's rights on what is others'.
-pub(crate) fn read_as(user: &User) -> io::Result<()> {
+pub(crate) fn read_as(user: &UnixUser) -> io::Result<()> {
     // The system call itself: the C library's changes all threads.
     // SAFETY: a live array and its length; nothing is written.
     let r = unsafe { libc::syscall(libc::SYS_setgroups, user.groups.len(), user.groups.as_ptr()) };
@@ -317,8 +317,11 @@ pub(crate) fn read_as(user: &User) -> io::Result<()> {
 }
 
 /// Does `work` as [`read_as`] has it, and is who it was again. For a process of one thread that is root.
-pub(crate) fn reading_as<T>(user: &User, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let root = User {
+pub(crate) fn reading_as<T>(
+    user: &UnixUser,
+    work: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    let root = UnixUser {
         uid: nix::unistd::Uid::effective().as_raw(),
         gid: nix::unistd::Gid::effective().as_raw(),
         groups: nix::unistd::getgroups()?.into_iter().map(nix::unistd::Gid::as_raw).collect(),

@@ -12,9 +12,9 @@ use crate::sys;
 
 /// The side of a terminal where what is typed goes in and what is shown comes out. Neither blocks.
 #[derive(Debug)]
-pub struct Terminal(OwnedFd);
+pub struct PtyMaster(OwnedFd);
 
-impl Terminal {
+impl PtyMaster {
     /// A new one, and the side that is a program's.
     ///
     /// # Errors
@@ -50,8 +50,8 @@ impl Terminal {
 }
 
 /// What it is read and written by.
-impl From<Terminal> for OwnedFd {
-    fn from(terminal: Terminal) -> Self {
+impl From<PtyMaster> for OwnedFd {
+    fn from(terminal: PtyMaster) -> Self {
         terminal.0
     }
 }

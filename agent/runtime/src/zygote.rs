@@ -11,7 +11,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use nix::sys::signal::Signal;
 
-use crate::shim::{self, Request};
+use crate::shim::{self, LaunchRequest};
 use crate::sys::{self, SingleThreaded, exit_now};
 
 /// The hidden first argument that makes the binary a zygote.
@@ -56,12 +56,12 @@ fn serve(proof: SingleThreaded) -> io::Result<()> {
                 drop(socket);
                 // A keeper waits for its children; the zygote does not.
                 sys::default_signal(Signal::SIGCHLD);
-                shim::keep(proof, &line, Request::new(&packet, fds));
+                shim::keep(proof, &line, LaunchRequest::new(&packet, fds));
                 exit_now(0);
             }
             Ok(false) => {}
             Err(e) => {
-                if let Some(request) = Request::new(&packet, fds) {
+                if let Some(request) = LaunchRequest::new(&packet, fds) {
                     request.refuse(&e);
                 }
             }
@@ -81,5 +81,5 @@ fn take_socket() -> io::Result<OwnedFd> {
 fn warm_up() {
     let _ = crc32c::crc32c(b"runyard");
     let _ = crate::clock::boot_id();
-    let _ = crate::processes::is_spared();
+    let _ = crate::processes::is_oom_protected();
 }

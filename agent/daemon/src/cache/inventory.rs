@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{CacheReport, CacheRequest};
 use runyard_proto::v1::{CacheItem, CachePrune, NodeCacheResponse};
-use runyard_runtime::environment::Kept;
+use runyard_runtime::environment::CachedEnvironment;
 use runyard_types::{ByteSize, ImageRef};
 
 use super::CacheContext;
@@ -83,7 +83,7 @@ fn files(ctx: &CacheContext, rule: Rule) -> CacheItem {
 
 fn environments(ctx: &CacheContext, rule: Rule) -> Vec<CacheItem> {
     let users = ctx.registry.environment_users();
-    let item = |one: Kept| CacheItem {
+    let item = |one: CachedEnvironment| CacheItem {
         kind: "environment".to_owned(),
         held_by: match users.get(&one.key) {
             Some(workers) => workers.join(", "),

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use runyard_runtime::clock;
-use runyard_runtime::container::{Engine, IMAGE_BYTES_WITHIN};
+use runyard_runtime::container::{ContainerEngine, IMAGE_SIZE_TIMEOUT};
 use runyard_types::ImageRef;
 
 use crate::fault::chain;
@@ -56,7 +56,11 @@ impl Images {
     }
 
     /// Removes one, unless it is gone already; false then. Whoever has a container of it is told by the engine's refusal. Blocks.
-    pub(crate) fn remove(&self, engine: &Engine, image: &ImageRef) -> Result<bool, String> {
+    pub(crate) fn remove(
+        &self,
+        engine: &ContainerEngine,
+        image: &ImageRef,
+    ) -> Result<bool, String> {
         let is_here = engine.image_bytes(image).map_err(|error| chain(&error))?.is_some();
         if is_here {
             engine.remove_image(image).map_err(|error| chain(&error))?;
@@ -75,7 +79,7 @@ impl Images {
 
     /// All that are here, the least recently used first; false with an engine that hangs. Of what it can't tell now, what it
     /// said last counts. Blocks.
-    pub(crate) fn all(&self, engine: &Engine) -> (Vec<Used>, bool) {
+    pub(crate) fn all(&self, engine: &ContainerEngine) -> (Vec<Used>, bool) {
         let (mut all, mut answers) = (Vec::new(), true);
         for (image, used_ms) in self.used() {
             let begun = Instant::now();
@@ -89,7 +93,7 @@ impl Images {
                 Some(Err(error)) => {
                     tracing::warn!(error = chain(&error), "an image can't be looked at");
                     // What is wrong with one says nothing of the others.
-                    answers = begun.elapsed() < IMAGE_BYTES_WITHIN;
+                    answers = begun.elapsed() < IMAGE_SIZE_TIMEOUT;
                 }
                 None => {}
             }
@@ -148,7 +152,7 @@ esac
         let (file, podman) = (dir.path().join("images.json"), dir.path().join("podman"));
         fs_err::write(&podman, PODMAN).expect("written");
         fs_err::set_permissions(&podman, Permissions::from_mode(0o755)).expect("set");
-        let engine = Engine::of_command(&[podman.into()]).expect("it is named so");
+        let engine = ContainerEngine::of_command(&[podman.into()]).expect("it is named so");
         let says = |name: &str, what: &str| {
             fs_err::write(dir.path().join(name), what).expect("written");
         };

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use runyard_devices::DeviceManager;
 use runyard_proto::v1::HostCheck;
-use runyard_runtime::container::{Engine, ImageError, Leak, Names, NoEngine, cdi};
+use runyard_runtime::container::{
+    ContainerEngine, EngineUnavailable, ImagePullError, LocalImageCache, VulnerableRuntime, cdi,
+};
 use runyard_types::ImageRef;
 use tokio::sync::watch;
 
@@ -29,33 +31,33 @@ pub(crate) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Says what a look has found.
-type Looking = mpsc::Receiver<Result<Engine, NoEngine>>;
+type Looking = mpsc::Receiver<Result<ContainerEngine, EngineUnavailable>>;
 
 /// The podman or docker of this node.
 #[derive(Debug)]
 pub(crate) struct Containers {
     /// What was found last. Whoever watches it is told when there is an engine at last.
-    engine: watch::Sender<Result<Engine, NoEngine>>,
+    engine: watch::Sender<Result<ContainerEngine, EngineUnavailable>>,
     /// The look that began with the agent, until it is done.
     first: Mutex<Option<Looking>>,
     /// Images that stages have asked for; true: it was here then. Who gets one holds its lock.
     images: Mutex<BTreeMap<ImageRef, Arc<tokio::sync::Mutex<bool>>>>,
     /// What names mean here.
-    names: Names,
+    names: LocalImageCache,
 }
 
 impl Containers {
     /// Looks what there is. Blocks.
     pub(crate) fn find() -> Self {
-        Self::of(Engine::find(), None)
+        Self::of(ContainerEngine::find(), None)
     }
 
-    fn of(engine: Result<Engine, NoEngine>, first: Option<Looking>) -> Self {
+    fn of(engine: Result<ContainerEngine, EngineUnavailable>, first: Option<Looking>) -> Self {
         Self {
             engine: watch::Sender::new(engine),
             first: Mutex::new(first),
             images: Mutex::default(),
-            names: Names::default(),
+            names: LocalImageCache::default(),
         }
     }
 
@@ -63,9 +65,12 @@ impl Containers {
     pub(crate) fn begin() -> Self {
         let (tell, found) = mpsc::channel();
         // Nobody may wait for it any more.
-        std::thread::spawn(move || drop(tell.send(Engine::find())));
+        std::thread::spawn(move || drop(tell.send(ContainerEngine::find())));
         let why = "it has not answered yet".to_owned();
-        Self::of(Err(NoEngine::Broken { program: "podman or docker".to_owned(), why }), Some(found))
+        Self::of(
+            Err(EngineUnavailable::Broken { program: "podman or docker".to_owned(), why }),
+            Some(found),
+        )
     }
 
     /// Waits for the look that began with the agent, if it is not done. Blocks.
@@ -78,11 +83,11 @@ impl Containers {
         }
     }
 
-    fn take(&self, found: Result<Engine, NoEngine>) {
+    fn take(&self, found: Result<ContainerEngine, EngineUnavailable>) {
         match &found {
             found if *found == *self.engine.borrow() => {}
             Ok(engine) => tracing::info!(engine = engine.describe(), "containers"),
-            Err(NoEngine::Absent) => {}
+            Err(EngineUnavailable::Absent) => {}
             Err(error) => tracing::warn!(%error, "no containers"),
         }
         self.engine.send_if_modified(|known| {
@@ -92,13 +97,13 @@ impl Containers {
     }
 
     /// Changes when an engine was found that was not there before, or is known for something else.
-    pub(crate) fn changes(&self) -> watch::Receiver<Result<Engine, NoEngine>> {
+    pub(crate) fn changes(&self) -> watch::Receiver<Result<ContainerEngine, EngineUnavailable>> {
         self.engine.subscribe()
     }
 
     /// What the scheduler is told; empty where there are no containers.
     pub(crate) fn name(&self) -> String {
-        self.engine.borrow().as_ref().map(Engine::name).unwrap_or_default()
+        self.engine.borrow().as_ref().map(ContainerEngine::name).unwrap_or_default()
     }
 
     /// What people are told.
@@ -109,13 +114,13 @@ impl Containers {
         }
     }
 
-    pub(crate) fn engine(&self) -> Result<Engine, Fault> {
+    pub(crate) fn engine(&self) -> Result<ContainerEngine, Fault> {
         let engine = self.engine.borrow().clone();
         engine.map_err(|error| Fault::error(format!("no containers here: {error}")))
     }
 
     /// The same for who can't do without: an agent that found workers has hardly waited for it. Blocks.
-    fn awaited(&self) -> Result<Engine, Fault> {
+    fn awaited(&self) -> Result<ContainerEngine, Fault> {
         self.wait_for_first_probe(PROBE_INTERVAL);
         self.engine()
     }
@@ -123,7 +128,7 @@ impl Containers {
     /// For the doctor, of a host with these devices, if they are known. What was upgraded since the last look counts. Blocks.
     pub(crate) fn check(&self, devices: Option<&DeviceManager>) -> HostCheck {
         let known = self.engine.borrow().clone();
-        let now = known.map(Engine::looked_through);
+        let now = known.map(ContainerEngine::looked_through);
         self.engine.send_if_modified(|known| {
             let is_news = now.is_ok() && *known != now;
             if is_news {
@@ -136,10 +141,10 @@ impl Containers {
                 let mut all = devices.into_iter().flat_map(DeviceManager::inventory);
                 check_engine(&engine, all.any(|device| !device.simulated), &cdi::FOLDERS)
             }
-            Err(error @ NoEngine::Absent) => {
+            Err(error @ EngineUnavailable::Absent) => {
                 HostCheck::ok(NAME, format!("none: {error}; only stages with `image:` need one"))
             }
-            Err(error @ NoEngine::Broken { .. }) => HostCheck::warn(
+            Err(error @ EngineUnavailable::Broken { .. }) => HostCheck::warn(
                 NAME,
                 error.to_string(),
                 "see that `podman info` works as the agent's user, where stages have `image:`",
@@ -149,9 +154,10 @@ impl Containers {
 }
 
 /// What an engine that works still needs. Real GPUs it can give to containers only by a specification in one of `cdi_folders`.
-fn check_engine(engine: &Engine, has_gpus: bool, cdi_folders: &[&str]) -> HostCheck {
+fn check_engine(engine: &ContainerEngine, has_gpus: bool, cdi_folders: &[&str]) -> HostCheck {
     let mut found = engine.describe();
-    let mut remedies: Vec<String> = engine.leaks().iter().map(Leak::remedy).collect();
+    let mut remedies: Vec<String> =
+        engine.vulnerable_runtimes().iter().map(VulnerableRuntime::remedy).collect();
     if has_gpus && !cdi::describes_gpus(cdi_folders) {
         let (kind, folders) = (cdi::GPU_KIND, cdi_folders.join(" or "));
         found.push_str(&format!("; without GPUs: no CDI specification of {kind} is in {folders}"));
@@ -164,7 +170,7 @@ fn check_engine(engine: &Engine, has_gpus: bool, cdi_folders: &[&str]) -> HostCh
     }
 }
 
-fn fault(error: &ImageError) -> Fault {
+fn fault(error: &ImagePullError) -> Fault {
     match error.is_users() {
         true => Fault::failure(chain(error)),
         false => Fault::caused(error),
@@ -182,7 +188,7 @@ pub(crate) async fn poll_for_engine(containers: Arc<Containers>) {
     let _ = first.await;
     while containers.engine.borrow().is_err() {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        if let Ok(found) = blocking(|| Ok(Engine::find())).await {
+        if let Ok(found) = blocking(|| Ok(ContainerEngine::find())).await {
             containers.take(found);
         }
     }
@@ -194,7 +200,8 @@ mod tests {
 
     #[test]
     fn gpus_that_no_container_could_get_are_told_of_with_the_command_that_helps() {
-        let engine = Engine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
+        let engine =
+            ContainerEngine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
         let dir = tempfile::tempdir().expect("a folder");
         let folder = dir.path().to_str().expect("text");
         let check = |has_gpus| check_engine(&engine, has_gpus, &[folder]);
@@ -214,9 +221,10 @@ mod tests {
     fn a_stage_that_needs_an_engine_waits_for_the_first_look_and_only_for_that() {
         let (tell, found) = mpsc::channel();
         let why = "it has not answered yet".to_owned();
-        let unseen = NoEngine::Broken { program: "podman".to_owned(), why };
+        let unseen = EngineUnavailable::Broken { program: "podman".to_owned(), why };
         let containers = Containers::of(Err(unseen), Some(found));
-        let engine = Engine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
+        let engine =
+            ContainerEngine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
         containers.engine().expect_err("nobody has looked");
         let one = engine.clone();
         let slow = std::thread::spawn(move || {
@@ -225,7 +233,7 @@ mod tests {
         });
         assert_eq!(containers.awaited(), Ok(engine));
         assert!(slow.join().expect("no panic"), "it was waited for");
-        let none = Containers::of(Err(NoEngine::Absent), None);
+        let none = Containers::of(Err(EngineUnavailable::Absent), None);
         none.awaited().expect_err("there is none, and nobody looks");
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use runyard_proto::agent::Phase;
-use runyard_runtime::container::{Engine, Program};
+use runyard_runtime::container::{ContainerEngine, ImageEntrypoint};
 use runyard_types::{ImageRef, WorkerKey};
 use tokio_util::sync::CancellationToken;
 
@@ -85,7 +85,7 @@ impl Containers {
         &self,
         requester: &PullRequester,
         image: &ImageRef,
-    ) -> Result<Program, Fault> {
+    ) -> Result<ImageEntrypoint, Fault> {
         let engine = self.engine()?;
         let (requester, image) = (requester.clone(), image.clone());
         blocking(move || {
@@ -105,7 +105,11 @@ impl Containers {
     }
 }
 
-fn pull(engine: &Engine, requester: &PullRequester, image: &ImageRef) -> Result<(), Fault> {
+fn pull(
+    engine: &ContainerEngine,
+    requester: &PullRequester,
+    image: &ImageRef,
+) -> Result<(), Fault> {
     let mut told: Option<Instant> = None;
     requester.report_progress(format!("getting the image {image}"));
     let pulled = engine.pull(image, |line| {

@@ -152,7 +152,7 @@ fn free_bytes(dir: &Path) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use runyard_runtime::cgroup::Layout;
+    use runyard_runtime::cgroup::CgroupLayout;
 
     use super::*;
 
@@ -173,7 +173,7 @@ mod tests {
             read_only_mounts: false,
             device_limits: false,
             pids_by_namespace: false,
-            cgroups: Layout::default(),
+            cgroups: CgroupLayout::default(),
             missing: vec![missing.into()],
         };
         let ubuntu = |name: &str| {

@@ -15,8 +15,8 @@ use runyard_proto::MESSAGE_BYTES_MAX;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{EnterOutput, EnterRequest};
 use runyard_proto::v1::{self, WorkerInput, WorkerOutput, errand, worker_input, worker_output};
-use runyard_runtime::container::{Published, published};
-use runyard_runtime::{Isolate, State};
+use runyard_runtime::container::{PublishedPort, published};
+use runyard_runtime::{IsolationMode, WorkerDirState};
 use runyard_transport::flow_control::{self, FlowWindow, WINDOW_BYTES};
 use runyard_types::{NodeName, ProjectName, WorkerKey};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex};
@@ -83,17 +83,20 @@ async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<Inside,
     let (one, paths) = (job.clone(), ctx.paths.clone());
     let worker = blocking(move || {
         let shim = one.shim(&paths).map_err(|error| Fault::caused(&error))?;
-        let running = shim.filter(|worker| worker.state().is_ok_and(|now| now == State::Running));
+        let running =
+            shim.filter(|worker| worker.state().is_ok_and(|now| now == WorkerDirState::Running));
         let worker =
             running.ok_or_else(|| Fault::failure(format!("{} does not run now", one.key)))?;
         // What has no room of its own by intent is the client of something that has one: beside it one would be on the bare
         // host. Into a container one gets by its engine.
         let spec = worker.spec().map_err(|error| Fault::caused(&error))?;
         match spec.isolation {
-            Isolate::None if one.spec().image.is_empty() => {
+            IsolationMode::None if one.spec().image.is_empty() => {
                 Err(Fault::failure(format!("{} has no room that can be entered", one.key)))
             }
-            Isolate::None | Isolate::Auto | Isolate::User => Ok((worker, published(&spec.argv))),
+            IsolationMode::None | IsolationMode::Auto | IsolationMode::User => {
+                Ok((worker, published(&spec.argv)))
+            }
         }
     });
     let (worker, published) = worker.await.map_err(|fault| fault.reason)?;
@@ -118,7 +121,7 @@ fn find(registry: &WorkerRegistry, request: &EnterRequest) -> Option<Arc<Job>> {
 }
 
 /// A stage has the network of its host, and so its loopback address; but for a container of which one port is `published`.
-async fn connect(port: u32, published: Option<Published>) -> Result<Inside, String> {
+async fn connect(port: u32, published: Option<PublishedPort>) -> Result<Inside, String> {
     let number = u16::try_from(port).ok().filter(|port| *port > 0);
     let number = match (number.ok_or_else(|| format!("{port} is no port"))?, published) {
         (number, None) => number,

@@ -5,8 +5,8 @@ use std::process::Stdio;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use runyard_proto::v1::{Exec, TerminalSize, worker_output};
-use runyard_runtime::container::{self, Visit, Visitors};
-use runyard_runtime::{Terminal, WorkerDir};
+use runyard_runtime::container::{self, ContainerExec, ExecProcesses};
+use runyard_runtime::{PtyMaster, WorkerDir};
 use tokio::process::{Child, Command};
 
 use super::terminal::AsyncTerminal;
@@ -23,16 +23,16 @@ const SIGNALS: [Signal; 5] =
 pub(super) struct Process {
     child: Child,
     /// In a container: the child is only the engine's client, which hands nothing on.
-    visitors: Option<Visitors>,
-    terminal: Option<Terminal>,
+    visitors: Option<ExecProcesses>,
+    terminal: Option<PtyMaster>,
 }
 
 /// What can be done with it while it runs.
 #[derive(Debug)]
 pub(super) struct Control {
     pid: Option<Pid>,
-    visitors: Option<Visitors>,
-    terminal: Option<Terminal>,
+    visitors: Option<ExecProcesses>,
+    terminal: Option<PtyMaster>,
 }
 
 /// What starts a command beside the processes of a worker, and who is then in its container, if it has one.
@@ -41,7 +41,7 @@ pub(super) fn command(
     job: &Job,
     worker: &WorkerDir,
     exec: &Exec,
-) -> Result<(Command, Option<Visitors>), String> {
+) -> Result<(Command, Option<ExecProcesses>), String> {
     if exec.argv.first().is_none_or(String::is_empty) {
         return Err("no command was given".to_owned());
     }
@@ -53,7 +53,7 @@ pub(super) fn command(
     // Its shim runs the engine's client, which is a process of the host.
     let engine = engine_of(&ctx.paths, &ctx.containers, job).map_err(|fault| fault.reason)?;
     let shim = worker.spec().map_err(|error| chain(&error))?;
-    let visit = Visit {
+    let visit = ContainerExec {
         uid: &job.uid,
         agent: &ctx.registry.agent_id,
         doors: &exec_env_dir(&ctx.paths, job),
@@ -71,7 +71,7 @@ pub(super) fn command(
 
 /// Starts it, with a terminal of this size or with pipes.
 pub(super) fn start(
-    (mut command, visitors): (Command, Option<Visitors>),
+    (mut command, visitors): (Command, Option<ExecProcesses>),
     size: Option<&TerminalSize>,
 ) -> Result<Inside, String> {
     let failed = |error: std::io::Error| format!("the command can't be started: {error}");
@@ -91,7 +91,7 @@ pub(super) fn start(
         return Ok(Inside { input: Box::new(input), outputs, process: Some(process) });
     };
     let (rows, columns) = dimensions(size);
-    let (ours, theirs) = Terminal::open(rows, columns).map_err(failed)?;
+    let (ours, theirs) = PtyMaster::open(rows, columns).map_err(failed)?;
     let again = || theirs.try_clone().map_err(failed);
     command.stdin(again()?).stdout(again()?).stderr(again()?);
     let child = command.spawn().map_err(failed)?;

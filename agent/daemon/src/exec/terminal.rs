@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use runyard_runtime::Terminal;
+use runyard_runtime::PtyMaster;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
@@ -16,7 +16,7 @@ use crate::host::async_fd;
 pub(super) struct AsyncTerminal(AsyncFd<OwnedFd>);
 
 impl AsyncTerminal {
-    pub(super) fn new(terminal: Terminal) -> io::Result<Self> {
+    pub(super) fn new(terminal: PtyMaster) -> io::Result<Self> {
         async_fd::ready(terminal.into(), Interest::READABLE | Interest::WRITABLE).map(Self)
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use runyard_blobs::segment::SegmentRecord;
 use runyard_proto::agent::Channel;
 use runyard_runtime::WorkerError;
-use runyard_runtime::spool::{Body, SpoolReader, Stream};
+use runyard_runtime::spool::{OutputStream, RecordBody, SpoolReader};
 use runyard_types::WorkerKey;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -198,7 +198,7 @@ impl Log {
     /// How it ended, if that was by itself.
     fn status_in_order(&self) -> Option<runyard_runtime::ExitStatus> {
         let status = self.job.status(&self.ctx.paths).ok().flatten()?;
-        (status.reason == runyard_runtime::Reason::Exit).then_some(status)
+        (status.reason == runyard_runtime::ExitReason::Exit).then_some(status)
     }
 
     async fn read(&mut self, over: bool) -> Result<Round, Fault> {
@@ -269,16 +269,16 @@ fn read(
 }
 
 /// A record of the spool as one of a segment.
-pub(super) fn record(record: runyard_runtime::spool::Record) -> SegmentRecord {
+pub(super) fn record(record: runyard_runtime::spool::SpoolRecord) -> SegmentRecord {
     let (data, cut_bytes) = match record.body {
-        Body::Data(data) => (Bytes::from(data), 0),
-        Body::Cut { len, .. } => (Bytes::new(), len),
-        Body::End => (Bytes::new(), 0),
+        RecordBody::Data(data) => (Bytes::from(data), 0),
+        RecordBody::Cut { len, .. } => (Bytes::new(), len),
+        RecordBody::End => (Bytes::new(), 0),
     };
     SegmentRecord {
         offset: record.offset,
         at_ms: record.at_ms,
-        stderr: record.stream == Stream::Stderr,
+        stderr: record.stream == OutputStream::Stderr,
         data,
         cut_bytes,
     }

@@ -8,8 +8,8 @@ use runyard_blobs::segment::SegmentRecord;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{TailChunk, TailRequest};
 use runyard_proto::v1::LogPart;
-use runyard_runtime::spool::{Body, CutReason, SpoolReader};
-use runyard_runtime::{State, WorkerDir};
+use runyard_runtime::spool::{CutReason, RecordBody, SpoolReader};
+use runyard_runtime::{WorkerDir, WorkerDirState};
 use runyard_transport::retry::{Backoff, retry};
 use runyard_types::{ProjectName, WorkerKey};
 use tokio::sync::mpsc;
@@ -187,13 +187,13 @@ fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<Read, Fault> {
     if records.is_empty() && !reader.ended() {
         // Whether anything can follow is asked only now: it costs more than a look at the spool.
         let state = worker.state().map_err(|error| Fault::caused(&error))?;
-        if matches!(state, State::Released | State::Lost { .. }) {
+        if matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. }) {
             let end = worker.status().ok().flatten().map(|status| status.log_end);
             let last = reader.poll_final(READ_BYTES, end);
             records = last.map_err(|error| Fault::caused(&error))?;
         }
     }
-    let lost = |body: &Body| matches!(body, Body::Cut { reason: CutReason::Lost, .. });
+    let lost = |body: &RecordBody| matches!(body, RecordBody::Cut { reason: CutReason::Lost, .. });
     let lost_at = records.iter().find(|one| lost(&one.body)).map(|one| one.offset);
     let next = match (reader.ended(), records.is_empty()) {
         (true, _) => Next::End,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use runyard_blobs::BlobCache;
 use runyard_devices::DeviceManager;
-use runyard_runtime::cgroup::Layout;
-use runyard_runtime::environment::Environments;
-use runyard_runtime::{Isolation, Launcher, Spares};
+use runyard_runtime::cgroup::CgroupLayout;
+use runyard_runtime::environment::EnvironmentCache;
+use runyard_runtime::{Isolation, Launcher, WorkerDirPool};
 
 use crate::config::Config;
 use crate::containers::Containers;
@@ -20,7 +20,7 @@ use crate::worker::{ProcessHost, SpareSpaces};
 pub(super) struct Host {
     pub(super) processes: ProcessHost,
     pub(super) file_cache: Arc<BlobCache>,
-    pub(super) environments: Environments,
+    pub(super) environments: EnvironmentCache,
     pub(super) containers: Containers,
     pub(super) devices: Arc<DeviceManager>,
     pub(super) inventory: Inventory,
@@ -30,8 +30,8 @@ impl Host {
     pub(super) fn open(config: &Config, paths: &Paths) -> Result<Self, AgentError> {
         // Before anything is started that would have to move as well.
         let cgroups = match &config.workers_cgroup {
-            Some(beside) => Layout::detect_beside(beside),
-            None => Layout::detect(),
+            Some(beside) => CgroupLayout::detect_beside(beside),
+            None => CgroupLayout::detect(),
         };
         // Both are slow to answer; the rest is looked at meanwhile.
         let containers = Containers::begin();
@@ -77,7 +77,8 @@ impl Host {
         Ok(Self {
             processes: ProcessHost {
                 launcher,
-                shim_pool: Spares::open(&shims).map_err(AgentError::io("look into", &shims))?,
+                shim_pool: WorkerDirPool::open(&shims)
+                    .map_err(AgentError::io("look into", &shims))?,
                 workspace_pool: SpareSpaces::open(&spaces, users.has_accounts())
                     .map_err(AgentError::io("look into", &spaces))?,
                 isolation,
@@ -92,9 +93,9 @@ impl Host {
 }
 
 /// The folder by its real path: a stage with a `/tmp` of its own sees no link that lies in the host's.
-fn environments(config: &Config, paths: &Paths) -> Result<Environments, AgentError> {
+fn environments(config: &Config, paths: &Paths) -> Result<EnvironmentCache, AgentError> {
     let dir = config.environments.clone().unwrap_or_else(|| paths.environments());
     fs_err::create_dir_all(&dir).map_err(AgentError::io("make the folder", &dir))?;
     let dir = dir.canonicalize().map_err(AgentError::io("open the folder", &dir))?;
-    Ok(Environments::new(dir))
+    Ok(EnvironmentCache::new(dir))
 }

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use runyard_agent_core::{Core, Found, Input};
 use runyard_devices::{DeviceManager, FIRST_POLL_TIMEOUT};
 use runyard_gateway::{Gateway, Options};
-use runyard_runtime::container::Visitors;
+use runyard_runtime::container::ExecProcesses;
 use runyard_transport::ClusterTarget;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -162,7 +162,7 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<Found>, AgentError> {
     let (done, looked) = std::sync::mpsc::channel::<()>();
     let agent = ctx.registry.agent_id.clone();
     std::thread::spawn(move || {
-        Visitors::of(&agent).signal(Signal::SIGKILL);
+        ExecProcesses::of(&agent).signal(Signal::SIGKILL);
         drop(done);
     });
     let _ = looked.recv_timeout(EXEC_KILL_TIMEOUT);

@@ -7,7 +7,7 @@ use runyard_agent_core::{Found, FoundStep, outcome_from_wire};
 use runyard_proto::agent as wire;
 use runyard_runtime::container::published;
 use runyard_runtime::workspace::remove_all;
-use runyard_runtime::{State, WorkerDir, WorkerError};
+use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
 use runyard_types::{ProjectName, WorkerKey};
 
 use super::handle::{Adopted, shim_at, uid};
@@ -60,7 +60,7 @@ fn remove_strays(paths: &Paths) -> std::io::Result<()> {
             continue;
         }
         match worker.state() {
-            Ok(State::Prepared | State::Released) => {
+            Ok(WorkerDirState::Prepared | WorkerDirState::Released) => {
                 if let Err(error) = worker.remove() {
                     tracing::warn!(uid = worker.uid(), error = chain(&error), "stays");
                 }
@@ -74,8 +74,11 @@ fn remove_strays(paths: &Paths) -> std::io::Result<()> {
 /// A shim may live there: whoever is not known to be dead.
 fn may_live(shim: &Path) -> bool {
     match shim_at(shim).and_then(|shim| shim.map(|one| one.state()).transpose()) {
-        Ok(None | Some(State::Prepared | State::Released | State::Lost { .. })) => false,
-        Ok(Some(State::Running | State::Finished)) | Err(_) => true,
+        Ok(
+            None
+            | Some(WorkerDirState::Prepared | WorkerDirState::Released | WorkerDirState::Lost { .. }),
+        ) => false,
+        Ok(Some(WorkerDirState::Running | WorkerDirState::Finished)) | Err(_) => true,
     }
 }
 
@@ -98,10 +101,10 @@ fn step(
     let (worker, state) =
         match shim.and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose()) {
             Ok(None) => return None,
-            Ok(Some((State::Prepared, worker))) => match worker.remove() {
+            Ok(Some((WorkerDirState::Prepared, worker))) => match worker.remove() {
                 // A launch that was under way finds the folder gone, and starts nothing.
                 Ok(()) => return None,
-                Err(WorkerError::Alive { .. }) => (Some(worker), State::Running),
+                Err(WorkerError::Alive { .. }) => (Some(worker), WorkerDirState::Running),
                 Err(error) => {
                     tracing::warn!(%key, error = chain(&error), "stays");
                     return None;
@@ -112,12 +115,12 @@ fn step(
             Err(error) => {
                 let error = chain(&error);
                 tracing::warn!(%key, error, "cannot be looked at; taken for one that runs");
-                (None, State::Running)
+                (None, WorkerDirState::Running)
             }
         };
     let port = wanted.master_port;
     let job = ctx.registry.upsert_worker(key, Arc::new(wanted));
-    let runs = matches!(state, State::Running);
+    let runs = matches!(state, WorkerDirState::Running);
     job.set_adopted(Adopted { runs, uses: directory::load_device_usage(path) });
     if let Some(worker) = &worker {
         ctx.registry.watcher.watch(worker);
@@ -147,16 +150,22 @@ fn step(
     }
     Some(match (state, kept) {
         // Outputs are kept only when all went well.
-        (State::Released, Some(_)) => FoundStep::Finished(outcome_from_wire(&wire::Result {
-            succeeded: true,
-            ..Default::default()
-        })),
-        (State::Released, None) if job.spec().image.is_empty() => FoundStep::Ended,
-        // Its container may be left, and has something to tell: whoever watches the worker asks.
-        (State::Released, None) => FoundStep::Running,
-        (State::Running | State::Finished | State::Lost { .. } | State::Prepared, _) => {
-            FoundStep::Running
+        (WorkerDirState::Released, Some(_)) => {
+            FoundStep::Finished(outcome_from_wire(&wire::Result {
+                succeeded: true,
+                ..Default::default()
+            }))
         }
+        (WorkerDirState::Released, None) if job.spec().image.is_empty() => FoundStep::Ended,
+        // Its container may be left, and has something to tell: whoever watches the worker asks.
+        (WorkerDirState::Released, None) => FoundStep::Running,
+        (
+            WorkerDirState::Running
+            | WorkerDirState::Finished
+            | WorkerDirState::Lost { .. }
+            | WorkerDirState::Prepared,
+            _,
+        ) => FoundStep::Running,
     })
 }
 

@@ -10,8 +10,8 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use runyard_agent_core::Input;
 use runyard_proto::agent::WorkerSpec as Wanted;
-use runyard_runtime::container::{Bind, Container, Engine, Network};
-use runyard_runtime::{Account, ExitStatus, Isolate, Limits, Reason, WorkerSpec};
+use runyard_runtime::container::{BindMount, ContainerEngine, ContainerSpec, NetworkMode};
+use runyard_runtime::{Account, CgroupLimits, ExitReason, ExitStatus, IsolationMode, WorkerSpec};
 use runyard_types::ImageRef;
 
 use super::env_vars::{listens_on, own_port};
@@ -47,7 +47,7 @@ pub(super) fn shim_spec(
     prepared: &Prepared,
     image: &ImageRef,
     (argv, mut inner): (Vec<OsString>, Vec<(OsString, OsString)>),
-    limits: Limits,
+    limits: CgroupLimits,
 ) -> Result<WorkerSpec, Fault> {
     let engine = ctx.stores.containers.engine()?;
     let space = job.workspace(&ctx.paths);
@@ -57,22 +57,22 @@ pub(super) fn shim_spec(
         space.give_to(&account.user).map_err(|error| Fault::caused(&error))?;
         introduce(&mut inner, &account.name);
     }
-    let own = Bind { path: job.folder(&ctx.paths).join(directory::SPACE), read_only: false };
-    let doors = Bind { path: exec_env_dir(&ctx.paths, job), read_only: true };
+    let own = BindMount { path: job.folder(&ctx.paths).join(directory::SPACE), read_only: false };
+    let doors = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
     fs_err::create_dir_all(&doors.path).map_err(|error| Fault::caused(&error))?;
     let mounts = prepared.mounts.iter();
     // A link in the workspace leads to the host's own path, which is there as well.
-    let mounts = mounts.map(|(host, _)| Bind { path: host.clone(), read_only: true });
+    let mounts = mounts.map(|(host, _)| BindMount { path: host.clone(), read_only: true });
     let spec = job.spec();
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let is_real = |uuid: &&String| !ctx.devices.is_simulated(uuid);
     let cgroups = ctx.host.isolation.cgroups.plan(&job.uid, &limits, true);
-    let network = own_port(&spec).map_or(Network::Host, |port| Network::Own {
+    let network = own_port(&spec).map_or(NetworkMode::Host, |port| NetworkMode::Own {
         port,
         at: SocketAddrV4::new(listens_on(ctx.config.reached_at()), prepared.port),
     });
     let work = space.work();
-    let container = Container {
+    let container = ContainerSpec {
         uid: &job.uid,
         agent: &ctx.registry.agent_id,
         image,
@@ -99,7 +99,7 @@ pub(super) fn shim_spec(
         inner,
         cwd: "/".into(),
         // The engine keeps account of its containers by the host's process numbers and mounts.
-        isolation: Isolate::None,
+        isolation: IsolationMode::None,
         cgroups,
         ..WorkerSpec::default()
     })
@@ -179,14 +179,14 @@ pub(super) fn status(seen: ExitStatus, began: bool, told: Option<Told>) -> ExitS
         None => seen,
     };
     match seen.code {
-        Some(code) if seen.reason == Reason::Exit && !began && CLIENTS_OWN.contains(&code) => {
+        Some(code) if seen.reason == ExitReason::Exit && !began && CLIENTS_OWN.contains(&code) => {
             let error = format!(
                 "its container did not begin (exit status {code}); the last lines of its log say why"
             );
-            ExitStatus { reason: Reason::NotStarted, error: Some(error), ..seen }
+            ExitStatus { reason: ExitReason::NotStarted, error: Some(error), ..seen }
         }
         // A stage that ends so by itself is tried again for nothing; the other way round, its work would be lost.
-        Some(LOST) if seen.reason == Reason::Exit && began && told.is_some() => {
+        Some(LOST) if seen.reason == ExitReason::Exit && began && told.is_some() => {
             let error = "its container was lost, as when docker's daemon is started again (exit status 125)";
             ExitStatus { error: Some(error.to_owned()), ..seen }
         }
@@ -200,10 +200,10 @@ pub(crate) fn engine_of(
     paths: &Paths,
     containers: &Containers,
     job: &Job,
-) -> Result<Engine, Fault> {
+) -> Result<ContainerEngine, Fault> {
     let shim = job.shim(paths).map_err(|error| Fault::caused(&error))?;
     let spec = shim.map(|shim| shim.spec()).transpose().map_err(|error| Fault::caused(&error))?;
-    match spec.and_then(|spec| Engine::of_command(&spec.argv)) {
+    match spec.and_then(|spec| ContainerEngine::of_command(&spec.argv)) {
         Some(engine) => Ok(engine),
         None => containers.engine(),
     }
@@ -233,7 +233,7 @@ fn remove(ctx: &WorkerContext, job: &Job) -> Result<(), Fault> {
 pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
     let status = job.status(&ctx.paths).ok().flatten();
     let is_clean = |status: &ExitStatus| {
-        status.reason == Reason::Exit
+        status.reason == ExitReason::Exit
             && status.code.is_some_and(|code| !CLIENTS_OWN.contains(&code))
     };
     let has_daemon =
@@ -279,12 +279,12 @@ mod tests {
             let status = status(exit(code), began, None);
             (status.code, status.signal, status.reason)
         };
-        assert_eq!(ended(3, true), (Some(3), None, Reason::Exit));
-        assert_eq!(ended(137, true), (None, Some(9), Reason::Exit));
-        assert_eq!(ended(125, true), (Some(125), None, Reason::Exit), "the stage's own");
-        assert_eq!(ended(125, false), (Some(125), None, Reason::NotStarted));
-        assert_eq!(ended(127, false), (Some(127), None, Reason::NotStarted));
-        let stopped = ExitStatus { reason: Reason::Stopped, ..exit(143) };
+        assert_eq!(ended(3, true), (Some(3), None, ExitReason::Exit));
+        assert_eq!(ended(137, true), (None, Some(9), ExitReason::Exit));
+        assert_eq!(ended(125, true), (Some(125), None, ExitReason::Exit), "the stage's own");
+        assert_eq!(ended(125, false), (Some(125), None, ExitReason::NotStarted));
+        assert_eq!(ended(127, false), (Some(127), None, ExitReason::NotStarted));
+        let stopped = ExitStatus { reason: ExitReason::Stopped, ..exit(143) };
         let told = Some(Told::default());
         assert_eq!(status(stopped, true, told).signal, Some(15));
         assert_eq!(status(exit(1), true, told), exit(1));

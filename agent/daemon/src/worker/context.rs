@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use runyard_devices::DeviceManager;
-use runyard_runtime::{Account, Isolation, Launcher, Spares};
+use runyard_runtime::{Account, Isolation, Launcher, WorkerDirPool};
 
 use super::directory_pool::SpareSpaces;
 use super::{Job, WorkerRegistry};
@@ -38,7 +38,7 @@ pub(crate) struct ProcessHost {
     pub(crate) launcher: Launcher,
     pub(crate) isolation: Isolation,
     /// Creates and recycles the directories of shims.
-    pub(crate) shim_pool: Spares,
+    pub(crate) shim_pool: WorkerDirPool,
     /// Creates and recycles the directories of workers.
     pub(crate) workspace_pool: SpareSpaces,
 }

@@ -11,7 +11,7 @@ use fs_err as fs;
 use prost::Message as _;
 use runyard_devices::WorkerDeviceUsage;
 use runyard_proto::agent::{DesiredWorker, WorkerReport};
-use runyard_runtime::workspace::{Marks, Workspace, remove_all};
+use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint, remove_all};
 use runyard_runtime::{WorkerDir, WorkerError};
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -36,7 +36,7 @@ pub(super) fn take_spare(
     spares: &SpareSpaces,
     folder: &Path,
     wanted: &DesiredWorker,
-) -> Option<(Workspace, Marks)> {
+) -> Option<(Workspace, WorkspaceFingerprint)> {
     let is_free = folder.symlink_metadata().is_err_and(|e| e.kind() == ErrorKind::NotFound);
     is_free.then(|| spares.take(folder, &wanted.encode_to_vec())).flatten()
 }

@@ -1,7 +1,7 @@
 //! Workers' folders that were not touched, kept for the next workers.
 //!
 //! Most short stages leave nothing in their workspace, and the ten folders and files of one are
-//! what it costs most to make and remove ([`runyard_runtime::Spares`] says why). So they are made in
+//! what it costs most to make and remove ([`runyard_runtime::WorkerDirPool`] says why). So they are made in
 //! advance; a worker's folder gets its name by a rename, and becomes a spare again if the marks of
 //! its workspace show that nothing was done to it. Else it is removed, and another is made, both
 //! while nobody waits.
@@ -13,7 +13,7 @@ use std::time::SystemTime;
 
 use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
-use runyard_runtime::workspace::{Marks, Workspace};
+use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
 
 use super::directory::{SPACE, WORKER};
 use crate::state_dir::is_spare;
@@ -45,7 +45,7 @@ struct Inner {
 #[derive(Debug)]
 struct Spare {
     path: PathBuf,
-    marks: Marks,
+    marks: WorkspaceFingerprint,
 }
 
 impl SpareSpaces {
@@ -66,7 +66,11 @@ impl SpareSpaces {
 
     /// Gives a spare the name `folder`, with what is wanted of its worker. `None`: there is none,
     /// or none whose marks would show everything.
-    pub(super) fn take(&self, folder: &Path, wanted: &[u8]) -> Option<(Workspace, Marks)> {
+    pub(super) fn take(
+        &self,
+        folder: &Path,
+        wanted: &[u8],
+    ) -> Option<(Workspace, WorkspaceFingerprint)> {
         let spare = {
             let mut inner = self.lock();
             let now = SystemTime::now();
@@ -92,7 +96,7 @@ impl SpareSpaces {
 
     /// Takes back the folder of a worker that is gone, if its workspace still has these marks and nothing
     /// else is in it. False: it is none any more, and to be removed.
-    pub(super) fn take_back(&self, folder: &Path, marks: Marks) -> bool {
+    pub(super) fn take_back(&self, folder: &Path, marks: WorkspaceFingerprint) -> bool {
         let is_kept = self.keep(folder, marks);
         if !is_kept {
             self.lost();
@@ -105,7 +109,7 @@ impl SpareSpaces {
         self.lock().made -= 1;
     }
 
-    fn keep(&self, folder: &Path, marks: Marks) -> bool {
+    fn keep(&self, folder: &Path, marks: WorkspaceFingerprint) -> bool {
         let same = Workspace::open(&folder.join(SPACE)).marks().is_ok_and(|now| now == marks);
         // Another stage of its user may still have a folder of it open.
         if self.once || !same || !holds_no_more(folder).unwrap_or(false) {
@@ -158,7 +162,7 @@ impl SpareSpaces {
     }
 }
 
-fn make(path: &Path) -> io::Result<Marks> {
+fn make(path: &Path) -> io::Result<WorkspaceFingerprint> {
     fs::create_dir(path)?;
     own_file(&path.join(WORKER), b"")?;
     Workspace::create(&path.join(SPACE)).map_err(io::Error::other)?.marks()

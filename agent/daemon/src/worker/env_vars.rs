@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use runyard_proto::agent::{Serve, WorkerSpec};
-use runyard_runtime::workspace::{Gang, StageEnv, Workspace, host_environment};
+use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment};
 
 use super::prepare::Prepared;
 use crate::fault::Fault;
@@ -132,9 +132,9 @@ fn with_sources(
     Ok(own)
 }
 
-fn gang(spec: &WorkerSpec, prepared: &Prepared, here: &Here<'_>) -> Gang {
+fn gang(spec: &WorkerSpec, prepared: &Prepared, here: &Here<'_>) -> GangEnv {
     let alone = spec.nnodes <= 1;
-    Gang {
+    GangEnv {
         node_rank: spec.rank,
         nodes: spec.nnodes.max(1),
         master_addr: if alone { "127.0.0.1".into() } else { here.master_addr.to_owned() },

@@ -7,8 +7,8 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use runyard_agent_core::Status;
 use runyard_devices::WorkerDeviceUsage;
 use runyard_proto::agent as wire;
-use runyard_runtime::environment::Pin;
-use runyard_runtime::workspace::{Marks, Workspace};
+use runyard_runtime::environment::EnvironmentPin;
+use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
 use runyard_runtime::{ExitStatus, WorkerDir, WorkerError};
 use runyard_types::{Digest, WorkerKey};
 use tokio::sync::watch;
@@ -53,9 +53,9 @@ struct Inner {
     save_ms: u64,
     adopted: Option<Adopted>,
     /// Its Python environment, by its key, and what keeps that from eviction.
-    environment: Option<(String, Pin)>,
+    environment: Option<(String, EnvironmentPin)>,
     /// Of its workspace, when it was a spare one.
-    marks: Option<Marks>,
+    marks: Option<WorkspaceFingerprint>,
 }
 
 /// A worker that was here before this agent began.
@@ -170,13 +170,13 @@ impl Job {
     pub(crate) fn take_prepared(&self) -> Option<Prepared> {
         self.with(|inner| inner.prepared.take())
     }
-    pub(crate) fn keep_environment(&self, environment: Option<(String, Pin)>) {
+    pub(crate) fn keep_environment(&self, environment: Option<(String, EnvironmentPin)>) {
         self.with(|inner| inner.environment = environment);
     }
-    pub(crate) fn set_marks(&self, marks: Option<Marks>) {
+    pub(crate) fn set_marks(&self, marks: Option<WorkspaceFingerprint>) {
         self.with(|inner| inner.marks = marks);
     }
-    pub(crate) fn take_marks(&self) -> Option<Marks> {
+    pub(crate) fn take_marks(&self) -> Option<WorkspaceFingerprint> {
         self.with(|inner| inner.marks.take())
     }
     pub(crate) fn set_adopted(&self, adopted: Adopted) {

@@ -2,7 +2,7 @@
 
 use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent::{Exit, WorkerSpec};
-use runyard_runtime::{ExitStatus, Reason};
+use runyard_runtime::{ExitReason, ExitStatus};
 use runyard_types::{Cause, Outcome};
 
 use super::checkpoints::Asked;
@@ -34,7 +34,10 @@ pub(super) fn warning(status: &ExitStatus, spec: &WorkerSpec) -> String {
         return String::new();
     }
     let words = || status.isolation.split_ascii_whitespace();
-    if mounts.is_empty() || status.reason == Reason::NotStarted || words().any(|w| w == READ_ONLY) {
+    if mounts.is_empty()
+        || status.reason == ExitReason::NotStarted
+        || words().any(|w| w == READ_ONLY)
+    {
         return String::new();
     }
     let refused = words().find_map(|word| word.strip_prefix("no-read-only-mounts:"));
@@ -99,24 +102,24 @@ pub(super) fn as_asked(outcome: Outcome, asked: Option<Asked>, spec: &WorkerSpec
 
 fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<Fault> {
     match status.reason {
-        Reason::Timeout => {
+        ExitReason::Timeout => {
             let limit = duration(spec.timeout_ms);
             return Some(Fault::failure(format!("it ran longer than its time limit of {limit}")));
         }
         // What serves is wanted until the group says otherwise, and then the group knows: else it was stopped on
         // this host, as by the end of `runyard dev` or of a Slurm job, and another takes its place.
-        Reason::Stopped if !asked || spec.serve.is_some() => {
+        ExitReason::Stopped if !asked || spec.serve.is_some() => {
             return Some(Fault::error("it was stopped on its host"));
         }
-        Reason::Stopped => {
+        ExitReason::Stopped => {
             return Some(Fault { cause: Cause::Cancelled, reason: "it was asked to stop".into() });
         }
-        Reason::Deadline => {
+        ExitReason::Deadline => {
             let text = "its lease ran out: the node could not reach the group in time";
             return Some(Fault::error(text));
         }
-        Reason::NotStarted => return Some(not_started(status, spec)),
-        Reason::Exit => {}
+        ExitReason::NotStarted => return Some(not_started(status, spec)),
+        ExitReason::Exit => {}
     }
     if let Some(error) = &status.error {
         return Some(Fault::error(format!("its shim failed: {error}")));
@@ -229,7 +232,7 @@ mod tests {
         let killed = ExitStatus { signal: Some(9), ..ExitStatus::default() };
         let oom = ExitStatus { oom_kills: 1, peak_memory_bytes: 2 << 30, ..killed.clone() };
         let absent =
-            ExitStatus { error: Some("no such file".into()), ..because(Reason::NotStarted) };
+            ExitStatus { error: Some("no such file".into()), ..because(ExitReason::NotStarted) };
         for (status, cause, words) in [
             (code(3), Cause::Failure, "exit status 3"),
             (code(127), Cause::Failure, "command not found"),
@@ -241,9 +244,9 @@ mod tests {
                 Cause::Failure,
                 "used all the 2.0 GiB it asked for",
             ),
-            (because(Reason::Timeout), Cause::Failure, "time limit of 90m"),
-            (because(Reason::Stopped), Cause::Cancelled, "asked to stop"),
-            (because(Reason::Deadline), Cause::Error, "lease"),
+            (because(ExitReason::Timeout), Cause::Failure, "time limit of 90m"),
+            (because(ExitReason::Stopped), Cause::Cancelled, "asked to stop"),
+            (because(ExitReason::Deadline), Cause::Error, "lease"),
             (absent, Cause::Error, "no such file"),
             (ExitStatus::default(), Cause::Error, "neither"),
         ] {
@@ -253,7 +256,7 @@ mod tests {
         }
         assert_eq!(said(code(0)), (None, String::new()));
         // Nobody of the group has asked for that.
-        match outcome(&because(Reason::Stopped), &WorkerSpec::default(), false) {
+        match outcome(&because(ExitReason::Stopped), &WorkerSpec::default(), false) {
             Outcome::Ended { cause: Cause::Error, reason } => assert!(reason.contains("its host")),
             other => panic!("{other:?}"),
         }
@@ -287,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_is_stopped_on_its_host_is_to_serve_again() {
-        let status = ExitStatus { reason: Reason::Stopped, ..ExitStatus::default() };
+        let status = ExitStatus { reason: ExitReason::Stopped, ..ExitStatus::default() };
         let spec = WorkerSpec { serve: Some(Serve::default()), ..WorkerSpec::default() };
         let ended = outcome(&status, &spec, true);
         assert!(matches!(ended, Outcome::Ended { cause: Cause::Error, .. }), "{ended:?}");
@@ -317,7 +320,7 @@ mod tests {
     fn whose_doing_it_is_that_a_command_did_not_start() {
         let said = |argv: &[&str], code| {
             let status = ExitStatus {
-                reason: Reason::NotStarted,
+                reason: ExitReason::NotStarted,
                 error: Some("cannot execute it".into()),
                 code,
                 ..ExitStatus::default()

@@ -8,8 +8,8 @@ use runyard_agent_core::Input;
 use runyard_blobs::client::ProgressCallback;
 use runyard_blobs::{Downloader, TransferProgress};
 use runyard_proto::agent as wire;
-use runyard_runtime::container::Program;
-use runyard_runtime::environment::Built;
+use runyard_runtime::container::ImageEntrypoint;
+use runyard_runtime::environment::BuiltEnvironment;
 use runyard_runtime::workspace::Workspace;
 use runyard_types::{Digest, Outcome};
 
@@ -26,11 +26,11 @@ pub(crate) struct Prepared {
     pub(super) mounts: Vec<(PathBuf, PathBuf)>,
     pub(super) venv: Option<PathBuf>,
     /// Keeps a built environment while the worker is here.
-    pub(super) built: Option<Built>,
+    pub(super) built: Option<BuiltEnvironment>,
     /// Folders of the code that the stage imports packages from, as if they were installed.
     pub(super) sources: Vec<PathBuf>,
     /// What its image runs, where the stage has no command.
-    pub(super) program: Option<Program>,
+    pub(super) program: Option<ImageEntrypoint>,
     /// The served model.
     pub(super) model: Option<PathBuf>,
     /// The port of a replica or of the rendezvous, held until the start.
@@ -40,7 +40,7 @@ pub(crate) struct Prepared {
 
 impl Prepared {
     /// Its Python environment.
-    pub(crate) fn environment(&self) -> Option<&Built> {
+    pub(crate) fn environment(&self) -> Option<&BuiltEnvironment> {
         self.built.as_ref()
     }
 }

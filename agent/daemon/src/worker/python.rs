@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use runyard_proto::agent::Python;
-use runyard_runtime::environment::{Built, EnvironmentError, EnvironmentSpec, Environments};
+use runyard_runtime::environment::{
+    BuiltEnvironment, EnvironmentCache, EnvironmentError, EnvironmentSpec,
+};
 use runyard_runtime::workspace::Workspace;
 
 use super::requirements::{self, Requirements};
@@ -20,7 +22,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 #[derive(Debug)]
 pub(super) struct Environment {
     pub(super) path: PathBuf,
-    pub(super) built: Option<Built>,
+    pub(super) built: Option<BuiltEnvironment>,
     /// Folders of the code that hold packages, by their absolute paths.
     pub(super) sources: Vec<PathBuf>,
 }
@@ -103,7 +105,7 @@ fn of_host(venv: &str, work: &Path) -> Result<Environment, Fault> {
 
 /// What the environment is to hold.
 fn requirements(
-    environments: &Environments,
+    environments: &EnvironmentCache,
     python: &Python,
     work: &Path,
 ) -> Result<Requirements, Fault> {

@@ -10,7 +10,8 @@ use nix::sys::resource::{Resource, getrlimit};
 use runyard_agent_core::Input;
 use runyard_proto::agent as wire;
 use runyard_runtime::{
-    Isolate, Isolation, LaunchError, Limits, PIDS_BY_NAMESPACE_MIN, SpoolLimits, User, WorkerSpec,
+    CgroupLimits, Isolation, IsolationMode, LaunchError, PIDS_BY_NAMESPACE_MIN, SpoolLimits,
+    UnixUser, WorkerSpec,
 };
 
 use super::env_vars::{Here, argv, direct, variables};
@@ -83,7 +84,7 @@ fn launch(ctx: &WorkerContext, job: &Job, secrets: &Secrets) -> Result<(), Fault
 
 /// Leaves a worker's workspace to its user, and to no user of other stages: they learn its name from the cgroups as soon as it
 /// runs.
-fn close(ctx: &WorkerContext, job: &Job, user: Option<&User>) -> Result<(), Fault> {
+fn close(ctx: &WorkerContext, job: &Job, user: Option<&UnixUser>) -> Result<(), Fault> {
     match user {
         Some(user) => {
             let space = job.workspace(&ctx.paths);
@@ -153,16 +154,18 @@ fn process(
     job: &Job,
     prepared: &Prepared,
     home: Option<PathBuf>,
-    limits: Limits,
+    limits: CgroupLimits,
 ) -> WorkerSpec {
     let space = job.workspace(&ctx.paths);
     let to_kill = !ctx.host.isolation.pid_namespace;
     // A cgroup only for what nothing else can hold: making and entering one costs the most.
-    let in_cgroups =
-        Limits { pids: limits.pids.filter(|n| !by_namespace(&ctx.host.isolation, *n)), ..limits };
+    let in_cgroups = CgroupLimits {
+        pids: limits.pids.filter(|n| !by_namespace(&ctx.host.isolation, *n)),
+        ..limits
+    };
     WorkerSpec {
         cwd: space.work(),
-        isolation: Isolate::Auto,
+        isolation: IsolationMode::Auto,
         user: ctx.stage_user(job).map(|account| account.user.clone()),
         tmp: ctx.host.isolation.private_tmp.then(|| space.tmp()),
         private_shm: true,
@@ -190,14 +193,14 @@ fn rlimits() -> Vec<(i32, u64, u64)> {
     all.into_iter().filter_map(known).collect()
 }
 
-fn limits(isolation: &Isolation, spec: &wire::WorkerSpec) -> Limits {
+fn limits(isolation: &Isolation, spec: &wire::WorkerSpec) -> CgroupLimits {
     let cgroups = &isolation.cgroups;
     let asked = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let memory_bytes = Some(asked).filter(|bytes| *bytes > 0 && cgroups.limits("memory"));
     let holds_pids = cgroups.limits("pids") || by_namespace(isolation, PIDS_MAX);
     let pids = holds_pids.then_some(PIDS_MAX);
     let cpu_milli = cgroups.limits("cpu").then(|| share(spec));
-    Limits { memory_bytes, pids, cpu_milli }
+    CgroupLimits { memory_bytes, pids, cpu_milli }
 }
 
 /// Thousandths of a core by which a worker counts where processors are short. It is no limit: what others leave idle may be used.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runyard_runtime::{State, WorkerDir, WorkerError};
+use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
 
 use super::{Job, checkpoints};
 use crate::fault::{Fault, blocking};
@@ -58,7 +58,7 @@ impl Silence {
 
     fn say(&mut self, worker: &WorkerDir, grace: Duration) -> Result<(), WorkerError> {
         // One that has finished is cleared away by its shim, and there is nothing else to ask of that.
-        if worker.state()? != State::Running {
+        if worker.state()? != WorkerDirState::Running {
             return Ok(());
         }
         let begun = Instant::now();

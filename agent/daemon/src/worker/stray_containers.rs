@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use runyard_runtime::State;
-use runyard_runtime::container::Engine;
+use runyard_runtime::WorkerDirState;
+use runyard_runtime::container::ContainerEngine;
 
 use super::WorkerRegistry;
 use super::handle::shim_at;
@@ -14,7 +14,7 @@ use crate::state_dir::Paths;
 /// watches a worker removes its own.
 pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths: Paths) {
     // Another than the one in use may have been so before.
-    for engine in Engine::all() {
+    for engine in ContainerEngine::all() {
         let (registry, paths) = (registry.clone(), paths.clone());
         let removed = blocking(move || {
             let all =
@@ -37,7 +37,7 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
 fn may_live(paths: &Paths, uid: &str) -> bool {
     let shim = shim_at(&paths.workers().join(uid));
     match shim.and_then(|shim| shim.map(|one| one.state()).transpose()) {
-        Ok(None | Some(State::Released)) => false,
+        Ok(None | Some(WorkerDirState::Released)) => false,
         Ok(Some(_)) | Err(_) => true,
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use runyard_agent_core::Input;
-use runyard_runtime::{Remain, State, WorkerDir};
+use runyard_runtime::{LeftoverProcess, WorkerDir, WorkerDirState};
 use tokio::task::JoinHandle;
 
 use super::{Job, WorkerContext, container, device_release};
@@ -43,28 +43,30 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
                 job.set_lost("its folder is gone from the node's state directory".into());
                 break;
             }
-            Ok(Some((State::Released, _))) => break,
-            Ok(Some((State::Lost { rebooted }, worker))) => {
+            Ok(Some((WorkerDirState::Released, _))) => break,
+            Ok(Some((WorkerDirState::Lost { rebooted }, worker))) => {
                 clear_away(ctx, job, worker, rebooted).await;
                 break;
             }
-            Ok(Some((State::Finished, worker))) => {
+            Ok(Some((WorkerDirState::Finished, worker))) => {
                 let since = *finished.get_or_insert_with(Instant::now);
                 if since.elapsed() >= WEDGED_AFTER {
                     wedged(ctx, job, look.remains(&worker).await).await;
                 }
             }
             // It could not be looked at when it was taken up, and had not begun.
-            Ok(Some((State::Prepared, worker))) if job.is_adopted() => match worker.remove() {
-                Ok(()) => {
-                    job.set_lost("the agent went down before it began".into());
-                    break;
+            Ok(Some((WorkerDirState::Prepared, worker))) if job.is_adopted() => {
+                match worker.remove() {
+                    Ok(()) => {
+                        job.set_lost("the agent went down before it began".into());
+                        break;
+                    }
+                    Err(error) => {
+                        tracing::warn!(worker = %job.key, error = chain(&error), "stays");
+                    }
                 }
-                Err(error) => {
-                    tracing::warn!(worker = %job.key, error = chain(&error), "stays");
-                }
-            },
-            Ok(Some((State::Running | State::Prepared, worker))) => {
+            }
+            Ok(Some((WorkerDirState::Running | WorkerDirState::Prepared, worker))) => {
                 // Its shim was killed, and something of it is stuck in the kernel: no result will come.
                 if matches!(worker.is_dying(), Ok(true))
                     && finished.get_or_insert_with(Instant::now).elapsed() >= WEDGED_AFTER
@@ -130,11 +132,11 @@ async fn clear_away(ctx: &Arc<WorkerContext>, job: &Arc<Job>, worker: WorkerDir,
 
 /// Looks at what is stuck. One that is held up itself is waited for again by the next, so that there is one thread at most.
 #[derive(Debug, Default)]
-struct Look(Option<JoinHandle<Vec<Remain>>>);
+struct Look(Option<JoinHandle<Vec<LeftoverProcess>>>);
 
 impl Look {
     /// What is alive of a worker; nothing if that can't be seen in time.
-    async fn remains(&mut self, worker: &WorkerDir) -> Vec<Remain> {
+    async fn remains(&mut self, worker: &WorkerDir) -> Vec<LeftoverProcess> {
         let one = worker.clone();
         self.at(INSPECT_TIMEOUT, move || one.remains().unwrap_or_default()).await
     }
@@ -142,8 +144,8 @@ impl Look {
     async fn at(
         &mut self,
         max: Duration,
-        look: impl FnOnce() -> Vec<Remain> + Send + 'static,
-    ) -> Vec<Remain> {
+        look: impl FnOnce() -> Vec<LeftoverProcess> + Send + 'static,
+    ) -> Vec<LeftoverProcess> {
         let looking = self.0.get_or_insert_with(|| tokio::task::spawn_blocking(look));
         let Ok(seen) = tokio::time::timeout(max, looking).await else { return Vec::new() };
         self.0 = None;
@@ -152,7 +154,7 @@ impl Look {
 }
 
 /// Tells that something can't be killed: the worker keeps its devices. Its result does not wait.
-async fn wedged(ctx: &WorkerContext, job: &Job, left: Vec<Remain>) {
+async fn wedged(ctx: &WorkerContext, job: &Job, left: Vec<LeftoverProcess>) {
     let named: Vec<String> =
         left.iter().map(|one| format!("{} (pid {}, {})", one.name, one.pid, one.state)).collect();
     let text = match named.is_empty() {
@@ -174,7 +176,7 @@ mod tests {
     #[tokio::test]
     async fn a_look_that_is_held_up_holds_up_nobody_and_is_the_only_one() {
         let (free, held) = mpsc::channel::<()>();
-        let stuck = || Remain { pid: 7, name: "train".into(), state: 'D' };
+        let stuck = || LeftoverProcess { pid: 7, name: "train".into(), state: 'D' };
         let mut look = Look::default();
         let moment = Duration::from_millis(20);
         let blocked = move || {

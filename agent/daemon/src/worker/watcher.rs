@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_runtime::WorkerDir;
-use runyard_runtime::notify::{Notice, Watch};
+use runyard_runtime::notify::{WorkerDirWatcher, WorkerNotification};
 use tokio::sync::watch;
 
 use crate::error::AgentError;
@@ -24,7 +24,7 @@ pub(crate) struct Heard {
 /// The notices of all workers.
 #[derive(Debug)]
 pub(crate) struct Signals {
-    watch: Mutex<Watch>,
+    watch: Mutex<WorkerDirWatcher>,
     fd: OwnedFd,
     by_uid: Mutex<BTreeMap<String, Arc<Heard>>>,
     /// The last worker could not be watched, and that was said.
@@ -34,7 +34,7 @@ pub(crate) struct Signals {
 impl Signals {
     pub(crate) fn new(root: &std::path::Path) -> Result<Self, AgentError> {
         let failed = || AgentError::io("watch the workers in", root);
-        let watch = Watch::new().map_err(failed())?;
+        let watch = WorkerDirWatcher::new().map_err(failed())?;
         // The same instance: waiting on it needs no lock.
         let fd = watch.as_fd().try_clone_to_owned().map_err(failed())?;
         let watch_failed = AtomicBool::new(false);
@@ -77,21 +77,21 @@ impl Signals {
         }
     }
 
-    fn dispatch(&self, notice: &Notice) {
+    fn dispatch(&self, notice: &WorkerNotification) {
         let more = |counter: &watch::Sender<u64>| counter.send_modify(|n| *n = n.wrapping_add(1));
         let by_uid = self.by_uid.lock().unwrap_or_else(PoisonError::into_inner);
         match notice {
-            Notice::Output(uid) => {
+            WorkerNotification::Output(uid) => {
                 if let Some(events) = by_uid.get(uid) {
                     more(&events.output);
                 }
             }
-            Notice::State(uid) => {
+            WorkerNotification::State(uid) => {
                 if let Some(events) = by_uid.get(uid) {
                     more(&events.state);
                 }
             }
-            Notice::All => by_uid.values().for_each(|events| {
+            WorkerNotification::All => by_uid.values().for_each(|events| {
                 more(&events.output);
                 more(&events.state);
             }),

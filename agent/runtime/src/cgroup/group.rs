@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::share::{SHARE, take_in, weigh};
-use crate::spec::Limits;
+use super::cpu_weight::{SHARE, move_processes, set_cpu_weight};
+use crate::spec::CgroupLimits;
 
 /// The directories that were made for a worker.
 #[derive(Debug, Default)]
-pub(crate) struct WorkerGroup {
+pub(crate) struct WorkerCgroups {
     dirs: Vec<(String, PathBuf)>,
 }
 
-impl WorkerGroup {
+impl WorkerCgroups {
     /// The directories as planned, whether they exist or not.
     pub(crate) fn planned(dirs: &[(String, PathBuf)]) -> Self {
         Self { dirs: dirs.to_vec() }
@@ -27,7 +27,7 @@ impl WorkerGroup {
     /// fails: `words` says what was got (`memory`) and what was not (`no-memory:why`).
     pub(crate) fn create(
         dirs: &[(String, PathBuf)],
-        limits: &Limits,
+        limits: &CgroupLimits,
         words: &mut Vec<String>,
     ) -> Self {
         let mut group = Self::default();
@@ -50,7 +50,7 @@ impl WorkerGroup {
         if let (Some(milli), Some((dir, true))) = (limits.cpu_milli, group.dir("cpu"))
             && !has_share
         {
-            said("cpu", Some(milli), weigh(dir, milli));
+            said("cpu", Some(milli), set_cpu_weight(dir, milli));
         }
         group
     }
@@ -60,7 +60,7 @@ impl WorkerGroup {
     pub(crate) fn share(
         &mut self,
         dirs: &[(String, PathBuf)],
-        limits: &Limits,
+        limits: &CgroupLimits,
         processes: impl Fn() -> Vec<Pid>,
         words: &mut Vec<String>,
     ) {
@@ -68,8 +68,8 @@ impl WorkerGroup {
         let Some(((_, dir), milli)) = planned.zip(limits.cpu_milli) else { return };
         let shared = self
             .make(SHARE, dir)
-            .and_then(|()| weigh(dir, milli))
-            .and_then(|()| take_in(dir, processes));
+            .and_then(|()| set_cpu_weight(dir, milli))
+            .and_then(|()| move_processes(dir, processes));
         words.push(match shared {
             Ok(()) => "cpu".into(),
             Err(e) => format!("no-cpu:{}", short(&e)),

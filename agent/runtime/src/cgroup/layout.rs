@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::share::SHARE;
-use crate::spec::Limits;
+use super::cpu_weight::SHARE;
+use crate::spec::CgroupLimits;
 
 /// Which kind of hierarchy the host has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Version {
+pub enum CgroupHierarchy {
     /// None is mounted.
     #[default]
     None,
@@ -22,9 +22,9 @@ pub enum Version {
 
 /// The controllers below which we can make directories.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Layout {
+pub struct CgroupLayout {
     /// The kind of hierarchy.
-    pub version: Version,
+    pub version: CgroupHierarchy,
     /// Controller → our own directory in it. `v2` stands for the unified tree.
     pub writable: BTreeMap<String, PathBuf>,
     /// Controllers that are there but not ours to use, with the reason.
@@ -39,7 +39,7 @@ const AGENT: &str = "runyard-agent";
 /// Where shims go in a cgroup that is not the agent's.
 const SHIMS: &str = "runyard-shims";
 
-impl Layout {
+impl CgroupLayout {
     /// Looks at this process's cgroups. On v2 it moves this process into a leaf of its own and
     /// hands the controllers to its siblings, as v2 demands; before it has children, which would be left behind.
     pub fn detect() -> Self {
@@ -56,13 +56,13 @@ impl Layout {
     fn look(beside: Option<&str>) -> Self {
         let read = |p: &str| std::fs::read_to_string(p).unwrap_or_default();
         let mut layout = Self::parse(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
-        if layout.version == Version::V2
+        if layout.version == CgroupHierarchy::V2
             && let Some(beside) = beside
         {
             layout.move_beside(beside);
         }
         layout.try_writing();
-        if layout.version == Version::V2
+        if layout.version == CgroupHierarchy::V2
             && let Some(dir) = layout.writable.get("v2").cloned()
         {
             let handed = match &layout.shims {
@@ -86,7 +86,7 @@ impl Layout {
 
     /// Reads `/proc/self/cgroup` and `/proc/self/mountinfo`; makes nothing.
     pub fn parse(own: &str, mountinfo: &str) -> Self {
-        let mounts: Vec<Mount> = mountinfo.lines().filter_map(Mount::parse).collect();
+        let mounts: Vec<CgroupMount> = mountinfo.lines().filter_map(CgroupMount::parse).collect();
         let mut layout = Self::default();
         let mut v2 = None;
         for line in own.lines() {
@@ -110,10 +110,10 @@ impl Layout {
             }
         }
         layout.version = match (layout.writable.is_empty(), v2.is_some()) {
-            (true, true) => Version::V2,
-            (true, false) => Version::None,
-            (false, true) => Version::Hybrid,
-            (false, false) => Version::V1,
+            (true, true) => CgroupHierarchy::V2,
+            (true, false) => CgroupHierarchy::None,
+            (false, true) => CgroupHierarchy::Hybrid,
+            (false, false) => CgroupHierarchy::V1,
         };
         layout.writable.extend(v2.map(|path| ("v2".to_string(), path)));
         layout
@@ -151,7 +151,7 @@ impl Layout {
     /// True when this controller's limits can be set.
     pub fn limits(&self, controller: &str) -> bool {
         match self.version {
-            Version::V2 => {
+            CgroupHierarchy::V2 => {
                 self.writable.contains_key("v2") && !self.refused.contains_key(controller)
             }
             _ => self.writable.contains_key(controller),
@@ -167,7 +167,7 @@ impl Layout {
     /// those: making and removing them is the dearest part of a start, so one that is only for its share of
     /// the processors is made later. `to_kill` asks for one by which stray processes can be found and killed
     /// (where there is no PID namespace).
-    pub fn plan(&self, uid: &str, limits: &Limits, to_kill: bool) -> Vec<(String, PathBuf)> {
+    pub fn plan(&self, uid: &str, limits: &CgroupLimits, to_kill: bool) -> Vec<(String, PathBuf)> {
         let leaf = super::directory_name(uid);
         let dir = |c: &str| self.writable.get(c).map(|p| (c.to_string(), p.join(&leaf)));
         let asked = [("memory", limits.memory_bytes.is_some()), ("pids", limits.pids.is_some())];
@@ -176,7 +176,7 @@ impl Layout {
             let (_, path) = dir(c).filter(|_| limits.cpu_milli.is_some())?;
             Some((SHARE.to_string(), path))
         };
-        if self.version == Version::V2 {
+        if self.version == CgroupHierarchy::V2 {
             let one = if any || to_kill { dir("v2") } else { share("v2") };
             return one.into_iter().collect();
         }
@@ -232,14 +232,14 @@ fn hand_down(dir: &Path) -> Result<(), String> {
 }
 
 #[derive(Debug)]
-struct Mount {
+struct CgroupMount {
     root: String,
     point: PathBuf,
     v2: bool,
     options: String,
 }
 
-impl Mount {
+impl CgroupMount {
     /// `36 35 98:0 /root /point opts shared:1 - type source superoptions`
     fn parse(line: &str) -> Option<Self> {
         let (left, right) = line.split_once(" - ")?;
@@ -287,14 +287,14 @@ mod tests {
 41 31 0:38 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw
 ";
 
-    fn limits() -> Limits {
-        Limits { memory_bytes: Some(1), pids: None, cpu_milli: Some(1) }
+    fn limits() -> CgroupLimits {
+        CgroupLimits { memory_bytes: Some(1), pids: None, cpu_milli: Some(1) }
     }
 
     #[test]
     fn a_hybrid_host_is_read_and_planned() {
-        let layout = Layout::parse(HYBRID, MOUNTS);
-        assert_eq!(layout.version, Version::Hybrid);
+        let layout = CgroupLayout::parse(HYBRID, MOUNTS);
+        assert_eq!(layout.version, CgroupHierarchy::Hybrid);
         let memory = PathBuf::from("/sys/fs/cgroup/memory/a/b");
         assert_eq!(layout.writable["memory"], memory);
         let plan = layout.plan("u", &limits(), true);
@@ -302,18 +302,18 @@ mod tests {
         assert_eq!(names, ["memory", "share", "v2"]);
         assert_eq!(plan[1].1, PathBuf::from("/sys/fs/cgroup/cpu,cpuacct/runyard-u"));
         assert_eq!(plan[0].1, memory.join("runyard-u"));
-        assert!(layout.plan("u", &Limits::default(), false).is_empty());
+        assert!(layout.plan("u", &CgroupLimits::default(), false).is_empty());
     }
 
     #[test]
     fn a_v2_host_needs_one_directory_for_all() {
         let mounts = "25 23 0:22 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate\n";
-        let layout = Layout::parse("0::/user.slice/a.service\n", mounts);
-        assert_eq!(layout.version, Version::V2);
+        let layout = CgroupLayout::parse("0::/user.slice/a.service\n", mounts);
+        assert_eq!(layout.version, CgroupHierarchy::V2);
         let plan = layout.plan("u", &limits(), true);
         let dir = PathBuf::from("/sys/fs/cgroup/user.slice/a.service/runyard-u");
         assert_eq!(plan, [("v2".to_string(), dir.clone())]);
-        let only_cpu = Limits { memory_bytes: None, ..limits() };
+        let only_cpu = CgroupLimits { memory_bytes: None, ..limits() };
         assert_eq!(layout.plan("u", &only_cpu, false), [("share".to_string(), dir)]);
     }
 
@@ -322,10 +322,10 @@ mod tests {
         let mounts = "25 23 0:22 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate\n";
         let unit = PathBuf::from("/sys/fs/cgroup/a.service");
         for own in ["0::/a.service\n", "0::/a.service/runyard-agent\n"] {
-            assert_eq!(Layout::parse(own, mounts).writable["v2"], unit, "{own}");
+            assert_eq!(CgroupLayout::parse(own, mounts).writable["v2"], unit, "{own}");
         }
         // Alone in a namespace of its own.
-        let root = Layout::parse("0::/runyard-agent\n", mounts);
+        let root = CgroupLayout::parse("0::/runyard-agent\n", mounts);
         assert_eq!(root.writable["v2"], PathBuf::from("/sys/fs/cgroup/"));
     }
 
@@ -333,10 +333,10 @@ mod tests {
     fn workers_have_their_cgroups_in_a_neighbour_or_none_at_all() {
         let slice = tempfile::tempdir().expect("a folder");
         let own = slice.path().join("agent.service");
-        let layout = || Layout {
-            version: Version::V2,
+        let layout = || CgroupLayout {
+            version: CgroupHierarchy::V2,
             writable: [("v2".to_string(), own.clone())].into(),
-            ..Layout::default()
+            ..CgroupLayout::default()
         };
         let mut without = layout();
         without.move_beside("workers.service");
@@ -354,8 +354,8 @@ mod tests {
     #[test]
     fn a_container_sees_its_part_of_the_tree() {
         let mounts = "25 23 0:22 /docker/abc /sys/fs/cgroup ro - cgroup2 cgroup2 rw\n";
-        let layout = Layout::parse("0::/docker/abc/x\n", mounts);
+        let layout = CgroupLayout::parse("0::/docker/abc/x\n", mounts);
         assert_eq!(layout.writable["v2"], PathBuf::from("/sys/fs/cgroup/x"));
-        assert_eq!(Layout::parse("", "").version, Version::None);
+        assert_eq!(CgroupLayout::parse("", "").version, CgroupHierarchy::None);
     }
 }

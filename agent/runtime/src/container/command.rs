@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use runyard_types::ImageRef;
 
 use super::cdi::GPU_KIND;
-use super::engine::{Engine, Kind, LABEL};
+use super::engine::{ContainerEngine, EngineKind, LABEL};
 use crate::processes::MARK;
-use crate::spec::User;
+use crate::spec::UnixUser;
 
 /// What root in a container may do beyond any user: what programs that install packages and give files away need, and an `sshd`,
 /// which locks itself into an empty folder. It can't mount, trace, load modules, change the network or open devices.
@@ -31,7 +31,7 @@ const HOOK: &str = "cgroups.json";
 
 /// A folder or file of the host that is seen in a container, at the same path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bind {
+pub struct BindMount {
     /// Where it is, and is seen.
     pub path: PathBuf,
     /// It can't be written to.
@@ -40,7 +40,7 @@ pub struct Bind {
 
 /// How a container reaches others, and is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Network {
+pub enum NetworkMode {
     /// By its host's: gangs, trackers and servers find each other the same way as without containers.
     Host,
     /// By one of its own. Others reach one port.
@@ -54,7 +54,7 @@ pub enum Network {
 
 /// A port in a container, and the one of its host that leads there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Published {
+pub struct PublishedPort {
     /// In the container.
     pub inside: u16,
     /// On the host.
@@ -63,7 +63,7 @@ pub struct Published {
 
 /// A container for one worker.
 #[derive(Debug, Clone)]
-pub struct Container<'a> {
+pub struct ContainerSpec<'a> {
     /// The worker.
     pub uid: &'a str,
     /// Its agent, which finds its containers by that.
@@ -77,15 +77,15 @@ pub struct Container<'a> {
     /// The file that is made when the command begins: until then, what the client says of the end is its own.
     pub begun: &'a Path,
     /// What it sees of the host beside [`Self::tmp`].
-    pub binds: Vec<Bind>,
+    pub binds: Vec<BindMount>,
     /// The folder of the host that it sees as `/tmp` and `/var/tmp`.
     pub tmp: &'a Path,
     /// Its network.
-    pub network: Network,
+    pub network: NetworkMode,
     /// UUIDs of GPUs, as its CDI specification names them.
     pub gpus: Vec<String>,
     /// Who it is, if not root: a user of the host.
-    pub user: Option<&'a User>,
+    pub user: Option<&'a UnixUser>,
     /// Bytes of memory, page cache included.
     pub memory_bytes: Option<u64>,
     /// Thousandths of a core by which it counts where processors are short.
@@ -114,12 +114,12 @@ pub enum ContainerError {
     Io(#[from] io::Error),
 }
 
-impl Engine {
+impl ContainerEngine {
     /// The command that runs a worker's container and ends as it does. When it ends by itself podman's container is gone;
     /// docker's waits until it was asked for [`Self::ran_out_of_memory`], and is to be [removed](Self::remove).
-    pub fn command(&self, container: &Container<'_>) -> Result<Vec<OsString>, ContainerError> {
-        let mut line = Line(vec![self.program.clone().into()]);
-        if self.kind == Kind::Podman {
+    pub fn command(&self, container: &ContainerSpec<'_>) -> Result<Vec<OsString>, ContainerError> {
+        let mut line = ArgvBuilder(vec![self.program.clone().into()]);
+        if self.kind == EngineKind::Podman {
             line.add("--log-level=error");
             if let Some(hooks) = write_hook(container.cgroups)? {
                 line.path("--hooks-dir=", &hooks);
@@ -145,7 +145,7 @@ impl Engine {
             line.add(format!("--group-add={group}"));
         }
         match (self.kind, &self.init) {
-            (Kind::Podman, init) => {
+            (EngineKind::Podman, init) => {
                 line.add("--log-driver=passthrough").add("--http-proxy=false");
                 // Where its monitor runs matters to nobody, and a group for that takes a tenth of the start.
                 line.add("--cgroups=no-conmon");
@@ -153,7 +153,7 @@ impl Engine {
                     line.add("--init").path("--init-path=", init);
                 }
             }
-            (Kind::Docker, _) => {
+            (EngineKind::Docker, _) => {
                 line.add("--log-driver=none").add("--init");
             }
         }
@@ -173,7 +173,7 @@ impl Engine {
             line.mount(container.tmp, Path::new(place), false)?;
         }
         let mounts = fs_err::read_to_string("/proc/self/mountinfo")?;
-        for Bind { path, read_only } in &container.binds {
+        for BindMount { path, read_only } in &container.binds {
             line.mount(path, path, *read_only)?;
             // An engine protects the topmost file system only.
             for inside in mounted_below(path, &mounts).into_iter().filter(|_| *read_only) {
@@ -190,15 +190,15 @@ impl Engine {
         Ok(line.0)
     }
 
-    fn network(&self, line: &mut Line, network: Network) {
-        let Network::Own { port, at } = network else {
+    fn network(&self, line: &mut ArgvBuilder, network: NetworkMode) {
+        let NetworkMode::Own { port, at } = network else {
             line.add("--network=host");
             return;
         };
         // Said, because a host's settings may have another default, with which nothing is published.
         line.add(match self.kind {
-            Kind::Podman => "--network=private",
-            Kind::Docker => "--network=bridge",
+            EngineKind::Podman => "--network=private",
+            EngineKind::Docker => "--network=bridge",
         });
         // Ports below 1024 are nobody else's there.
         line.add(format!("{PUBLISH}{at}:{port}")).add("--cap-add=NET_BIND_SERVICE");
@@ -206,7 +206,7 @@ impl Engine {
 
     /// Who the container's processes are: whoever is the agent's user outside, so that what they leave is the agent's, unless
     /// another is named.
-    fn user(&self, other: Option<&User>) -> String {
+    fn user(&self, other: Option<&UnixUser>) -> String {
         let own = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let (uid, gid) = match other {
             _ if self.rootless => (0, 0),
@@ -224,24 +224,24 @@ pub fn user(argv: &[OsString]) -> Option<(u32, u32)> {
 }
 
 /// By which port the container is reached that this command runs; `None`: by all that it listens on, or it runs none.
-pub fn published(argv: &[OsString]) -> Option<Published> {
+pub fn published(argv: &[OsString]) -> Option<PublishedPort> {
     let mut parts = option(argv, PUBLISH)?.rsplit(':');
     let mut port = || parts.next()?.parse().ok();
-    Some(Published { inside: port()?, outside: port()? })
+    Some(PublishedPort { inside: port()?, outside: port()? })
 }
 
-/// What a command of [`Engine::command`] says behind an option of its own, not of the stage.
+/// What a command of [`ContainerEngine::command`] says behind an option of its own, not of the stage.
 fn option<'a>(argv: &'a [OsString], name: &str) -> Option<&'a str> {
-    Engine::of_command(argv)?;
+    ContainerEngine::of_command(argv)?;
     let options = argv.iter().filter_map(|word| word.to_str());
     let mut options = options.take_while(|word| !word.starts_with(ENTRYPOINT));
     options.find_map(|word| word.strip_prefix(name))
 }
 
 /// A command line in the making.
-struct Line(Vec<OsString>);
+struct ArgvBuilder(Vec<OsString>);
 
-impl Line {
+impl ArgvBuilder {
     fn add(&mut self, word: impl Into<OsString>) -> &mut Self {
         self.0.push(word.into());
         self
@@ -329,22 +329,25 @@ mod tests {
 
     use super::*;
 
-    fn engine(kind: Kind) -> Engine {
-        Engine::of_test(kind)
+    fn engine(kind: EngineKind) -> ContainerEngine {
+        ContainerEngine::of_test(kind)
     }
 
-    fn words(kind: Kind, change: impl FnOnce(&mut Container<'_>)) -> Result<Vec<String>, String> {
+    fn words(
+        kind: EngineKind,
+        change: impl FnOnce(&mut ContainerSpec<'_>),
+    ) -> Result<Vec<String>, String> {
         let image = ImageRef::parse("busybox").expect("an image");
-        let mut container = Container {
+        let mut container = ContainerSpec {
             uid: "a-1-b",
             agent: "me",
             image: &image,
             argv: vec!["/bin/sh".into(), "-c".into(), "echo $A".into()],
             cwd: Path::new("/s/work"),
             begun: Path::new("/s/run/begun"),
-            binds: vec![Bind { path: "/s".into(), read_only: false }],
+            binds: vec![BindMount { path: "/s".into(), read_only: false }],
             tmp: Path::new("/s/tmp"),
-            network: Network::Host,
+            network: NetworkMode::Host,
             gpus: vec!["GPU-1".into()],
             user: None,
             cpu_milli: 2_500,
@@ -360,7 +363,7 @@ mod tests {
 
     #[test]
     fn a30_a_container_gets_nothing_of_the_host_but_what_is_named() {
-        for kind in [Kind::Podman, Kind::Docker] {
+        for kind in [EngineKind::Podman, EngineKind::Docker] {
             let all = words(kind, |_| {}).expect("a command");
             let at = all.iter().position(|word| word.contains("busybox")).expect("the image");
             let options = &all[..at];
@@ -390,9 +393,9 @@ mod tests {
     #[test]
     fn a_server_with_a_port_of_its_own_is_reached_by_one_of_the_host() {
         let at = "127.0.0.1:40123".parse().expect("an address");
-        for (kind, name) in [(Kind::Podman, "private"), (Kind::Docker, "bridge")] {
+        for (kind, name) in [(EngineKind::Podman, "private"), (EngineKind::Docker, "bridge")] {
             let own = words(kind, |container| {
-                container.network = Network::Own { port: 80, at };
+                container.network = NetworkMode::Own { port: 80, at };
                 container.argv = vec!["serve".into(), "--publish=1:2".into()];
             });
             let own = own.expect("a command");
@@ -404,7 +407,7 @@ mod tests {
             };
             assert_eq!(
                 found(own.clone(), "podman"),
-                Some(Published { inside: 80, outside: 40123 })
+                Some(PublishedPort { inside: 80, outside: 40123 })
             );
             assert_eq!(found(own, "sh"), None, "no engine of ours");
             let shared = words(kind, |container| container.argv.push("--publish=1:2".into()));
@@ -416,10 +419,10 @@ mod tests {
 
     #[test]
     fn a_container_is_who_its_stage_is_and_shares_the_processors_as_others_do() {
-        static STAGES: LazyLock<User> =
-            LazyLock::new(|| User { uid: 998, gid: 996, groups: vec![996, 44] });
-        let of = |user: Option<&'static User>| {
-            let said = words(Kind::Podman, |container| container.user = user);
+        static STAGES: LazyLock<UnixUser> =
+            LazyLock::new(|| UnixUser { uid: 998, gid: 996, groups: vec![996, 44] });
+        let of = |user: Option<&'static UnixUser>| {
+            let said = words(EngineKind::Podman, |container| container.user = user);
             let mut said = said.expect("a command");
             said[0] = "/usr/bin/podman".into();
             said
@@ -443,9 +446,9 @@ mod tests {
 
     #[test]
     fn a30_a_path_can_not_become_an_option() {
-        let said = words(Kind::Podman, |container| {
+        let said = words(EngineKind::Podman, |container| {
             let path = "/data,dst=/etc".into();
-            container.binds.push(Bind { path, read_only: true });
+            container.binds.push(BindMount { path, read_only: true });
         });
         assert!(said.expect_err("refused").contains("comma"));
     }

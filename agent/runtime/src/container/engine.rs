@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::holes::{self, Leak};
-use crate::step::{self, Ended, StepError};
+use super::vulnerabilities::{self, VulnerableRuntime};
+use crate::step::{self, StepError, StepOutcome};
 
 /// What only looks something up, or removes a container, answers within this; else it hangs.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// What removes a folder: there may be much in it, but other folders wait until it has ended.
-const REMOVED_WITHIN: Duration = Duration::from_secs(600);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Stands before what is asked for by a template: warnings come on the same way.
 pub(super) const MARK: &str = "runyard:";
 /// The name of a container begins with it.
@@ -30,18 +30,19 @@ const INITS: [&str; 3] = [
 
 /// Which program it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum EngineKind {
     Podman,
     Docker,
 }
 
 /// The programs, the preferred one first.
-const NAMES: [(Kind, &str); 2] = [(Kind::Podman, "podman"), (Kind::Docker, "docker")];
+const NAMES: [(EngineKind, &str); 2] =
+    [(EngineKind::Podman, "podman"), (EngineKind::Docker, "docker")];
 
 /// What runs containers on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Engine {
-    pub(super) kind: Kind,
+pub struct ContainerEngine {
+    pub(super) kind: EngineKind,
     pub(super) program: PathBuf,
     version: String,
     /// Root in a container is the user who starts it, not the host's root.
@@ -58,12 +59,12 @@ pub struct Engine {
     pub(super) images: Option<PathBuf>,
     /// What starts the first process of its containers.
     runtime: Option<PathBuf>,
-    leaks: Vec<Leak>,
+    vulnerable_runtimes: Vec<VulnerableRuntime>,
 }
 
 /// Why there is no engine.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoEngine {
+pub enum EngineUnavailable {
     /// Neither is installed.
     #[error("neither podman nor docker is on the agent's PATH")]
     Absent,
@@ -99,17 +100,17 @@ pub enum EngineError {
     },
 }
 
-impl Engine {
+impl ContainerEngine {
     /// Looks for podman, then for docker; asks the first that is there what it is, which takes some tenths of a second.
-    pub fn find() -> Result<Self, NoEngine> {
-        let mut missing = NoEngine::Absent;
+    pub fn find() -> Result<Self, EngineUnavailable> {
+        let mut missing = EngineUnavailable::Absent;
         for (kind, name) in NAMES {
             let Some(program) = on_path(name) else { continue };
             match Self::ask_what(kind, program) {
                 Ok(engine) => return Ok(engine.looked_through()),
                 // What is said of podman counts: where both are installed, it is the one that is meant.
-                Err(why) if missing == NoEngine::Absent => {
-                    missing = NoEngine::Broken { program: name.to_owned(), why };
+                Err(why) if missing == EngineUnavailable::Absent => {
+                    missing = EngineUnavailable::Broken { program: name.to_owned(), why };
                 }
                 Err(_) => {}
             }
@@ -120,12 +121,15 @@ impl Engine {
     /// The same with what is known now of the programs that start its containers. It asks them for their versions.
     #[must_use]
     pub fn looked_through(self) -> Self {
-        Self { leaks: holes::leaks(self.runtime.as_deref()), ..self }
+        Self {
+            vulnerable_runtimes: vulnerabilities::vulnerable_runtimes(self.runtime.as_deref()),
+            ..self
+        }
     }
 
     /// By what an image may get out of its container, as far as that is known.
-    pub fn leaks(&self) -> &[Leak] {
-        &self.leaks
+    pub fn vulnerable_runtimes(&self) -> &[VulnerableRuntime] {
+        &self.vulnerable_runtimes
     }
 
     /// The one that a command of [`Self::command`] calls, whatever was installed since: no other knows its container. It can
@@ -143,7 +147,7 @@ impl Engine {
         found.map(|(kind, program)| Self::unasked(kind, program)).collect()
     }
 
-    fn unasked(kind: Kind, program: PathBuf) -> Self {
+    fn unasked(kind: EngineKind, program: PathBuf) -> Self {
         Self {
             kind,
             program,
@@ -155,19 +159,19 @@ impl Engine {
             store: None,
             images: None,
             runtime: None,
-            leaks: Vec::new(),
+            vulnerable_runtimes: Vec::new(),
         }
     }
 
-    fn ask_what(kind: Kind, program: PathBuf) -> Result<Self, String> {
+    fn ask_what(kind: EngineKind, program: PathBuf) -> Result<Self, String> {
         let mut engine = Self::unasked(kind, program);
         let template = match kind {
-            Kind::Podman => {
+            EngineKind::Podman => {
                 "{{.Version.Version}} {{.Host.CgroupManager}} {{.Host.CgroupsVersion}} {{.Store.GraphRoot}} {{.Host.Security.Rootless}}\
                  {{println}}images:{{.Store.GraphRoot}}/{{.Store.GraphDriverName}}-images/images.json\
                  {{println}}runtime:{{.Host.OCIRuntime.Path}}"
             }
-            Kind::Docker => {
+            EngineKind::Docker => {
                 "{{.ServerVersion}} {{.CgroupDriver}} v{{.CgroupVersion}} {{.DockerRootDir}} {{.SecurityOptions}}"
             }
         };
@@ -189,7 +193,7 @@ impl Engine {
         // Only systemd's v2 tree can be shared with users; else their limits are refused, or ignored with a warning.
         engine.limits = !engine.rootless || hierarchy == "v2" && cgroups == "systemd";
         (engine.version, engine.cgroups, engine.store) = (version, cgroups, Some(store.into()));
-        if kind == Kind::Podman {
+        if kind == EngineKind::Podman {
             let known = INITS.iter().map(PathBuf::from).find(|path| is_executable(path));
             let named = || ["catatonit", "tini", "dumb-init"].into_iter().find_map(on_path);
             engine.init = known.or_else(named);
@@ -214,7 +218,7 @@ impl Engine {
 
     /// Its containers may outlive a daemon that is started again. Their clients don't, and end with 125 then.
     pub fn has_daemon(&self) -> bool {
-        self.kind == Kind::Docker
+        self.kind == EngineKind::Docker
     }
 
     pub(super) fn program(&self) -> &std::path::Path {
@@ -223,8 +227,8 @@ impl Engine {
 
     pub(super) fn word(&self) -> &'static str {
         match self.kind {
-            Kind::Podman => "podman",
-            Kind::Docker => "docker",
+            EngineKind::Podman => "podman",
+            EngineKind::Docker => "docker",
         }
     }
 
@@ -236,7 +240,7 @@ impl Engine {
             text.push_str("; without ");
             text.push_str(missing);
         }
-        for leak in &self.leaks {
+        for leak in &self.vulnerable_runtimes {
             text.push_str(&format!("; {leak}"));
         }
         text
@@ -246,7 +250,7 @@ impl Engine {
     fn missing(&self) -> impl Iterator<Item = &'static str> {
         let init = "an init (install catatonit): a stage that does not handle TERM is killed after its grace";
         let limits = "limits of memory and processes";
-        let lacks_init = self.kind == Kind::Podman && self.init.is_none();
+        let lacks_init = self.kind == EngineKind::Podman && self.init.is_none();
         [lacks_init.then_some(init), (!self.limits).then_some(limits)].into_iter().flatten()
     }
 
@@ -260,10 +264,10 @@ impl Engine {
     pub fn remove(&self, uid: &str) -> Result<(), EngineError> {
         let name = Self::container(uid);
         let removed = match self.kind {
-            Kind::Podman => {
+            EngineKind::Podman => {
                 self.ask(["rm", "--force", "--volumes", "--ignore", "--time", "0", &name])
             }
-            Kind::Docker => self.ask(["rm", "--force", "--volumes", &name]),
+            EngineKind::Docker => self.ask(["rm", "--force", "--volumes", &name]),
         };
         match removed {
             Err(EngineError::Refused { said, .. })
@@ -289,10 +293,10 @@ impl Engine {
         if nix::unistd::geteuid().is_root() {
             return None;
         }
-        let podman = Self::all().into_iter().find(|one| one.kind == Kind::Podman)?;
+        let podman = Self::all().into_iter().find(|one| one.kind == EngineKind::Podman)?;
         let words = ["unshare", "rm", "-rf", "--"].map(OsStr::new);
         let words = words.into_iter().chain([folder.as_os_str()]);
-        Some(podman.ask_within(REMOVED_WITHIN, words).map(drop))
+        Some(podman.ask_within(REMOVE_TIMEOUT, words).map(drop))
     }
 
     /// The workers of an agent that have a container, whether it runs or not.
@@ -309,7 +313,7 @@ impl Engine {
         &self,
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Vec<String>, EngineError> {
-        self.ask_within(ANSWER_WITHIN, arguments)
+        self.ask_within(COMMAND_TIMEOUT, arguments)
     }
 
     /// The same, for whoever does not wait so long.
@@ -353,17 +357,17 @@ impl Engine {
             words.join(" ")
         };
         Ok(match ended {
-            Ended::Status(status, _) if status.success() => Ok(()),
-            Ended::Status(_, said) => Err(EngineError::Refused { command: command(), said }),
-            Ended::Cancelled => Err(EngineError::Slow { command: command() }),
+            StepOutcome::Status(status, _) if status.success() => Ok(()),
+            StepOutcome::Status(_, said) => Err(EngineError::Refused { command: command(), said }),
+            StepOutcome::Cancelled => Err(EngineError::Slow { command: command() }),
         })
     }
 }
 
 #[cfg(test)]
-impl Engine {
+impl ContainerEngine {
     /// One that was not looked for.
-    pub(super) fn of_test(kind: Kind) -> Self {
+    pub(super) fn of_test(kind: EngineKind) -> Self {
         Self {
             kind,
             program: "/usr/bin/engine".into(),
@@ -375,7 +379,7 @@ impl Engine {
             store: None,
             images: None,
             runtime: None,
-            leaks: Vec::new(),
+            vulnerable_runtimes: Vec::new(),
         }
     }
 }
@@ -402,13 +406,13 @@ mod tests {
     #[test]
     fn a_container_is_removed_by_the_engine_that_has_started_it() {
         let kind = |program: &str| {
-            let engine = Engine::of_command(&[program.into(), "run".into()])?;
+            let engine = ContainerEngine::of_command(&[program.into(), "run".into()])?;
             Some((engine.kind, engine.program))
         };
-        assert_eq!(kind("/usr/bin/docker"), Some((Kind::Docker, "/usr/bin/docker".into())));
-        assert_eq!(kind("/opt/podman"), Some((Kind::Podman, "/opt/podman".into())));
+        assert_eq!(kind("/usr/bin/docker"), Some((EngineKind::Docker, "/usr/bin/docker".into())));
+        assert_eq!(kind("/opt/podman"), Some((EngineKind::Podman, "/opt/podman".into())));
         assert_eq!(kind("/bin/sh"), None);
-        assert_eq!(Engine::of_command(&[]), None);
+        assert_eq!(ContainerEngine::of_command(&[]), None);
     }
 
     #[test]
@@ -420,7 +424,7 @@ mod tests {
             echo WARNING: something else; echo runyard:$(cat "$0.answer")"#;
         std::fs::write(&program, script).expect("written");
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("set");
-        let engine = Engine::unasked(Kind::Docker, program);
+        let engine = ContainerEngine::unasked(EngineKind::Docker, program);
         let told = |answer: &str| {
             std::fs::write(dir.path().join("docker.answer"), answer).expect("written");
             engine.ran_out_of_memory("a-1").expect("it answers")

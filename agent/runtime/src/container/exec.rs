@@ -18,7 +18,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 
-use super::engine::Engine;
+use super::engine::ContainerEngine;
 use crate::processes::{self, MARK, VISIT};
 use crate::shim::export;
 
@@ -27,15 +27,15 @@ const STAGE: &[u8] = b"RUNYARD_STAGE=";
 /// Takes the variables from the pipe that it is given, and becomes the command. Without them nothing is run.
 const ENTER: &str = r#"eval "$(cat "$1" || echo exit 125)"; shift; exec "$@""#;
 /// An engine that has not started the command by then hangs.
-const READ_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between looks whether somebody reads.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Between asking what is left of a visit to end, and killing it.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// A command that enters the container of a worker.
 #[derive(Debug, Clone, Copy)]
-pub struct Visit<'a> {
+pub struct ContainerExec<'a> {
     /// The worker.
     pub uid: &'a str,
     /// Its agent.
@@ -58,21 +58,21 @@ pub struct Visit<'a> {
 /// Whatever was started in containers by one visit, or by all that an agent has let in. A signal to the engine's client
 /// would reach none of it.
 #[derive(Debug, Clone)]
-pub struct Visitors(String);
+pub struct ExecProcesses(String);
 
-impl Engine {
+impl ContainerEngine {
     /// What starts a command in the container of a worker, with the stage's variables. Its standard streams and its exit code
     /// are the command's. `client` is all that the engine's own program goes by.
     pub fn exec(
         &self,
-        visit: &Visit<'_>,
+        visit: &ContainerExec<'_>,
         client: Vec<(OsString, OsString)>,
-    ) -> io::Result<(Command, Visitors)> {
+    ) -> io::Result<(Command, ExecProcesses)> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let name = format!("{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let door = visit.doors.join(&name);
         open_door(&door, visit.user, variables(visit))?;
-        let visitors = Visitors(format!("{}{name}/", Visitors::of(visit.agent).0));
+        let visitors = ExecProcesses(format!("{}{name}/", ExecProcesses::of(visit.agent).0));
         let mut command = Command::new(self.program());
         command.args(["exec", "--interactive"]).env_clear().envs(client);
         if visit.has_terminal {
@@ -86,7 +86,7 @@ impl Engine {
     }
 }
 
-impl Visitors {
+impl ExecProcesses {
     /// All that an agent has let in, also before it was started again.
     pub fn of(agent: &str) -> Self {
         Self(format!("{agent}/"))
@@ -94,7 +94,7 @@ impl Visitors {
 
     /// Sends a signal to all of them. Blocks while it looks for them.
     pub fn signal(&self, signal: Signal) {
-        processes::signal_visitors(&self.0, signal);
+        processes::signal_exec_processes(&self.0, signal);
     }
 
     /// Ends them: nobody is there any more for whom they run. Blocks for their grace.
@@ -133,7 +133,7 @@ fn hand_over(door: &Path, mut text: Vec<u8>) -> io::Result<()> {
 }
 
 fn first_reader(door: &Path) -> io::Result<File> {
-    let until = Instant::now() + READ_WITHIN;
+    let until = Instant::now() + START_TIMEOUT;
     // To wait in the call itself could be for ever.
     let flags = OFlag::O_NONBLOCK.bits();
     loop {
@@ -145,7 +145,7 @@ fn first_reader(door: &Path) -> io::Result<File> {
             Err(error)
                 if error.raw_os_error() == Some(Errno::ENXIO as i32) && Instant::now() < until =>
             {
-                std::thread::sleep(LOOK_AGAIN);
+                std::thread::sleep(POLL_INTERVAL);
             }
             Err(error) => return Err(error),
         }
@@ -153,7 +153,7 @@ fn first_reader(door: &Path) -> io::Result<File> {
 }
 
 /// The stage's variables and the command's own, as lines of a shell.
-fn variables(visit: &Visit<'_>) -> Vec<u8> {
+fn variables(visit: &ContainerExec<'_>) -> Vec<u8> {
     let mut text = Vec::new();
     let of_stage = of_stage(visit.uid);
     let pairs = of_stage.split(|byte| *byte == 0).filter_map(|pair| {
@@ -177,7 +177,7 @@ fn is_name(name: &[u8]) -> bool {
 
 /// The variables of the stage that runs in a worker's container: no engine knows them.
 fn of_stage(uid: &str) -> Vec<u8> {
-    let pids = processes::remains(uid, &[]).into_iter().map(|one| one.pid);
+    let pids = processes::leftover_processes(uid, &[]).into_iter().map(|one| one.pid);
     let mut read = pids.filter_map(|pid| std::fs::read(format!("/proc/{pid}/environ")).ok());
     let is_stage =
         |environ: &Vec<u8>| environ.split(|b| *b == 0).any(|pair| pair.starts_with(STAGE));
@@ -186,7 +186,7 @@ fn of_stage(uid: &str) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::engine::Kind;
+    use super::super::engine::EngineKind;
     use super::*;
 
     #[test]
@@ -197,7 +197,7 @@ mod tests {
         let argv =
             ["/bin/sh", "-c", "printf '%s|' \"$HF_TOKEN\" \"$LD_PRELOAD_\" \"$1\"", "0", "a b"];
         let argv = argv.map(str::to_owned);
-        let visit = Visit {
+        let visit = ContainerExec {
             uid: "nobody",
             agent: "me",
             doors: doors.path(),
@@ -208,7 +208,8 @@ mod tests {
             has_terminal: false,
         };
         let client = vec![("PATH".into(), "/usr/bin:/bin".into())];
-        let (command, _) = Engine::of_test(Kind::Podman).exec(&visit, client).expect("a command");
+        let (command, _) =
+            ContainerEngine::of_test(EngineKind::Podman).exec(&visit, client).expect("a command");
         let words: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
         let seen = |word: &OsString| word.to_string_lossy().into_owned();
         assert!(!words.iter().any(|word| seen(word).contains("secret")), "{words:?}");
@@ -237,12 +238,12 @@ mod tests {
             environ.windows(agent.len()).any(|part| part == agent.as_bytes())
         };
         while !is_ready(one.id()) || !is_ready(other.id()) {
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        Visitors(format!("{agent}/1-1/")).signal(Signal::SIGKILL);
+        ExecProcesses(format!("{agent}/1-1/")).signal(Signal::SIGKILL);
         assert_eq!(one.wait().expect("waited").signal(), Some(9));
         assert!(other.try_wait().expect("looked").is_none(), "it is of another visit");
-        Visitors::of(&agent).signal(Signal::SIGKILL);
+        ExecProcesses::of(&agent).signal(Signal::SIGKILL);
         assert_eq!(other.wait().expect("waited").signal(), Some(9));
     }
 }

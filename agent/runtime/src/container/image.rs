@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use runyard_types::{Digest, ImageRef};
 
-use super::engine::{Engine, EngineError, Kind, MARK, last_line};
+use super::engine::{ContainerEngine, EngineError, EngineKind, MARK, last_line};
 
 /// An image's working directory, a blank, and the words of its command: each in hexadecimal digits, for they may hold anything.
 const PROGRAM: &str = r#"{{printf "%x" .Config.WorkingDir}} {{range .Config.Entrypoint}}{{printf "%x," .}}{{end}}{{range .Config.Cmd}}{{printf "%x," .}}{{end}}"#;
 
 /// An engine that says nothing of an image's size for so long hangs.
-pub const IMAGE_BYTES_WITHIN: Duration = Duration::from_secs(5);
+pub const IMAGE_SIZE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What an image runs where nothing else is said.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Program {
+pub struct ImageEntrypoint {
     /// The command and its arguments; an image may have none.
     pub argv: Vec<OsString>,
     /// Its working directory.
@@ -27,7 +27,7 @@ pub struct Program {
 
 /// Why an image is not to be had.
 #[derive(Debug, thiserror::Error)]
-pub enum ImageError {
+pub enum ImagePullError {
     /// The registry wants to know who asks, or says so of what it does not have.
     #[error(
         "{registry} does not give the image {image}: there is none of that name, or it is not public; for the latter \
@@ -84,7 +84,7 @@ pub enum ImageError {
     },
 }
 
-impl ImageError {
+impl ImagePullError {
     /// The name is wrong, not the node or the registry.
     pub fn is_users(&self) -> bool {
         matches!(self, Self::Unknown { .. })
@@ -96,32 +96,32 @@ impl ImageError {
     }
 }
 
-impl Engine {
+impl ContainerEngine {
     /// Whether the image is on this node. Blocks.
     pub fn has_image(&self, image: &ImageRef) -> bool {
         let image = image.to_string();
         let found = match self.kind {
-            Kind::Podman => self.ask(["image", "exists", &image]),
-            Kind::Docker => self.ask(["image", "inspect", "--format", ".", &image]),
+            EngineKind::Podman => self.ask(["image", "exists", &image]),
+            EngineKind::Docker => self.ask(["image", "inspect", "--format", ".", &image]),
         };
         found.is_ok()
     }
 
-    /// The bytes that an image takes; `None` if it is not on this node. Blocks, for [`IMAGE_BYTES_WITHIN`] at most.
-    pub fn image_bytes(&self, image: &ImageRef) -> Result<Option<u64>, ImageError> {
+    /// The bytes that an image takes; `None` if it is not on this node. Blocks, for [`IMAGE_SIZE_TIMEOUT`] at most.
+    pub fn image_bytes(&self, image: &ImageRef) -> Result<Option<u64>, ImagePullError> {
         let name = image.to_string();
         let asked = ["image", "inspect", "--format", "{{.Size}}", &name];
-        let lines = match self.ask_within(IMAGE_BYTES_WITHIN, asked) {
+        let lines = match self.ask_within(IMAGE_SIZE_TIMEOUT, asked) {
             Ok(lines) => lines,
             Err(error) => {
                 return match self.why(image, &error) {
-                    ImageError::Unknown { .. } => Ok(None),
+                    ImagePullError::Unknown { .. } => Ok(None),
                     other => Err(other),
                 };
             }
         };
         let bytes = lines.iter().find_map(|line| line.trim().parse().ok());
-        bytes.map(Some).ok_or_else(|| ImageError::Failed {
+        bytes.map(Some).ok_or_else(|| ImagePullError::Failed {
             image: name,
             registry: image.registry().to_owned(),
             said: "its size cannot be read".to_owned(),
@@ -134,12 +134,12 @@ impl Engine {
     }
 
     /// What an image that is here runs by itself. Blocks.
-    pub fn program_of(&self, image: &ImageRef) -> Result<Program, ImageError> {
+    pub fn program_of(&self, image: &ImageRef) -> Result<ImageEntrypoint, ImagePullError> {
         let format = format!("{MARK}{PROGRAM}");
         let told = self.ask(["image", "inspect", "--format", &format, &image.to_string()]);
         let lines = told.map_err(|error| self.why(image, &error))?;
         let found = lines.iter().find_map(|line| program(line.strip_prefix(MARK)?));
-        found.ok_or_else(|| ImageError::Failed {
+        found.ok_or_else(|| ImagePullError::Failed {
             image: image.to_string(),
             registry: image.registry().to_owned(),
             said: "its command cannot be read".to_owned(),
@@ -152,12 +152,12 @@ impl Engine {
         &self,
         image: &ImageRef,
         log: impl FnMut(&str) -> ControlFlow<()>,
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), ImagePullError> {
         let pulled = self.run(["pull", &image.to_string()], log);
         match pulled.map_err(EngineError::from) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(EngineError::Slow { .. })) => {
-                Err(ImageError::Cancelled { image: image.to_string() })
+                Err(ImagePullError::Cancelled { image: image.to_string() })
             }
             Ok(Err(error)) | Err(error) => Err(self.why(image, &error)),
         }
@@ -169,28 +169,28 @@ impl Engine {
         &self,
         image: &ImageRef,
         log: impl FnMut(&str) -> ControlFlow<()>,
-    ) -> Result<Digest, ImageError> {
+    ) -> Result<Digest, ImagePullError> {
         if let Some(digest) = image.digest() {
             return Ok(digest);
         }
         let asked = match (self.kind, image.registry()) {
-            (Kind::Podman, "localhost") => self.local_digest(image),
-            (Kind::Podman, _) => self.remote_digest(image),
+            (EngineKind::Podman, "localhost") => self.local_digest(image),
+            (EngineKind::Podman, _) => self.remote_digest(image),
             // It has no quick way to ask a registry.
-            (Kind::Docker, _) => {
+            (EngineKind::Docker, _) => {
                 self.pull(image, log)?;
                 self.local_digest(image)
             }
         };
         let lines = asked.map_err(|error| self.why(image, &error))?;
         let digest = lines.iter().find_map(|line| match self.kind {
-            Kind::Podman => {
+            EngineKind::Podman => {
                 let (_, rest) = line.split_once("sha256:")?;
                 Digest::parse(rest.get(..64)?).ok()
             }
-            Kind::Docker => in_repository(image, line),
+            EngineKind::Docker => in_repository(image, line),
         });
-        digest.ok_or_else(|| ImageError::Failed {
+        digest.ok_or_else(|| ImagePullError::Failed {
             image: image.to_string(),
             registry: image.registry().to_owned(),
             said: "it has no digest".to_owned(),
@@ -199,8 +199,8 @@ impl Engine {
 
     fn local_digest(&self, image: &ImageRef) -> Result<Vec<String>, EngineError> {
         let format = match self.kind {
-            Kind::Podman => "{{.Digest}}",
-            Kind::Docker => "{{range .RepoDigests}}{{println .}}{{end}}",
+            EngineKind::Podman => "{{.Digest}}",
+            EngineKind::Docker => "{{range .RepoDigests}}{{println .}}{{end}}",
         };
         self.ask(["image", "inspect", "--format", format, &image.to_string()])
     }
@@ -218,7 +218,7 @@ impl Engine {
     }
 
     /// In the terms of who wants the image.
-    fn why(&self, image: &ImageRef, error: &EngineError) -> ImageError {
+    fn why(&self, image: &ImageRef, error: &EngineError) -> ImagePullError {
         let said = match error {
             EngineError::Refused { said, .. } => last_line(said).to_owned(),
             other => other.to_string(),
@@ -228,9 +228,9 @@ impl Engine {
         let words = said.to_lowercase();
         let has = |any: &[&str]| any.iter().any(|word| words.contains(word));
         if has(&["no space left", "disk quota"]) {
-            ImageError::Full { image, program, said }
+            ImagePullError::Full { image, program, said }
         } else if has(&["unauthorized", "denied", "authentication required"]) {
-            ImageError::Denied { image, registry, program, said }
+            ImagePullError::Denied { image, registry, program, said }
         } else if has(&[
             "manifest unknown",
             "name unknown",
@@ -238,21 +238,21 @@ impl Engine {
             "no such image",
             "image not known",
         ]) {
-            ImageError::Unknown { image, registry, said }
+            ImagePullError::Unknown { image, registry, said }
         } else {
-            ImageError::Failed { image, registry, said }
+            ImagePullError::Failed { image, registry, said }
         }
     }
 }
 
 /// Reads what [`PROGRAM`] has made of an image.
-fn program(line: &str) -> Option<Program> {
+fn program(line: &str) -> Option<ImageEntrypoint> {
     let word = |digits: &str| Some(OsString::from_vec(hex::decode(digits).ok()?));
     let (cwd, words) = line.split_once(' ')?;
     let cwd = word(cwd).filter(|cwd| !cwd.is_empty()).unwrap_or_else(|| "/".into());
     // Each word ends with a comma.
     let argv = words.split_terminator(',').map(word).collect::<Option<_>>()?;
-    Some(Program { argv, cwd: cwd.into() })
+    Some(ImageEntrypoint { argv, cwd: cwd.into() })
 }
 
 /// The digest that docker knows an image by, if it is of the same repository: it may have come from several, and be found by
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn the_command_of_an_image_is_read_word_by_word() {
         let read = |line: &str| {
-            let Program { argv, cwd } = program(line).expect("a command");
+            let ImageEntrypoint { argv, cwd } = program(line).expect("a command");
             let argv: Vec<_> =
                 argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
             (cwd.to_string_lossy().into_owned(), argv)

@@ -7,13 +7,15 @@ pub mod cdi;
 mod command;
 mod engine;
 mod exec;
-mod holes;
 mod image;
-mod names;
+mod local_images;
+mod vulnerabilities;
 
-pub use command::{Bind, Container, ContainerError, Network, Published, published, user};
-pub use engine::{Engine, EngineError, NoEngine};
-pub use exec::{Visit, Visitors};
-pub use holes::Leak;
-pub use image::{IMAGE_BYTES_WITHIN, ImageError, Program};
-pub use names::Names;
+pub use command::{
+    BindMount, ContainerError, ContainerSpec, NetworkMode, PublishedPort, published, user,
+};
+pub use engine::{ContainerEngine, EngineError, EngineUnavailable};
+pub use exec::{ContainerExec, ExecProcesses};
+pub use image::{IMAGE_SIZE_TIMEOUT, ImageEntrypoint, ImagePullError};
+pub use local_images::LocalImageCache;
+pub use vulnerabilities::VulnerableRuntime;

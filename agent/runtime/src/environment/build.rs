@@ -10,11 +10,11 @@ use std::time::{Duration, SystemTime};
 
 use nix::fcntl::{Flock, FlockArg};
 
-use super::tool::{Python, find_python_of, find_uv};
+use super::tool::{PythonInterpreter, find_python_of, find_uv};
 use super::{EnvironmentError, EnvironmentSpec};
 use crate::account::Account;
-use crate::spec::User;
-use crate::step::{self, Ended, LOOK_EVERY_MS};
+use crate::spec::UnixUser;
+use crate::step::{self, CANCEL_POLL_MS, StepOutcome};
 use crate::worker::sync_file_system;
 use crate::workspace::{give, remove_all};
 
@@ -22,31 +22,31 @@ const COMPLETE: &str = ".complete";
 
 /// The environments of a node's cache.
 #[derive(Debug, Clone)]
-pub struct Environments {
+pub struct EnvironmentCache {
     pub(super) dir: PathBuf,
     pub(super) builder: Option<(Account, PathBuf)>,
 }
 
 /// An environment that is there and in use.
 #[derive(Debug)]
-pub struct Built {
+pub struct BuiltEnvironment {
     /// Its content key.
     pub key: String,
     /// Its folder; programs are in `bin` below it.
     pub path: PathBuf,
     /// The interpreter it was made of.
-    pub python: Python,
+    pub python: PythonInterpreter,
     /// It was there already.
     pub cached: bool,
     /// Keeps it from eviction.
-    pub pin: Pin,
+    pub pin: EnvironmentPin,
 }
 
 /// While it lives, an environment is not evicted, neither by this process nor by another.
 #[derive(Debug)]
-pub struct Pin(#[expect(dead_code, reason = "held for its lock")] Flock<File>);
+pub struct EnvironmentPin(#[expect(dead_code, reason = "held for its lock")] Flock<File>);
 
-impl Environments {
+impl EnvironmentCache {
     /// The environments in this folder; it is made when needed.
     pub fn new(dir: PathBuf) -> Self {
         Self { dir, builder: None }
@@ -61,11 +61,11 @@ impl Environments {
 
     /// Keeps the environment at this path from eviction, as for who uses it since before this process began. `None`: it is none
     /// of these, or is being removed.
-    pub fn pin(&self, path: &Path) -> Option<(String, Pin)> {
+    pub fn pin(&self, path: &Path) -> Option<(String, EnvironmentPin)> {
         let key = path.strip_prefix(&self.dir).ok()?.to_str()?;
         let is_one = !key.is_empty() && !key.contains('/');
         let lock = is_one.then(|| self.lock(key, FlockArg::LockSharedNonblock))?;
-        Some((key.to_owned(), Pin(lock.ok()??)))
+        Some((key.to_owned(), EnvironmentPin(lock.ok()??)))
     }
 
     /// The environment for this spec: found, or built, with every line of the build's output given
@@ -75,7 +75,7 @@ impl Environments {
         &self,
         spec: &EnvironmentSpec,
         mut log: impl FnMut(&str) -> ControlFlow<()>,
-    ) -> Result<Built, EnvironmentError> {
+    ) -> Result<BuiltEnvironment, EnvironmentError> {
         let user = self.builder.as_ref().map(|(builder, _)| &builder.user);
         let python = find_python_of(spec.python.as_deref(), user)?;
         let host_index = std::env::var("PIP_INDEX_URL").unwrap_or_default();
@@ -84,12 +84,12 @@ impl Environments {
         let path = self.dir.join(&key);
         std::fs::create_dir_all(&self.dir).map_err(failed("make", &self.dir))?;
         loop {
-            let built = |pin, cached| Built {
+            let built = |pin, cached| BuiltEnvironment {
                 key: key.clone(),
                 path: path.clone(),
                 python: python.clone(),
                 cached,
-                pin: Pin(pin),
+                pin: EnvironmentPin(pin),
             };
             let lock = self.wait(&key, FlockArg::LockSharedNonblock, &mut log)?;
             if is_complete(&path, &python) {
@@ -107,7 +107,8 @@ impl Environments {
             let builder = self.builder.as_ref();
             let (key, path, python) = (&key, &path, &python);
             let result =
-                Build { key, path, python, spec, builder, lock: &lock, log: &mut log }.run();
+                EnvironmentBuild { key, path, python, spec, builder, lock: &lock, log: &mut log }
+                    .run();
             if let Err(e) = result {
                 let _ = remove_all(path);
                 return Err(e);
@@ -136,7 +137,7 @@ impl Environments {
             if log("").is_break() {
                 return Err(EnvironmentError::Cancelled { key: key.to_owned() });
             }
-            std::thread::sleep(Duration::from_millis(LOOK_EVERY_MS.into()));
+            std::thread::sleep(Duration::from_millis(CANCEL_POLL_MS.into()));
         }
     }
 
@@ -158,17 +159,17 @@ impl Environments {
 }
 
 /// One build under its lock.
-struct Build<'a, L> {
+struct EnvironmentBuild<'a, L> {
     key: &'a str,
     path: &'a Path,
-    python: &'a Python,
+    python: &'a PythonInterpreter,
     spec: &'a EnvironmentSpec,
     builder: Option<&'a (Account, PathBuf)>,
     lock: &'a File,
     log: &'a mut L,
 }
 
-impl<L: FnMut(&str) -> ControlFlow<()>> Build<'_, L> {
+impl<L: FnMut(&str) -> ControlFlow<()>> EnvironmentBuild<'_, L> {
     fn run(&mut self) -> Result<(), EnvironmentError> {
         if let Some((builder, _)) = self.builder {
             std::fs::create_dir(self.path).map_err(failed("make", self.path))?;
@@ -240,7 +241,7 @@ impl<L: FnMut(&str) -> ControlFlow<()>> Build<'_, L> {
                 |e| if matches!(e, EnvironmentError::Cancelled { .. }) { Err(e) } else { Ok(()) },
             )?;
         if self.builder.is_some() {
-            self.give_to(&User::default())?;
+            self.give_to(&UnixUser::default())?;
         }
         // Nothing looks into it again: the mark must not outlive what it stands for.
         sync_file_system(self.path).map_err(failed("write out", self.path))?;
@@ -249,7 +250,7 @@ impl<L: FnMut(&str) -> ControlFlow<()>> Build<'_, L> {
         place(&mark, text.as_bytes()).map_err(failed("write", &mark))
     }
 
-    fn give_to(&self, user: &User) -> Result<(), EnvironmentError> {
+    fn give_to(&self, user: &UnixUser) -> Result<(), EnvironmentError> {
         give(self.path, user)
             .map_err(|error| failed("give away", self.path)(io::Error::other(error)))
     }
@@ -267,8 +268,8 @@ impl<L: FnMut(&str) -> ControlFlow<()>> Build<'_, L> {
             command.env("HOME", home).env("USER", &builder.name).env_remove("XDG_CACHE_HOME");
         }
         let (status, tail) = match step::run(command, self.lock, self.log)? {
-            Ended::Status(status, tail) => (status, tail),
-            Ended::Cancelled => {
+            StepOutcome::Status(status, tail) => (status, tail),
+            StepOutcome::Cancelled => {
                 return Err(EnvironmentError::Cancelled { key: self.key.into() });
             }
         };
@@ -290,7 +291,7 @@ fn has_requirements(bytes: &[u8]) -> bool {
 }
 
 /// Whole, and its interpreter is still where it was.
-fn is_complete(path: &Path, python: &Python) -> bool {
+fn is_complete(path: &Path, python: &PythonInterpreter) -> bool {
     path.join(COMPLETE).exists() && python.path.exists() && path.join("bin/python").exists()
 }
 

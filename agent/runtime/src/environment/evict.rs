@@ -8,12 +8,12 @@ use nix::fcntl::FlockArg;
 
 use super::build::failed;
 use super::key::is_key;
-use super::{EnvironmentError, Environments};
+use super::{EnvironmentCache, EnvironmentError};
 use crate::workspace::remove_all;
 
 /// What an eviction did.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Evicted {
+pub struct EvictionSummary {
     /// Keys removed, least recently used first.
     pub keys: Vec<String>,
     /// Bytes freed on disk.
@@ -24,7 +24,7 @@ pub struct Evicted {
 
 /// An environment of the cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept {
+pub struct CachedEnvironment {
     /// Its content key.
     pub key: String,
     /// Bytes on disk.
@@ -35,14 +35,14 @@ pub struct Kept {
     pub in_use: bool,
 }
 
-impl Environments {
+impl EnvironmentCache {
     /// Where they lie.
     pub fn folder(&self) -> &Path {
         &self.dir
     }
 
     /// What is there, the least recently used first. Reads all of its folders.
-    pub fn list(&self) -> Vec<Kept> {
+    pub fn list(&self) -> Vec<CachedEnvironment> {
         self.found(bytes_on_disk)
     }
 
@@ -53,12 +53,12 @@ impl Environments {
         idle.map(|one| (one.used, one.key)).collect()
     }
 
-    fn found(&self, bytes: impl Fn(&Path) -> u64) -> Vec<Kept> {
+    fn found(&self, bytes: impl Fn(&Path) -> u64) -> Vec<CachedEnvironment> {
         let Ok(entries) = std::fs::read_dir(&self.dir) else { return Vec::new() };
         let one = |entry: std::fs::DirEntry| {
             let stamp = entry.path().join(".complete").metadata().and_then(|m| m.modified());
             let key = entry.file_name().to_string_lossy().into_owned();
-            Kept {
+            CachedEnvironment {
                 bytes: bytes(&entry.path()),
                 used: stamp.unwrap_or(SystemTime::UNIX_EPOCH),
                 in_use: !matches!(self.lock(&key, FlockArg::LockExclusiveNonblock), Ok(Some(_))),
@@ -68,17 +68,19 @@ impl Environments {
         let is_one = |entry: &std::fs::DirEntry| {
             entry.file_name().to_str().is_some_and(is_key) && entry.path().is_dir()
         };
-        let mut all: Vec<Kept> = entries.flatten().filter(is_one).map(one).collect();
+        let mut all: Vec<CachedEnvironment> = entries.flatten().filter(is_one).map(one).collect();
         all.sort_by(|a, b| (a.used, &a.key).cmp(&(b.used, &b.key)));
         all
     }
 
     /// Removes the least recently used environments until all take at most `limit_bytes` on disk.
     /// What is in use (pinned, or being built) stays, also when that is too much, and so does what can't be removed.
-    pub fn evict(&self, limit_bytes: u64) -> Evicted {
+    pub fn evict(&self, limit_bytes: u64) -> EvictionSummary {
         let all = self.list();
-        let mut done =
-            Evicted { left_bytes: all.iter().map(|one| one.bytes).sum(), ..Evicted::default() };
+        let mut done = EvictionSummary {
+            left_bytes: all.iter().map(|one| one.bytes).sum(),
+            ..EvictionSummary::default()
+        };
         for one in all {
             if done.left_bytes <= limit_bytes {
                 break;
@@ -136,7 +138,7 @@ mod tests {
         for name in [half.as_str(), "lost+found", "datasets", half.to_uppercase().as_str()] {
             std::fs::create_dir(dir.path().join(name)).expect("made");
         }
-        let environments = Environments::new(dir.path().to_path_buf());
+        let environments = EnvironmentCache::new(dir.path().to_path_buf());
         let idle: Vec<String> = environments.idle().into_iter().map(|(_, key)| key).collect();
         assert_eq!(idle, [half]);
     }

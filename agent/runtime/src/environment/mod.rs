@@ -9,10 +9,10 @@ mod evict;
 mod key;
 mod tool;
 
-pub use build::{Built, Environments, Pin};
-pub use evict::{Evicted, Kept, bytes_on_disk};
+pub use build::{BuiltEnvironment, EnvironmentCache, EnvironmentPin};
+pub use evict::{CachedEnvironment, EvictionSummary, bytes_on_disk};
 pub use key::EnvironmentSpec;
-pub use tool::{Python, find_python};
+pub use tool::{PythonInterpreter, find_python};
 
 use std::io;
 use std::path::PathBuf;

@@ -5,13 +5,13 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::{EnvironmentError, Environments};
+use super::{EnvironmentCache, EnvironmentError};
 use crate::account::Account;
-use crate::spec::User;
+use crate::spec::UnixUser;
 
 /// A Python interpreter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Python {
+pub struct PythonInterpreter {
     /// Where it really lies (a shim of a version manager is followed).
     pub path: PathBuf,
     /// Its full version, as `3.11.7`.
@@ -19,15 +19,15 @@ pub struct Python {
 }
 
 /// The interpreter for a version (`3.11`, `3.11.7`), or the host's `python3`.
-pub fn find_python(wanted: Option<&str>) -> Result<Python, EnvironmentError> {
+pub fn find_python(wanted: Option<&str>) -> Result<PythonInterpreter, EnvironmentError> {
     find_python_of(wanted, None)
 }
 
 /// The same among those that a user can run: root's own lie in a home that is closed to others.
 pub(super) fn find_python_of(
     wanted: Option<&str>,
-    user: Option<&User>,
-) -> Result<Python, EnvironmentError> {
+    user: Option<&UnixUser>,
+) -> Result<PythonInterpreter, EnvironmentError> {
     let mut names: Vec<String> = Vec::new();
     if let Some(w) = wanted {
         let minor: Vec<&str> = w.split('.').take(2).collect();
@@ -54,7 +54,7 @@ fn matches_version(have: &str, wanted: &str) -> bool {
     have == wanted || have.strip_prefix(wanted).is_some_and(|rest| rest.starts_with('.'))
 }
 
-fn ask(name: &str, user: Option<&User>) -> Option<Python> {
+fn ask(name: &str, user: Option<&UnixUser>) -> Option<PythonInterpreter> {
     const SCRIPT: &str =
         "import platform, sys; print(platform.python_version()); print(sys.executable)";
     let mut command = Command::new(name);
@@ -68,7 +68,7 @@ fn ask(name: &str, user: Option<&User>) -> Option<Python> {
     let mut lines = text.lines();
     let version = lines.next()?.trim().to_string();
     let path = PathBuf::from(lines.next()?.trim());
-    version.starts_with('3').then_some(Python { path, version })
+    version.starts_with('3').then_some(PythonInterpreter { path, version })
 }
 
 /// `uv` on the PATH, if its user gets at it: root's own is in a home that is closed to others.
@@ -80,7 +80,7 @@ pub(super) fn find_uv(user: Option<&Account>) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|d| d.join("uv")).find(|uv| is_executable(uv) && reads(uv))
 }
 
-impl Environments {
+impl EnvironmentCache {
     /// What the `uv.lock` in this folder locks, as a list of requirements with versions and hashes.
     /// Projects of the folder are in it as `-e ./PLACE`. Nothing of the folder is run or changed.
     pub fn export_uv_lock(&self, folder: &Path) -> Result<String, EnvironmentError> {

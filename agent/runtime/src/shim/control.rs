@@ -20,21 +20,21 @@ const SOCKET: &str = "sock";
 /// an inode made and removed for each is what costs most of a short one on a busy disk.
 const BIND_AFTER_MS: u64 = 40;
 /// Until the next try at binding it.
-const BIND_AGAIN_MS: u64 = 100;
+const BIND_RETRY_MS: u64 = 100;
 /// With less room on the disk than this (bytes, inodes) it is bound at once: later it may not be
 /// possible any more, and a worker without a socket can't be stopped.
 const ROOM: (u64, u64) = (64 << 20, 1_000);
 
 /// What a caller asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Command {
+pub(super) enum ShimCommand {
     Ping,
     Stop { grace_ms: u64 },
     Deadline { boottime_ms: u64 },
     Signal(i32),
 }
 
-impl Command {
+impl ShimCommand {
     fn parse(line: &str) -> Result<Self, String> {
         let mut words = line.split_ascii_whitespace();
         let (verb, number) = (words.next().unwrap_or(""), words.next());
@@ -57,20 +57,20 @@ impl Command {
 
 /// The listener and those who are connected.
 #[derive(Debug)]
-pub(super) struct Control {
+pub(super) struct ControlSocket {
     listener: Option<UnixListener>,
     /// When to bind it, on the boot-time clock.
     bind_at_ms: u64,
-    callers: Vec<Caller>,
+    callers: Vec<ControlConnection>,
 }
 
 #[derive(Debug)]
-struct Caller {
+struct ControlConnection {
     stream: UnixStream,
     line: Vec<u8>,
 }
 
-impl Control {
+impl ControlSocket {
     /// Prepares to listen. Fails when the disk is so full that the socket is bound at once, and
     /// can't be.
     pub(super) fn begin() -> io::Result<Self> {
@@ -91,7 +91,7 @@ impl Control {
     pub(super) fn bind_if_due(&mut self, now_ms: u64) {
         if self.due_in(now_ms) == Some(0) {
             self.listener = bind().ok();
-            self.bind_at_ms = now_ms + BIND_AGAIN_MS;
+            self.bind_at_ms = now_ms + BIND_RETRY_MS;
         }
     }
 
@@ -102,18 +102,18 @@ impl Control {
     }
 
     /// Accepts and reads what is there; each whole line is handed to `act`, whose answer is sent.
-    pub(super) fn serve(&mut self, mut act: impl FnMut(Command) -> String) {
+    pub(super) fn serve(&mut self, mut act: impl FnMut(ShimCommand) -> String) {
         while let Some(Ok((stream, _))) = self.listener.as_ref().map(UnixListener::accept) {
             let is_taken = self.callers.len() < CALLERS_MAX && is_own(&stream);
             if is_taken && stream.set_nonblocking(true).is_ok() {
-                self.callers.push(Caller { stream, line: Vec::new() });
+                self.callers.push(ControlConnection { stream, line: Vec::new() });
             }
         }
         self.callers.retain_mut(|caller| caller.serve(&mut act));
     }
 }
 
-impl Drop for Control {
+impl Drop for ControlSocket {
     fn drop(&mut self) {
         if self.listener.is_some() {
             let _ = std::fs::remove_file(SOCKET);
@@ -148,9 +148,9 @@ fn has_room() -> bool {
     })
 }
 
-impl Caller {
+impl ControlConnection {
     /// False when the caller is gone or misbehaves.
-    fn serve(&mut self, act: &mut impl FnMut(Command) -> String) -> bool {
+    fn serve(&mut self, act: &mut impl FnMut(ShimCommand) -> String) -> bool {
         let mut bytes = [0; LINE_MAX];
         loop {
             match self.stream.read(&mut bytes) {
@@ -162,7 +162,7 @@ impl Caller {
             }
             while let Some(eol) = self.line.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = self.line.drain(..=eol).collect();
-                let answer = match Command::parse(&String::from_utf8_lossy(&line)) {
+                let answer = match ShimCommand::parse(&String::from_utf8_lossy(&line)) {
                     Ok(command) => act(command),
                     Err(why) => format!("error {why}"),
                 };
@@ -183,12 +183,12 @@ mod tests {
 
     #[test]
     fn v1_commands_are_frozen() {
-        assert_eq!(Command::parse("ping\n"), Ok(Command::Ping));
-        assert_eq!(Command::parse("stop 5"), Ok(Command::Stop { grace_ms: 5 }));
-        assert_eq!(Command::parse("deadline 7"), Ok(Command::Deadline { boottime_ms: 7 }));
-        assert_eq!(Command::parse("signal 10"), Ok(Command::Signal(10)));
+        assert_eq!(ShimCommand::parse("ping\n"), Ok(ShimCommand::Ping));
+        assert_eq!(ShimCommand::parse("stop 5"), Ok(ShimCommand::Stop { grace_ms: 5 }));
+        assert_eq!(ShimCommand::parse("deadline 7"), Ok(ShimCommand::Deadline { boottime_ms: 7 }));
+        assert_eq!(ShimCommand::parse("signal 10"), Ok(ShimCommand::Signal(10)));
         for bad in ["", "stop", "stop x", "signal 0", "signal 65", "exec rm"] {
-            assert!(Command::parse(bad).is_err(), "{bad}");
+            assert!(ShimCommand::parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -24,9 +24,9 @@ use nix::sys::stat::{Mode, umask};
 use nix::sys::time::{TimeVal, TimeValLike};
 use nix::unistd::{Pid, setpgid};
 
-use super::pump::BUFFER;
-use super::{level, start};
-use crate::spec::Isolate;
+use super::event_loop::BUFFER;
+use super::{namespaces, start};
+use crate::spec::IsolationMode;
 use crate::sys::{self, SingleThreaded};
 use crate::zygote::PACKET_MAX;
 
@@ -42,21 +42,21 @@ const STACK: usize = 8 << 20;
 
 /// A worker to run.
 #[derive(Debug)]
-pub(crate) struct Request {
-    isolate: Isolate,
+pub(crate) struct LaunchRequest {
+    isolate: IsolationMode,
     dir: PathBuf,
     reply: File,
     secrets: Option<File>,
 }
 
-impl Request {
+impl LaunchRequest {
     /// From a packet (how much isolation to try, a blank, the worker's folder) and its descriptors
     /// (for the answer, and for secrets if there are any).
     pub(crate) fn new(packet: &[u8], fds: impl IntoIterator<Item = OwnedFd>) -> Option<Self> {
         let blank = packet.iter().position(|b| *b == b' ')?;
         let mut fds = fds.into_iter().map(File::from);
         Some(Self {
-            isolate: Isolate::parse(&packet[..blank])?,
+            isolate: IsolationMode::parse(&packet[..blank])?,
             dir: OsString::from_vec(packet[blank + 1..].to_vec()).into(),
             reply: fds.next()?,
             secrets: fds.next(),
@@ -70,7 +70,7 @@ impl Request {
 }
 
 /// Runs this worker, and then those that come by `line`.
-pub(crate) fn keep(proof: SingleThreaded, line: &OwnedFd, first: Option<Request>) {
+pub(crate) fn keep(proof: SingleThreaded, line: &OwnedFd, first: Option<LaunchRequest>) {
     let _ = prctl::set_name(c"runyard-keeper");
     let _ = prctl::set_child_subreaper(true);
     // Not a session: the scheduler makes a group of its own for each.
@@ -78,7 +78,7 @@ pub(crate) fn keep(proof: SingleThreaded, line: &OwnedFd, first: Option<Request>
     umask(Mode::from_bits_truncate(0o077));
     let _ = setsockopt(line, ReceiveTimeout, &TimeVal::seconds(IDLE_SECONDS));
     let (mut stack, mut buffer) = (vec![0; STACK], vec![0; BUFFER]);
-    let mut isolate = first.as_ref().map_or(Isolate::Auto, |request| request.isolate);
+    let mut isolate = first.as_ref().map_or(IsolationMode::Auto, |request| request.isolate);
     let mut request = first;
     for _ in 0..WORKERS_MAX {
         let mut is_served = false;
@@ -92,17 +92,17 @@ pub(crate) fn keep(proof: SingleThreaded, line: &OwnedFd, first: Option<Request>
                 is_stale = host.as_ref().is_none_or(has_changed);
             }
             // It only borrows what came with the request: that is ours to close.
-            if let Some(Request { dir, reply, secrets, .. }) =
+            if let Some(LaunchRequest { dir, reply, secrets, .. }) =
                 request.as_ref().filter(|request| request.isolate == isolate && !is_stale)
             {
                 is_served = true;
                 start::run(proof, footing, dir, reply, secrets.as_ref(), &mut buffer);
             }
         };
-        let ended = level::run(proof, isolate, &mut stack, shim);
+        let ended = namespaces::run(proof, isolate, &mut stack, shim);
         // False when our memory can't be trusted any more.
         let is_whole = !matches!(ended, Ok(false));
-        level::sweep(!is_whole);
+        namespaces::sweep(!is_whole);
         let Some(came) = request.take() else { return };
         if let Err(e) = &ended {
             came.refuse(e);
@@ -127,11 +127,11 @@ fn has_changed(mounts: &File) -> bool {
 }
 
 /// Waits, as a shim, for its worker. `None`: there is none for long, or the agent is gone.
-fn receive(line: &OwnedFd) -> Option<Request> {
+fn receive(line: &OwnedFd) -> Option<LaunchRequest> {
     // Without its keeper a shim takes up nothing: nobody would hold its worker's lock after it.
     prctl::set_pdeathsig(Signal::SIGKILL).ok()?;
     send(line.as_raw_fd(), FREE, MsgFlags::MSG_NOSIGNAL).ok()?;
     let (packet, fds) = sys::recv_with_fds(line.as_fd(), PACKET_MAX).ok()?;
     prctl::set_pdeathsig(None).ok()?;
-    Request::new(&packet, fds)
+    LaunchRequest::new(&packet, fds)
 }

@@ -16,18 +16,18 @@
 //! `status` there: the worker has *finished*. `lock` free as well: it is *released*, no process of
 //! it is left.
 
-mod contained;
+mod container_env;
+mod container_stop;
 mod control;
-mod inner;
+mod event_loop;
 mod keeper;
-mod level;
 mod mounts;
-mod pump;
+mod namespaces;
 mod read_only;
 mod stage;
 mod start;
 
-pub(crate) use inner::export;
-pub(crate) use keeper::{FREE, Request, keep};
-pub(crate) use stage::Stage;
+pub(crate) use container_env::export;
+pub(crate) use keeper::{FREE, LaunchRequest, keep};
+pub(crate) use stage::StageCommand;
 pub(crate) use start::STATUS_RESERVE;

@@ -9,28 +9,31 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::mounts::{bind, handle};
-use crate::spec::User;
+use crate::spec::UnixUser;
 use crate::sys;
 
 const NOTHING: Option<&str> = None;
 
 /// One of them, held open: its own path may be covered before it is shown.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct ReadOnlyMount {
     host: io::Result<File>,
     place: PathBuf,
 }
 
 /// Opens them all, each (host path, place). On a file server `user` may reach what root may not.
-pub(super) fn open(all: &[(PathBuf, PathBuf)], user: Option<&User>) -> Vec<Held> {
+pub(super) fn open(all: &[(PathBuf, PathBuf)], user: Option<&UnixUser>) -> Vec<ReadOnlyMount> {
     let open = |host: &Path| match (handle(host), user) {
         (Err(e), Some(user)) if e.kind() == io::ErrorKind::PermissionDenied => {
             sys::reading_as(user, || handle(host))
         }
         (opened, _) => opened,
     };
-    let one = |(host, place): &(PathBuf, PathBuf)| Held { host: open(host), place: place.clone() };
-    let mut held: Vec<Held> = all.iter().map(one).collect();
+    let one = |(host, place): &(PathBuf, PathBuf)| ReadOnlyMount {
+        host: open(host),
+        place: place.clone(),
+    };
+    let mut held: Vec<ReadOnlyMount> = all.iter().map(one).collect();
     // A parent before what lies in it.
     held.sort_by(|a, b| a.place.cmp(&b.place));
     held
@@ -39,7 +42,7 @@ pub(super) fn open(all: &[(PathBuf, PathBuf)], user: Option<&User>) -> Vec<Held>
 /// Shows each at its place, read-only with all that is mounted below it. One that can't be shown so
 /// leaves its place as it was, a link to the host's path; the others are shown all the same. The
 /// first error.
-pub(super) fn show(all: Vec<Held>) -> io::Result<()> {
+pub(super) fn show(all: Vec<ReadOnlyMount>) -> io::Result<()> {
     let mut result = Ok(());
     for one in all {
         let shown = one.show();
@@ -50,7 +53,7 @@ pub(super) fn show(all: Vec<Held>) -> io::Result<()> {
     result
 }
 
-impl Held {
+impl ReadOnlyMount {
     fn show(self) -> io::Result<()> {
         let host = self.host?;
         let is_folder = host.metadata()?.is_dir();

@@ -19,7 +19,7 @@ use crate::sys::{self, SingleThreaded};
 
 /// What a stage needs, made ready before the fork.
 #[derive(Debug)]
-pub(crate) struct Stage<'a> {
+pub(crate) struct StageCommand<'a> {
     pub(crate) spec: &'a WorkerSpec,
     /// `NAME=VALUE`, secrets and marker included.
     pub(crate) env: Vec<CString>,
@@ -33,21 +33,21 @@ pub(crate) struct Stage<'a> {
 
 /// What went wrong on the way.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct SpawnDiagnostics {
     /// Limits that could not be entered, in words of the status.
     pub(super) words: Vec<String>,
     /// Why the stage could not be started; its process ends with 127 then.
     pub(super) failed: Option<String>,
 }
 
-impl Stage<'_> {
+impl StageCommand<'_> {
     /// Starts it, with `scratch` for its stack; returns when its program runs, or can't.
     pub(super) fn start(
         mut self,
         proof: SingleThreaded,
         scratch: &mut [u8],
-    ) -> io::Result<(Pid, Said)> {
-        let mut said = Said::default();
+    ) -> io::Result<(Pid, SpawnDiagnostics)> {
+        let mut said = SpawnDiagnostics::default();
         let pid = sys::fork_to_exec(proof, scratch, || {
             let why = match self.prepare(&mut said.words) {
                 Ok(()) => self.exec(),
@@ -69,7 +69,7 @@ impl Stage<'_> {
             }
         }
         // The agent may be spared when memory runs out, and its shims with it; what users run is not.
-        processes::spare_no_longer("self");
+        processes::drop_oom_protection("self");
         for (resource, soft, hard) in &spec.rlimits {
             sys::set_rlimit(*resource, *soft, *hard)
                 .map_err(|e| format!("cannot set resource limit {resource} to {soft}: {e}"))?;

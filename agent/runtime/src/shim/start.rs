@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
 
-use super::control::Control;
-use super::level::Footing;
-use super::pump::Pump;
+use super::control::ControlSocket;
+use super::event_loop::ShimLoop;
+use super::namespaces::ShimSetup;
 use crate::clock;
 use crate::processes;
-use crate::secrets::Secrets;
+use crate::secrets::StageSecrets;
 use crate::spec::WorkerSpec;
-use crate::status::{ExitStatus, Reason};
+use crate::status::{ExitReason, ExitStatus};
 use crate::sys::SingleThreaded;
 
 /// Space for a status, taken when the worker starts, so that a full disk can't lose it.
@@ -28,7 +28,7 @@ pub(crate) const STATUS_RESERVE: usize = 4096;
 /// An `error` means that nothing was started, and nothing but the lock file was touched.
 pub(super) fn run(
     proof: SingleThreaded,
-    footing: Footing,
+    footing: ShimSetup,
     dir: &Path,
     mut reply: &File,
     secrets: Option<&File>,
@@ -40,18 +40,20 @@ pub(super) fn run(
         // Its files are found from here, whatever is mounted over the way to them.
         std::env::set_current_dir(dir)?;
         let spec = read_spec(dir)?;
-        let secrets = secrets.map(Secrets::take).transpose()?;
+        let secrets = secrets.map(StageSecrets::take).transpose()?;
         Ok((lock, spec, secrets.unwrap_or_default()))
     });
     let (lock, spec, secrets) = match claimed {
         Ok(parts) => parts,
         Err(e) => return answer(format!("error {e}\n")),
     };
-    let control = reserve_status().and_then(|()| Control::begin());
+    let control = reserve_status().and_then(|()| ControlSocket::begin());
     answer("ok\n".into());
     let started_ms = clock::utc_ms();
     let status = match control {
-        Ok(control) => Pump::new(footing, &spec, secrets, control, started_ms).run(proof, buffer),
+        Ok(control) => {
+            ShimLoop::new(footing, &spec, secrets, control, started_ms).run(proof, buffer)
+        }
         Err(e) => not_started(format!("{}: {e}", dir.display()), started_ms),
     };
     // Everything of the pump is gone, the stage's processes with it. The status was written while
@@ -66,7 +68,7 @@ pub(super) fn run(
 /// A status for a stage that never ran.
 pub(super) fn not_started(error: String, started_ms: u64) -> ExitStatus {
     ExitStatus {
-        reason: Reason::NotStarted,
+        reason: ExitReason::NotStarted,
         error: Some(error),
         boot_id: clock::boot_id(),
         started_ms,

@@ -10,7 +10,7 @@ mod record;
 mod writer;
 
 pub use reader::{SpoolError, SpoolReader};
-pub use record::{Body, CutReason, Record, Stream};
+pub use record::{CutReason, OutputStream, RecordBody, SpoolRecord};
 pub use writer::SpoolWriter;
 
 use std::path::{Path, PathBuf};

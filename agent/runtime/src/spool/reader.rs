@@ -5,7 +5,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::record::{Body, CutReason, Parsed, Record, Stream, parse, resync};
+use super::record::{
+    CutReason, OutputStream, ParsedRecord, RecordBody, SpoolRecord, parse, resync,
+};
 use super::{CUT_FILE, segment_path, segment_start};
 
 /// How much is read from a segment at a time.
@@ -24,20 +26,20 @@ pub struct SpoolError {
 /// Reads a worker's spool from an offset on, also while it is written.
 ///
 /// It never returns a byte twice and never skips one silently: what is missing is a record with
-/// [`Body::Cut`]. A torn end is waited for while nothing stands behind it.
+/// [`RecordBody::Cut`]. A torn end is waited for while nothing stands behind it.
 #[derive(Debug)]
 pub struct SpoolReader {
     dir: PathBuf,
     /// The offset of the next byte to return.
     next: u64,
-    current: Option<Open>,
+    current: Option<OpenSegment>,
     ended: bool,
     /// Time of the last record, for the cuts that we find ourselves.
     last_ms: u64,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenSegment {
     file: File,
     start: u64,
     /// Bytes of the file before `buffer`.
@@ -74,7 +76,7 @@ impl SpoolReader {
 
     /// The records that are there now, up to about `limit` bytes of output (at least one record
     /// when there is any). Empty: nothing new yet.
-    pub fn poll_new(&mut self, limit: usize) -> Result<Vec<Record>, SpoolError> {
+    pub fn poll_new(&mut self, limit: usize) -> Result<Vec<SpoolRecord>, SpoolError> {
         let mut records = Vec::new();
         let mut bytes = 0;
         while bytes < limit && !self.ended {
@@ -93,7 +95,7 @@ impl SpoolReader {
         &mut self,
         limit: usize,
         log_end: Option<u64>,
-    ) -> Result<Vec<Record>, SpoolError> {
+    ) -> Result<Vec<SpoolRecord>, SpoolError> {
         let mut records = Vec::new();
         let mut bytes = 0;
         while bytes < limit && !self.ended {
@@ -104,7 +106,12 @@ impl SpoolReader {
                         records.push(self.cut_to(end));
                     }
                     let (offset, at_ms) = (self.next, self.last_ms);
-                    records.push(Record { offset, at_ms, stream: Stream::Shim, body: Body::End });
+                    records.push(SpoolRecord {
+                        offset,
+                        at_ms,
+                        stream: OutputStream::Shim,
+                        body: RecordBody::End,
+                    });
                     self.ended = true;
                 }
             }
@@ -134,10 +141,10 @@ impl SpoolReader {
     }
 
     /// Cuts off what was returned before and moves on.
-    fn take(&mut self, mut record: Record, into: &mut Vec<Record>) -> usize {
+    fn take(&mut self, mut record: SpoolRecord, into: &mut Vec<SpoolRecord>) -> usize {
         self.last_ms = record.at_ms.max(self.last_ms);
         let (end, next) = (record.end(), self.next);
-        if let Body::End = record.body {
+        if let RecordBody::End = record.body {
             self.ended = true;
             into.push(record);
             return 0;
@@ -151,40 +158,40 @@ impl SpoolReader {
         } else if record.offset < next {
             let skip = next - record.offset;
             match &mut record.body {
-                Body::Data(bytes) => drop(bytes.drain(..skip as usize)),
-                Body::Cut { len, .. } => *len -= skip,
-                Body::End => {}
+                RecordBody::Data(bytes) => drop(bytes.drain(..skip as usize)),
+                RecordBody::Cut { len, .. } => *len -= skip,
+                RecordBody::End => {}
             }
             record.offset = next;
         }
         self.next = end;
         let size = match &record.body {
-            Body::Data(bytes) => bytes.len(),
+            RecordBody::Data(bytes) => bytes.len(),
             _ => 1,
         };
         into.push(record);
         size
     }
 
-    fn cut_to(&mut self, end: u64) -> Record {
+    fn cut_to(&mut self, end: u64) -> SpoolRecord {
         let (offset, len) = (self.next, end - self.next);
         let quota = self.quota_cut().is_some_and(|(a, b)| a <= offset && end <= b);
         let reason = if quota { CutReason::Quota } else { CutReason::Lost };
         self.next = end;
-        let body = Body::Cut { len, reason };
-        Record { offset, at_ms: self.last_ms, stream: Stream::Shim, body }
+        let body = RecordBody::Cut { len, reason };
+        SpoolRecord { offset, at_ms: self.last_ms, stream: OutputStream::Shim, body }
     }
 
     fn quota_cut(&self) -> Option<(u64, u64)> {
         let bytes = std::fs::read(self.dir.join(CUT_FILE)).ok()?;
         match parse(&bytes) {
-            Parsed::Record(r, _) => Some((r.offset, r.end())),
+            ParsedRecord::Record(r, _) => Some((r.offset, r.end())),
             _ => None,
         }
     }
 
     /// The next record of the current segment, or of the one behind it.
-    fn next_record(&mut self, last: bool) -> Result<Option<Record>, SpoolError> {
+    fn next_record(&mut self, last: bool) -> Result<Option<SpoolRecord>, SpoolError> {
         loop {
             if self.current.is_none() && !self.open_at()? {
                 return Ok(None);
@@ -220,10 +227,12 @@ impl SpoolReader {
         Ok(true)
     }
 
-    fn open_segment(&self, start: u64) -> Result<Open, SpoolError> {
+    fn open_segment(&self, start: u64) -> Result<OpenSegment, SpoolError> {
         let path = segment_path(&self.dir, start);
         match File::open(&path) {
-            Ok(file) => Ok(Open { file, start, at: 0, buffer: Vec::new(), used: 0, filled: 0 }),
+            Ok(file) => {
+                Ok(OpenSegment { file, start, at: 0, buffer: Vec::new(), used: 0, filled: 0 })
+            }
             Err(source) => Err(SpoolError { path, source }),
         }
     }
@@ -245,23 +254,23 @@ impl SpoolReader {
     }
 }
 
-impl Open {
+impl OpenSegment {
     /// The next whole record, or `None` at the end or before something that does not parse.
-    fn next(&mut self) -> io::Result<Option<Record>> {
+    fn next(&mut self) -> io::Result<Option<SpoolRecord>> {
         loop {
             match parse(self.unread()) {
-                Parsed::Record(record, size) => {
+                ParsedRecord::Record(record, size) => {
                     self.used += size;
                     return Ok(Some(record));
                 }
-                Parsed::Short if self.fill()? => {}
-                Parsed::Short => return Ok(None),
+                ParsedRecord::Short if self.fill()? => {}
+                ParsedRecord::Short => return Ok(None),
                 // A reader may see bytes that are still arriving, or being cut off again on a full
                 // disk: forget them and look again at the next call.
-                Parsed::Damaged => {
+                ParsedRecord::Damaged => {
                     self.filled = self.used;
                     self.fill()?;
-                    if !matches!(parse(self.unread()), Parsed::Record(..)) {
+                    if !matches!(parse(self.unread()), ParsedRecord::Record(..)) {
                         return Ok(None);
                     }
                 }
@@ -270,7 +279,7 @@ impl Open {
     }
 
     /// The next whole record of a segment that nobody writes any more, skipping damage.
-    fn next_closed(&mut self) -> io::Result<Option<Record>> {
+    fn next_closed(&mut self) -> io::Result<Option<SpoolRecord>> {
         if let Some(record) = self.next()? {
             return Ok(Some(record));
         }
@@ -333,13 +342,13 @@ mod tests {
             // From one byte to a quarter of a mebibyte; looked at now and then, in the middle of it.
             let size = [1, 100, 4_096, 60_000, 262_144][n % 5] - n % 2;
             let data: Vec<u8> = (0..size).map(|i| (i * 31 + n) as u8).collect();
-            writer.write(Stream::Stdout, n as u64, &data);
+            writer.write(OutputStream::Stdout, n as u64, &data);
             written.extend(data);
             if n % 7 == 0 {
                 for record in reader.poll_new(300_000).expect("readable") {
                     assert_eq!(record.offset, seen.len() as u64);
                     match record.body {
-                        Body::Data(data) => seen.extend(data),
+                        RecordBody::Data(data) => seen.extend(data),
                         other => panic!("{other:?}"),
                     }
                 }
@@ -349,7 +358,7 @@ mod tests {
         assert!(writer.finish(1));
         while !reader.ended() {
             for record in reader.poll_new(1 << 20).expect("readable") {
-                if let Body::Data(data) = record.body {
+                if let RecordBody::Data(data) = record.body {
                     seen.extend(data);
                 }
             }

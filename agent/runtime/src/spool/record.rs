@@ -20,7 +20,7 @@ const MAGIC: &[u8; 4] = b"RYL1";
 
 /// Where bytes came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stream {
+pub enum OutputStream {
     /// Written by the shim itself (a cut, the end).
     Shim,
     /// Standard output.
@@ -42,7 +42,7 @@ pub enum CutReason {
 
 /// What a record holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Body {
+pub enum RecordBody {
     /// Output, byte for byte.
     Data(Vec<u8>),
     /// This many bytes are missing from the record's offset on.
@@ -58,31 +58,31 @@ pub enum Body {
 
 /// One piece of a worker's output.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct SpoolRecord {
     /// Of the first byte, in the worker's output.
     pub offset: u64,
     /// When the shim read it, UTC ms.
     pub at_ms: u64,
     /// Where it came from.
-    pub stream: Stream,
+    pub stream: OutputStream,
     /// What it holds.
-    pub body: Body,
+    pub body: RecordBody,
 }
 
-impl Record {
+impl SpoolRecord {
     /// The offset behind this record.
     pub fn end(&self) -> u64 {
         self.offset.saturating_add(match &self.body {
-            Body::Data(bytes) => bytes.len() as u64,
-            Body::Cut { len, .. } => *len,
-            Body::End => 0,
+            RecordBody::Data(bytes) => bytes.len() as u64,
+            RecordBody::Cut { len, .. } => *len,
+            RecordBody::End => 0,
         })
     }
 }
 
 /// Kinds as they stand in a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RecordKind {
     Data,
     Cut(CutReason),
     End,
@@ -92,8 +92,8 @@ pub(super) enum Kind {
 pub(super) fn header(
     offset: u64,
     at_ms: u64,
-    stream: Stream,
-    kind: Kind,
+    stream: OutputStream,
+    kind: RecordKind,
     payload: &[u8],
 ) -> [u8; HEADER] {
     let mut h = [0; HEADER];
@@ -103,15 +103,15 @@ pub(super) fn header(
     h[8..16].copy_from_slice(&offset.to_le_bytes());
     h[16..24].copy_from_slice(&at_ms.to_le_bytes());
     h[24] = match stream {
-        Stream::Shim => 0,
-        Stream::Stdout => 1,
-        Stream::Stderr => 2,
+        OutputStream::Shim => 0,
+        OutputStream::Stdout => 1,
+        OutputStream::Stderr => 2,
     };
     (h[25], h[26]) = match kind {
-        Kind::Data => (0, 0),
-        Kind::Cut(CutReason::Quota) => (1, 1),
-        Kind::Cut(_) => (1, 2),
-        Kind::End => (2, 0),
+        RecordKind::Data => (0, 0),
+        RecordKind::Cut(CutReason::Quota) => (1, 1),
+        RecordKind::Cut(_) => (1, 2),
+        RecordKind::End => (2, 0),
     };
     let crc = crc32c::crc32c_append(crc32c::crc32c(&h[..28]), payload);
     h[28..].copy_from_slice(&crc.to_le_bytes());
@@ -120,9 +120,9 @@ pub(super) fn header(
 
 /// What stands at the start of some bytes.
 #[derive(Debug)]
-pub(super) enum Parsed {
+pub(super) enum ParsedRecord {
     /// A record, and the bytes it takes.
-    Record(Record, usize),
+    Record(SpoolRecord, usize),
     /// The bytes end inside what may become a record.
     Short,
     /// No record stands here.
@@ -130,47 +130,47 @@ pub(super) enum Parsed {
 }
 
 /// Reads the record at the start of `bytes`.
-pub(super) fn parse(bytes: &[u8]) -> Parsed {
+pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
     let seen = bytes.len().min(4);
     if bytes[..seen] != MAGIC[..seen] {
-        return Parsed::Damaged;
+        return ParsedRecord::Damaged;
     }
     if bytes.len() < HEADER {
-        return Parsed::Short;
+        return ParsedRecord::Short;
     }
     let len = u32_at(bytes, 4) as usize;
     if len > PAYLOAD_MAX {
-        return Parsed::Damaged;
+        return ParsedRecord::Damaged;
     }
     let Some(payload) = bytes.get(HEADER..HEADER + len) else {
-        return Parsed::Short;
+        return ParsedRecord::Short;
     };
     if crc32c::crc32c_append(crc32c::crc32c(&bytes[..28]), payload) != u32_at(bytes, 28) {
-        return Parsed::Damaged;
+        return ParsedRecord::Damaged;
     }
     let stream = match bytes[24] {
-        1 => Stream::Stdout,
-        2 => Stream::Stderr,
-        _ => Stream::Shim,
+        1 => OutputStream::Stdout,
+        2 => OutputStream::Stderr,
+        _ => OutputStream::Shim,
     };
     let body = match (bytes[25], bytes[26]) {
-        (0, _) => Body::Data(payload.to_vec()),
+        (0, _) => RecordBody::Data(payload.to_vec()),
         (1, r) if len == 8 => {
             let reason = if r == 1 { CutReason::Quota } else { CutReason::Disk };
-            Body::Cut { len: u64_at(payload, 0), reason }
+            RecordBody::Cut { len: u64_at(payload, 0), reason }
         }
-        (2, _) => Body::End,
-        _ => return Parsed::Damaged,
+        (2, _) => RecordBody::End,
+        _ => return ParsedRecord::Damaged,
     };
-    let record = Record { offset: u64_at(bytes, 8), at_ms: u64_at(bytes, 16), stream, body };
-    Parsed::Record(record, HEADER + len)
+    let record = SpoolRecord { offset: u64_at(bytes, 8), at_ms: u64_at(bytes, 16), stream, body };
+    ParsedRecord::Record(record, HEADER + len)
 }
 
 /// Where, from `from` on, the next intact record stands.
 pub(super) fn resync(bytes: &[u8], from: usize) -> Option<usize> {
     let mut at = from;
     while let Some(next) = bytes.get(at..)?.windows(4).position(|w| w == MAGIC) {
-        if matches!(parse(&bytes[at + next..]), Parsed::Record(..)) {
+        if matches!(parse(&bytes[at + next..]), ParsedRecord::Record(..)) {
             return Some(at + next);
         }
         at += next + 1;
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     fn sample() -> Vec<u8> {
-        let mut bytes = header(7, 8, Stream::Stderr, Kind::Data, b"hello").to_vec();
+        let mut bytes = header(7, 8, OutputStream::Stderr, RecordKind::Data, b"hello").to_vec();
         bytes.extend_from_slice(b"hello");
         bytes
     }
@@ -199,15 +199,18 @@ mod tests {
     #[test]
     fn a_record_survives_the_way_and_no_flipped_byte_does() {
         let bytes = sample();
-        let Parsed::Record(record, used) = parse(&bytes) else { panic!("an intact record") };
+        let ParsedRecord::Record(record, used) = parse(&bytes) else { panic!("an intact record") };
         assert_eq!(used, bytes.len());
-        let body = Body::Data(b"hello".to_vec());
-        assert_eq!(record, Record { offset: 7, at_ms: 8, stream: Stream::Stderr, body });
+        let body = RecordBody::Data(b"hello".to_vec());
+        assert_eq!(record, SpoolRecord { offset: 7, at_ms: 8, stream: OutputStream::Stderr, body });
         for at in 0..bytes.len() {
             let mut bad = bytes.clone();
             bad[at] ^= 0x10;
-            assert!(!matches!(parse(&bad), Parsed::Record(..)), "byte {at} was flipped unnoticed");
-            assert!(!matches!(parse(&bytes[..at]), Parsed::Record(..)), "cut to {at} bytes");
+            assert!(
+                !matches!(parse(&bad), ParsedRecord::Record(..)),
+                "byte {at} was flipped unnoticed"
+            );
+            assert!(!matches!(parse(&bytes[..at]), ParsedRecord::Record(..)), "cut to {at} bytes");
         }
     }
 

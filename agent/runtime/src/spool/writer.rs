@@ -9,8 +9,8 @@ use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::record::{HEADER, Kind, header};
-use super::{CUT_FILE, CutReason, Stream, segment_path};
+use super::record::{HEADER, RecordKind, header};
+use super::{CUT_FILE, CutReason, OutputStream, segment_path};
 use crate::spec::SpoolLimits;
 
 /// Writes a worker's spool.
@@ -20,7 +20,7 @@ pub struct SpoolWriter {
     limits: SpoolLimits,
     /// The offset of the next byte of output.
     offset: u64,
-    segment: Option<Segment>,
+    segment: Option<ActiveSegment>,
     /// Closed segments behind the head, oldest first: (start, end).
     tail: VecDeque<(u64, u64)>,
     /// Output that could not be written and is not yet recorded as cut: (offset, length).
@@ -31,7 +31,7 @@ pub struct SpoolWriter {
 }
 
 #[derive(Debug)]
-struct Segment {
+struct ActiveSegment {
     file: File,
     start: u64,
     /// Bytes of whole records in the file.
@@ -64,14 +64,14 @@ impl SpoolWriter {
     }
 
     /// Appends output. One `writev` in the ordinary case.
-    pub fn write(&mut self, stream: Stream, at_ms: u64, payload: &[u8]) {
+    pub fn write(&mut self, stream: OutputStream, at_ms: u64, payload: &[u8]) {
         if payload.is_empty() {
             return;
         }
         self.rotate_if_due();
         let len = payload.len() as u64;
         let said = self.say_unsaid(at_ms);
-        let h = header(self.offset, at_ms, stream, Kind::Data, payload);
+        let h = header(self.offset, at_ms, stream, RecordKind::Data, payload);
         if said.and_then(|()| self.append(&h, payload)).is_err() {
             let (from, lost) = self.unsaid.unwrap_or((self.offset, 0));
             self.unsaid = Some((from, lost + len));
@@ -83,15 +83,15 @@ impl SpoolWriter {
     /// Writes the last record. True when everything, cuts included, is in the spool.
     pub fn finish(&mut self, at_ms: u64) -> bool {
         let said = self.say_unsaid(at_ms);
-        let h = header(self.offset, at_ms, Stream::Shim, Kind::End, &[]);
+        let h = header(self.offset, at_ms, OutputStream::Shim, RecordKind::End, &[]);
         said.and_then(|()| self.append(&h, &[])).is_ok()
     }
 
     fn say_unsaid(&mut self, at_ms: u64) -> io::Result<()> {
         let Some((from, len)) = self.unsaid else { return Ok(()) };
         let payload = len.to_le_bytes();
-        let kind = Kind::Cut(CutReason::Disk);
-        self.append(&header(from, at_ms, Stream::Shim, kind, &payload), &payload)?;
+        let kind = RecordKind::Cut(CutReason::Disk);
+        self.append(&header(from, at_ms, OutputStream::Shim, kind, &payload), &payload)?;
         self.unsaid = None;
         Ok(())
     }
@@ -104,7 +104,7 @@ impl SpoolWriter {
                 let path = segment_path(&self.dir, start);
                 let mut options = OpenOptions::new();
                 let file = options.append(true).create(true).mode(0o600).open(path)?;
-                self.segment.insert(Segment { file, start, len: 0 })
+                self.segment.insert(ActiveSegment { file, start, len: 0 })
             }
         };
         match write_all(&mut segment.file, head, payload) {
@@ -165,8 +165,8 @@ impl SpoolWriter {
         let from = self.quota_cut.map_or(start, |(from, _)| from);
         self.quota_cut = Some((from, end - from));
         let payload = (end - from).to_le_bytes();
-        let kind = Kind::Cut(CutReason::Quota);
-        let mut bytes = header(from, 0, Stream::Shim, kind, &payload).to_vec();
+        let kind = RecordKind::Cut(CutReason::Quota);
+        let mut bytes = header(from, 0, OutputStream::Shim, kind, &payload).to_vec();
         bytes.extend_from_slice(&payload);
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(0o600);

@@ -10,9 +10,9 @@ use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use super::{State, WorkerDir, WorkerError};
+use super::{WorkerDir, WorkerDirState, WorkerError};
 use crate::clock::boot_id;
-use crate::processes::{self, Handle};
+use crate::processes::{self, ProcessHandle};
 
 /// In the worker's folder: why its shim was killed, or is about to be.
 const NOTE: &str = "killed";
@@ -23,7 +23,7 @@ impl WorkerDir {
     /// does not run, or no process is known for certain to be its shim; none was signalled.
     pub fn kill(&self, why: &str) -> Result<bool, WorkerError> {
         // What has finished has its result, and its shim has nothing to do but to clear the rest away.
-        if self.state()? != State::Running {
+        if self.state()? != WorkerDirState::Running {
             return Ok(false);
         }
         let Some(shim) = self.shim()? else { return Ok(false) };
@@ -63,10 +63,10 @@ impl WorkerDir {
     }
 
     /// A handle on the shim, if it lives.
-    fn shim(&self) -> Result<Option<Handle>, WorkerError> {
+    fn shim(&self) -> Result<Option<ProcessHandle>, WorkerError> {
         let Some(pid) = self.shim_by_number()? else { return Ok(None) };
         // If the number is the shim's after the handle was taken, it was the shim's then.
-        let Ok(handle) = Handle::open(Pid::from_raw(pid)) else { return Ok(None) };
+        let Ok(handle) = ProcessHandle::open(Pid::from_raw(pid)) else { return Ok(None) };
         Ok(self.shim_by_number()?.map(|_| handle))
     }
 

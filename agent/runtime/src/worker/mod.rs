@@ -1,13 +1,13 @@
 //! The agent's handle on one worker: its folder, and the shim that may live in it.
 
-mod call;
 mod kill;
+mod pool;
 mod remove;
-mod spare;
+mod shim_client;
 
-pub use call::ShimAnswer;
+pub use pool::WorkerDirPool;
 pub use remove::sync_file_system;
-pub use spare::Spares;
+pub use shim_client::PingResponse;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 use fs_err as fs;
 use nix::fcntl::{Flock, FlockArg};
 
-use crate::cgroup::WorkerGroup;
+use crate::cgroup::WorkerCgroups;
 use crate::clock::boot_id;
-use crate::processes::{self, Remain};
+use crate::processes::{self, LeftoverProcess};
 use crate::spec::{SpecError, WorkerSpec};
 use crate::spool::SpoolReader;
 use crate::status::{ExitStatus, StatusError};
 
 /// A wait looks at the state this often whatever the shim says.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What went wrong with a worker's folder.
 #[derive(Debug, thiserror::Error)]
@@ -75,13 +75,13 @@ pub enum WorkerError {
         /// The worker.
         uid: String,
         /// Its state.
-        state: State,
+        state: WorkerDirState,
     },
 }
 
 /// Where a worker stands, as its folder tells; true whoever was restarted meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum WorkerDirState {
     /// The folder is made; no shim has begun.
     Prepared,
     /// Its shim lives and the stage has no result yet.
@@ -171,18 +171,18 @@ impl WorkerDir {
     }
 
     /// Where it stands.
-    pub fn state(&self) -> Result<State, WorkerError> {
+    pub fn state(&self) -> Result<WorkerDirState, WorkerError> {
         // The lock first: a shim writes its status before it lets go, so a free lock without a
         // status afterwards can't be a race.
         let alive = self.is_alive()?;
         let has_status = self.path.join("status").exists();
         Ok(match (alive, has_status) {
-            (true, false) => State::Running,
-            (true, true) => State::Finished,
-            (false, true) => State::Released,
+            (true, false) => WorkerDirState::Running,
+            (true, true) => WorkerDirState::Finished,
+            (false, true) => WorkerDirState::Released,
             (false, false) => match self.claim()? {
-                None => State::Prepared,
-                Some(claim) => State::Lost { rebooted: claim.boot_id != boot_id() },
+                None => WorkerDirState::Prepared,
+                Some(claim) => WorkerDirState::Lost { rebooted: claim.boot_id != boot_id() },
             },
         })
     }
@@ -201,18 +201,18 @@ impl WorkerDir {
 
     /// Blocks until no process of it is left, or it is lost, or the time has passed; returns its
     /// state then.
-    pub fn wait(&self, patience: Duration) -> Result<State, WorkerError> {
+    pub fn wait(&self, patience: Duration) -> Result<WorkerDirState, WorkerError> {
         let until = Instant::now() + patience;
         loop {
             let state = self.state()?;
             let left = until.saturating_duration_since(Instant::now());
-            let over = matches!(state, State::Released | State::Lost { .. });
+            let over = matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. });
             if over || left.is_zero() {
                 return Ok(state);
             }
             // Not by an inotify instance of our own: closing one waits for all processors of the
             // machine, some ten milliseconds.
-            if !self.until_hung_up(left.min(LOOK_AGAIN)) {
+            if !self.until_hung_up(left.min(POLL_INTERVAL)) {
                 std::thread::sleep(left.min(Duration::from_micros(200)));
             }
         }
@@ -220,15 +220,15 @@ impl WorkerDir {
 
     /// Kills what a lost shim has left behind, waits for it, and returns what is still there.
     /// Empty: released. For workers whose shim lives it does nothing but look.
-    pub fn clean_up(&self, patience: Duration) -> Result<Vec<Remain>, WorkerError> {
-        let group = WorkerGroup::planned(&self.spec()?.cgroups);
+    pub fn clean_up(&self, patience: Duration) -> Result<Vec<LeftoverProcess>, WorkerError> {
+        let group = WorkerCgroups::planned(&self.spec()?.cgroups);
         let until = Instant::now() + patience;
         let mut is_last = false;
         loop {
             // A shim that lives owns its processes; and an earlier boot's left none.
             let lost = match self.state()? {
-                State::Lost { rebooted: true } => return Ok(Vec::new()),
-                State::Lost { rebooted: false } => true,
+                WorkerDirState::Lost { rebooted: true } => return Ok(Vec::new()),
+                WorkerDirState::Lost { rebooted: false } => true,
                 _ => false,
             };
             if lost {
@@ -242,7 +242,7 @@ impl WorkerDir {
             }
             // As a rule the kernel has killed all by now. To look at the whole host is dear where many run, so it is done
             // once then.
-            let left = processes::remains(&self.uid, &known);
+            let left = processes::leftover_processes(&self.uid, &known);
             if left.is_empty() && lost {
                 group.remove();
             }
@@ -258,9 +258,9 @@ impl WorkerDir {
     }
 
     /// The processes that are alive of it now, by their mark and cgroup.
-    pub fn remains(&self) -> Result<Vec<Remain>, WorkerError> {
-        let group = WorkerGroup::planned(&self.spec()?.cgroups);
-        Ok(processes::remains(&self.uid, &group.members()))
+    pub fn remains(&self) -> Result<Vec<LeftoverProcess>, WorkerError> {
+        let group = WorkerCgroups::planned(&self.spec()?.cgroups);
+        Ok(processes::leftover_processes(&self.uid, &group.members()))
     }
 
     fn lock_file(&self) -> Result<Option<File>, WorkerError> {
@@ -277,13 +277,13 @@ impl WorkerDir {
     }
 
     /// What the shim that began here wrote into the lock.
-    fn claim(&self) -> Result<Option<Claim>, WorkerError> {
+    fn claim(&self) -> Result<Option<LockRecord>, WorkerError> {
         let Some(mut file) = self.lock_file()? else { return Ok(None) };
         let mut text = String::new();
         file.read_to_string(&mut text)?;
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         let word = |n: usize| words.get(n).copied().unwrap_or_default();
-        Ok(word(0).parse().ok().map(|pid| Claim {
+        Ok(word(0).parse().ok().map(|pid| LockRecord {
             pid,
             boot_id: word(1).to_string(),
             started_ms: word(2).parse().ok(),
@@ -299,7 +299,7 @@ impl WorkerDir {
 
 /// The text of a lock.
 #[derive(Debug)]
-struct Claim {
+struct LockRecord {
     /// The shim's process number, as the host counts.
     pid: u32,
     boot_id: String,

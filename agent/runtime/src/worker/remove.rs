@@ -5,13 +5,13 @@ use std::path::Path;
 
 use fs_err as fs;
 
-use super::{State, WorkerDir, WorkerError};
+use super::{WorkerDir, WorkerDirState, WorkerError};
 
 impl WorkerDir {
     /// Removes the folder, once no process of the worker is left.
     pub fn remove(&self) -> Result<(), WorkerError> {
         let state = self.state()?;
-        if matches!(state, State::Running | State::Finished) {
+        if matches!(state, WorkerDirState::Running | WorkerDirState::Finished) {
             return Err(WorkerError::Alive { uid: self.uid().to_string(), state });
         }
         // Out of the way first, so that a crash half-way leaves nothing that looks like a worker.

@@ -32,7 +32,7 @@ pub enum EnvError {
 
 /// A worker's place in a gang.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Gang {
+pub struct GangEnv {
     /// This node's number, from 0.
     pub node_rank: u32,
     /// Nodes.
@@ -73,7 +73,7 @@ pub struct StageEnv<'a> {
     /// The Python environment, first in the PATH.
     pub venv: Option<&'a Path>,
     /// Its place in a gang.
-    pub gang: Option<Gang>,
+    pub gang: Option<GangEnv>,
     /// For `exclusive` stages: what outside systems can check.
     pub fencing_token: Option<u64>,
     /// The checkpoint folder, where the pipeline names one.
@@ -109,7 +109,7 @@ impl Workspace {
         if let Some(token) = from.fencing_token {
             set("RUNYARD_FENCING_TOKEN", token.to_string().into());
         }
-        for (k, v) in from.gang.iter().flat_map(Gang::variables) {
+        for (k, v) in from.gang.iter().flat_map(GangEnv::variables) {
             set(k, v.into());
         }
         let own_mlflow =
@@ -149,7 +149,7 @@ impl Workspace {
 
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
-impl Gang {
+impl GangEnv {
     fn variables(&self) -> Vec<(&'static str, String)> {
         let mut v = vec![
             ("NODE_RANK", self.node_rank.to_string()),
@@ -251,12 +251,12 @@ mod tests {
             mlflow: Some(("http://m".into(), "r".into())),
             venv: Some(Path::new("/v")),
             host: &host,
-            gang: Some(Gang {
+            gang: Some(GangEnv {
                 node_rank: 1,
                 nodes: 2,
                 processes_per_node: 4,
                 local_rank: Some(3),
-                ..Gang::default()
+                ..GangEnv::default()
             }),
             own: vec![("A".into(), "b".into())],
             ..StageEnv::default()

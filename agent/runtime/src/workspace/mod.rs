@@ -5,19 +5,19 @@
 //! `output`, `summary.md`.
 
 mod environment;
+mod fingerprint;
 mod remove;
-mod untouched;
 
-pub use environment::{EnvError, Gang, StageEnv, host_environment, variable_name};
+pub use environment::{EnvError, GangEnv, StageEnv, host_environment, variable_name};
+pub use fingerprint::WorkspaceFingerprint;
 pub use remove::remove_all;
-pub use untouched::Marks;
 
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::spec::User;
+use crate::spec::UnixUser;
 
 /// A workspace that could not be made, given away or removed.
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +108,7 @@ impl Workspace {
     }
 
     /// Gives all of it to a user, links themselves and not what they point at, and closes it to others. Needs root.
-    pub fn give_to(&self, user: &User) -> Result<(), WorkspaceError> {
+    pub fn give_to(&self, user: &UnixUser) -> Result<(), WorkspaceError> {
         let closed = std::fs::Permissions::from_mode(0o700);
         std::fs::set_permissions(&self.root, closed).map_err(failed("close", &self.root))?;
         give(&self.root, user)
@@ -120,7 +120,7 @@ impl Workspace {
     }
 }
 
-pub(crate) fn give(path: &Path, user: &User) -> Result<(), WorkspaceError> {
+pub(crate) fn give(path: &Path, user: &UnixUser) -> Result<(), WorkspaceError> {
     let found = path.symlink_metadata().map_err(failed("look at", path))?;
     if (found.uid(), found.gid()) != (user.uid, user.gid) {
         std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::libc;
 
-use crate::container::Engine;
+use crate::container::ContainerEngine;
 
 /// Removes a folder with all that stages have left in it; none there is no error. Blocks.
 ///
@@ -30,7 +30,7 @@ pub fn remove_all(folder: &Path) -> io::Result<()> {
         done = remove();
     }
     if is_denied(&done)
-        && let Some(removed) = Engine::remove_folder(folder)
+        && let Some(removed) = ContainerEngine::remove_folder(folder)
     {
         done = removed.map_err(io::Error::other).and_then(|()| remove());
     }

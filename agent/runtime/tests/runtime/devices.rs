@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::common::{Gate, Yard, await_output, ended, text};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-use runyard_runtime::{Isolate, Isolation, User, WorkerSpec};
+use runyard_runtime::{Isolation, IsolationMode, UnixUser, WorkerSpec};
 use runyard_testkit::skip;
 
 /// Says of each file whether it can be opened, and how it is refused.
@@ -48,10 +48,12 @@ fn a_stage_opens_its_own_devices_and_no_others() {
     let Some(files) = devices(&yard) else { return };
     std::fs::set_permissions(yard.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
         .expect("open to all");
-    let somebody = User { uid: 65_534, gid: 65_534, groups: Vec::new() };
-    for (isolation, user) in
-        [(Isolate::Auto, None), (Isolate::Auto, Some(somebody)), (Isolate::User, None)]
-    {
+    let somebody = UnixUser { uid: 65_534, gid: 65_534, groups: Vec::new() };
+    for (isolation, user) in [
+        (IsolationMode::Auto, None),
+        (IsolationMode::Auto, Some(somebody)),
+        (IsolationMode::User, None),
+    ] {
         let who = format!("{isolation:?}, {user:?}");
         let gate = Gate::new(&yard);
         let script = format!("{OPEN}; echo looked; {}", gate.wait());
@@ -82,7 +84,8 @@ fn a_stage_opens_its_own_devices_and_no_others() {
 fn without_mounts_of_its_own_a_stage_opens_all_and_the_node_says_so() {
     let yard = Yard::new();
     let Some(files) = devices(&yard) else { return };
-    let worker = yard.run(&WorkerSpec { isolation: Isolate::None, ..spec(&yard, &files, OPEN) }).0;
+    let worker =
+        yard.run(&WorkerSpec { isolation: IsolationMode::None, ..spec(&yard, &files, OPEN) }).0;
     assert_eq!(text(&worker), "open\nopen\n");
     let got = Isolation::probe(&yard.launcher, Path::new("/var/tmp")).expect("probed");
     let said = got.missing.iter().any(|one| one.starts_with("device limits: "));

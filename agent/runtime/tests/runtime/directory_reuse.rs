@@ -7,15 +7,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::common::{Yard, ended, kill9, records, text, until};
-use runyard_runtime::{LaunchError, Spares, State, WorkerDir, WorkerError, WorkerSpec};
+use runyard_runtime::{
+    LaunchError, WorkerDir, WorkerDirPool, WorkerDirState, WorkerError, WorkerSpec,
+};
 
 fn inode(worker: &WorkerDir) -> u64 {
     worker.path().metadata().expect("there").ino()
 }
 
-fn run(yard: &Yard, spares: &Spares, spec: &WorkerSpec) -> WorkerDir {
+fn run(yard: &Yard, spares: &WorkerDirPool, spec: &WorkerSpec) -> WorkerDir {
     let worker = spares.create(spec).expect("a worker");
-    assert_eq!(worker.state().expect("a state"), State::Prepared);
+    assert_eq!(worker.state().expect("a state"), WorkerDirState::Prepared);
     yard.launcher.launch(worker.path(), &[]).expect("launched");
     worker
 }
@@ -31,7 +33,7 @@ fn the_next_worker_in_a_folder_sees_nothing_of_the_one_before() {
         return;
     }
     let yard = Yard::new();
-    let spares = Spares::open(yard.path()).expect("opened");
+    let spares = WorkerDirPool::open(yard.path()).expect("opened");
     let mut first = yard.script("echo first; exit 3");
     first.env.push(("LONG".into(), "x".repeat(5000).into()));
     let worker = run(&yard, &spares, &first);
@@ -50,7 +52,7 @@ fn the_next_worker_in_a_folder_sees_nothing_of_the_one_before() {
     let second = yard.script("exit 0");
     let worker = spares.create(&second).expect("a worker");
     assert_eq!(inode(&worker), folder, "the folder was not used again");
-    assert_eq!(worker.state().expect("a state"), State::Prepared);
+    assert_eq!(worker.state().expect("a state"), WorkerDirState::Prepared);
     assert_eq!(worker.spec().expect("read"), second);
     assert!(worker.status().expect("read").is_none());
     assert_eq!(
@@ -103,7 +105,7 @@ fn a_folder_that_holds_anything_else_is_not_used_again() {
     ];
     for (what, harm) in harms {
         let yard = Yard::new();
-        let spares = Spares::open(yard.path()).expect("opened");
+        let spares = WorkerDirPool::open(yard.path()).expect("opened");
         let worker = run(&yard, &spares, &yard.script("exit 0"));
         ended(&worker);
         let folder = inode(&worker);
@@ -124,7 +126,7 @@ fn f25_the_folder_of_a_lost_shim_and_one_that_never_began_are_not_used_again() {
         return;
     }
     let yard = Yard::new();
-    let spares = Spares::open(yard.path()).expect("opened");
+    let spares = WorkerDirPool::open(yard.path()).expect("opened");
     let worker = run(&yard, &spares, &yard.script("sleep 100"));
     assert!(matches!(spares.take_back(&worker), Err(WorkerError::Alive { .. })), "it runs");
     kill9(worker.shim_pid().expect("readable").expect("a shim"));
@@ -142,7 +144,7 @@ fn f24_what_a_crash_left_of_spares_is_cleared_at_the_start() {
         return;
     }
     let yard = Yard::new();
-    let spares = Spares::open(yard.path()).expect("opened");
+    let spares = WorkerDirPool::open(yard.path()).expect("opened");
     let worker = run(&yard, &spares, &yard.script("exit 0"));
     ended(&worker);
     spares.take_back(&worker).expect("taken back");
@@ -153,7 +155,7 @@ fn f24_what_a_crash_left_of_spares_is_cleared_at_the_start() {
     }
     let running = run(&yard, &spares, &yard.script("sleep 0.3; exit 4"));
     drop(spares);
-    Spares::open(yard.path()).expect("opened again");
+    WorkerDirPool::open(yard.path()).expect("opened again");
     assert_eq!(hidden(yard.path()), Vec::<PathBuf>::new());
     assert_eq!(ended(&running).code, Some(4));
 }
@@ -164,7 +166,7 @@ fn a_second_shim_that_waits_for_the_lock_does_not_take_the_next_worker() {
         return;
     }
     let yard = Yard::new();
-    let spares = Spares::open(yard.path()).expect("opened");
+    let spares = WorkerDirPool::open(yard.path()).expect("opened");
     let worker = run(&yard, &spares, &yard.script("sleep 0.2"));
     // Started by mistake: it waits up to half a second for the lock.
     let late = std::thread::spawn({
@@ -175,7 +177,7 @@ fn a_second_shim_that_waits_for_the_lock_does_not_take_the_next_worker() {
         }
     });
     let folder = inode(&worker);
-    while worker.state().expect("a state") != State::Released {
+    while worker.state().expect("a state") != WorkerDirState::Released {
         std::thread::sleep(std::time::Duration::from_micros(100));
     }
     until("it to be taken back", || match spares.take_back(&worker) {

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::common::until;
 use runyard_runtime::Account;
-use runyard_runtime::environment::{EnvironmentError, EnvironmentSpec, Environments};
+use runyard_runtime::environment::{EnvironmentCache, EnvironmentError, EnvironmentSpec};
 use runyard_testkit::{AllowedSkip, skip, skip_allowed};
 
 /// A wheel without dependencies; its one module says `WORD`.
@@ -34,7 +34,7 @@ fn requirements(dir: &Path, text: &str) -> EnvironmentSpec {
 fn one_is_built_once_shared_pinned_and_evicted() {
     let root = tempfile::tempdir().expect("a folder");
     wheel(root.path());
-    let cache = Environments::new(root.path().join("cache"));
+    let cache = EnvironmentCache::new(root.path().join("cache"));
     let spec = requirements(root.path(), "yardling==1.0");
     let builds = std::sync::atomic::AtomicU32::new(0);
     let built: Vec<_> = std::thread::scope(|scope| {
@@ -83,7 +83,7 @@ fn one_is_built_once_shared_pinned_and_evicted() {
 #[test]
 fn a_failure_carries_the_end_of_the_output_and_leaves_nothing() {
     let root = tempfile::tempdir().expect("a folder");
-    let cache = Environments::new(root.path().join("cache"));
+    let cache = EnvironmentCache::new(root.path().join("cache"));
     let spec = requirements(root.path(), "no-such-package==9");
     let error = cache.get(&spec, |_| ControlFlow::Continue(())).expect_err("no such package");
     let said = error.to_string();
@@ -129,7 +129,7 @@ fn await_end_of_builds(dir: &Path) {
 #[test]
 fn a_silent_build_is_called_off_with_all_that_it_started() {
     let root = tempfile::tempdir().expect("a folder");
-    let (cache, spec) = (Environments::new(root.path().join("cache")), slow(root.path()));
+    let (cache, spec) = (EnvironmentCache::new(root.path().join("cache")), slow(root.path()));
     let begun = root.path().join("begun");
     let mut said = String::new();
     let error = cache.get(&spec, |line| {
@@ -151,7 +151,7 @@ fn f24_nobody_rebuilds_beside_the_build_of_a_killed_agent() {
         let dir = Path::new(&dir);
         let text = std::fs::read(dir.join("requirements")).expect("the spec");
         let spec = EnvironmentSpec { requirements: text, ..EnvironmentSpec::default() };
-        let _ = Environments::new(dir.join("cache")).get(&spec, |_| ControlFlow::Continue(()));
+        let _ = EnvironmentCache::new(dir.join("cache")).get(&spec, |_| ControlFlow::Continue(()));
         return;
     }
     std::fs::write(root.path().join("requirements"), &spec.requirements).expect("written");
@@ -169,7 +169,7 @@ fn f24_nobody_rebuilds_beside_the_build_of_a_killed_agent() {
     let made = || half.join("pyvenv.cfg").metadata().and_then(|file| file.modified()).ok();
     let (before, mut waited) = (made(), 0);
     assert!(before.is_some(), "the first build made none");
-    let error = Environments::new(cache).get(&spec, |line| {
+    let error = EnvironmentCache::new(cache).get(&spec, |line| {
         waited += u32::from(line.is_empty());
         if waited >= 5 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
@@ -186,7 +186,7 @@ fn a_build_is_not_spared_when_memory_runs_out_though_its_agent_is() {
     if let Some(dir) = std::env::var_os("SPARED_BUILDER") {
         let dir = Path::new(&dir);
         let said = || std::fs::read(dir.join("begun")).is_ok_and(|score| !score.is_empty());
-        let _ = Environments::new(dir.join("cache")).get(&slow(dir), |_| {
+        let _ = EnvironmentCache::new(dir.join("cache")).get(&slow(dir), |_| {
             if said() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         return;
@@ -231,7 +231,7 @@ fn a_lock_is_read_as_the_stages_user_and_without_the_settings_beside_it() {
          [[package]]\nname = 'app'\nversion = '1'\nsource = { virtual = '.' }\ndependencies = [{ name = 'yardling' }]\n\
          [[package]]\nname = 'yardling'\nversion = '1.0'\nsource = { registry = 'https://pypi.org/simple' }\n",
     );
-    let cache = Environments::new(root.path().join("cache"));
+    let cache = EnvironmentCache::new(root.path().join("cache"));
     let nobody = Account::find("nobody").expect("the list of users");
     let nobody = nobody.filter(|_| nix::unistd::Uid::effective().is_root());
     let builder = nobody.map(|nobody| (nobody, root.path().join("home")));

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use crate::common::freezer::Freezer;
 use crate::common::{LONG, Yard, await_output, heard, keeper, kill9, until};
-use runyard_runtime::cgroup::Layout;
-use runyard_runtime::{Isolate, Reason, State, WorkerDir, WorkerSpec};
+use runyard_runtime::cgroup::CgroupLayout;
+use runyard_runtime::{ExitReason, IsolationMode, WorkerDir, WorkerDirState, WorkerSpec};
 use runyard_testkit::skip;
 
 /// The command lines with this word. A process of a stage that hides its environment is known by nothing else.
@@ -48,12 +48,12 @@ fn daemon(word: &str) -> u32 {
 }
 
 /// Looks at the worker until it is over, and at the daemon right then.
-fn watch_end(worker: &WorkerDir, over: State, word: &str) {
+fn watch_end(worker: &WorkerDir, over: WorkerDirState, word: &str) {
     let end = Instant::now() + LONG;
     loop {
         match worker.state().expect("a state") {
             state if state == over => break,
-            State::Running | State::Finished => {}
+            WorkerDirState::Running | WorkerDirState::Finished => {}
             other => panic!("{other:?}"),
         }
         assert!(
@@ -68,7 +68,7 @@ fn watch_end(worker: &WorkerDir, over: State, word: &str) {
 }
 
 /// Looks again and again whether the worker is as it was, since the daemon lives.
-fn watch_life(worker: &WorkerDir, state: State, word: &str) {
+fn watch_life(worker: &WorkerDir, state: WorkerDirState, word: &str) {
     for _ in 0..20 {
         assert_eq!(worker.state().expect("a state"), state);
         assert!(!with_word(word).is_empty());
@@ -78,12 +78,12 @@ fn watch_life(worker: &WorkerDir, state: State, word: &str) {
 
 #[test]
 fn f32_a_daemon_that_leaves_its_cgroup_and_hides_is_dead_before_its_worker_is_released() {
-    let layout = Layout::detect();
+    let layout = CgroupLayout::detect();
     let roots: Vec<PathBuf> = layout.writable.values().cloned().collect();
     if roots.is_empty() {
         skip(format!("leaving a cgroup: none can be made here: {:?}", layout.refused));
     }
-    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let yard = Yard::new();
         let word = format!("daemon-{}-{isolate:?}", std::process::id());
         let mut spec = stage(&yard, &roots, &word);
@@ -95,23 +95,23 @@ fn f32_a_daemon_that_leaves_its_cgroup_and_hides_is_dead_before_its_worker_is_re
         let groups = groups(daemon(&word));
         assert!(!groups.contains(&spec.uid), "{isolate:?}: it is where it was: {groups}");
         heard(|| worker.stop(Duration::from_millis(300)));
-        watch_end(&worker, State::Released, &word);
+        watch_end(&worker, WorkerDirState::Released, &word);
         let status = worker.status().expect("readable").expect("a status");
-        assert_eq!((status.signal, status.reason), (Some(9), Reason::Stopped), "{isolate:?}");
+        assert_eq!((status.signal, status.reason), (Some(9), ExitReason::Stopped), "{isolate:?}");
     }
 }
 
-fn frozen(layout: &Layout, name: &str) -> Option<Freezer> {
+fn frozen(layout: &CgroupLayout, name: &str) -> Option<Freezer> {
     Freezer::make(layout.writable.get("freezer")?, name)
 }
 
 #[test]
 fn f32_what_does_not_die_keeps_its_worker_from_being_released() {
-    let layout = Layout::detect();
+    let layout = CgroupLayout::detect();
     let Some(freezer) = frozen(&layout, "stopped") else {
         return skip("a process that does not die: no cgroup v1 freezer here");
     };
-    for isolate in [Isolate::Auto, Isolate::None] {
+    for isolate in [IsolationMode::Auto, IsolationMode::None] {
         let yard = Yard::new();
         let word = format!("frozen-{}-{isolate:?}", std::process::id());
         let mut spec = stage(&yard, std::slice::from_ref(&freezer.0), &word);
@@ -120,26 +120,26 @@ fn f32_what_does_not_die_keeps_its_worker_from_being_released() {
         await_output(&worker, "away");
         freezer.set("FROZEN");
         heard(|| worker.stop(Duration::ZERO));
-        until("the result", || worker.state().expect("a state") != State::Running);
+        until("the result", || worker.state().expect("a state") != WorkerDirState::Running);
         // It was killed more than once by now, and can't go.
-        watch_life(&worker, State::Finished, &word);
+        watch_life(&worker, WorkerDirState::Finished, &word);
         assert!(!worker.kill("wedged").expect("looked"), "its shim still has work");
         freezer.set("THAWED");
-        watch_end(&worker, State::Released, &word);
+        watch_end(&worker, WorkerDirState::Released, &word);
     }
 }
 
 #[test]
 fn f25_a_killed_shims_worker_is_not_over_before_what_hides_and_does_not_die() {
-    let layout = Layout::detect();
+    let layout = CgroupLayout::detect();
     let Some(freezer) = frozen(&layout, "killed") else {
         return skip("a process that does not die: no cgroup v1 freezer here");
     };
     for (isolate, has_result) in [
-        (Isolate::Auto, false),
-        (Isolate::Auto, true),
-        (Isolate::None, false),
-        (Isolate::None, true),
+        (IsolationMode::Auto, false),
+        (IsolationMode::Auto, true),
+        (IsolationMode::None, false),
+        (IsolationMode::None, true),
     ] {
         let yard = Yard::new();
         let word = format!("left-{}-{isolate:?}-{has_result}", std::process::id());
@@ -149,11 +149,11 @@ fn f25_a_killed_shims_worker_is_not_over_before_what_hides_and_does_not_die() {
         await_output(&worker, "away");
         freezer.set("FROZEN");
         let (is, over) = match has_result {
-            false => (State::Running, State::Lost { rebooted: false }),
+            false => (WorkerDirState::Running, WorkerDirState::Lost { rebooted: false }),
             true => {
                 heard(|| worker.stop(Duration::ZERO));
-                until("the result", || worker.state().expect("a state") != State::Running);
-                (State::Finished, State::Released)
+                until("the result", || worker.state().expect("a state") != WorkerDirState::Running);
+                (WorkerDirState::Finished, WorkerDirState::Released)
             }
         };
         assert!(!worker.is_dying().expect("looked"));
@@ -167,7 +167,7 @@ fn f25_a_killed_shims_worker_is_not_over_before_what_hides_and_does_not_die() {
 
 #[test]
 fn f25_a_shim_killed_with_its_keeper_is_waited_for_until_its_namespace_is_empty() {
-    let layout = Layout::detect();
+    let layout = CgroupLayout::detect();
     let Some(freezer) = frozen(&layout, "orphaned") else {
         return skip("a process that does not die: no cgroup v1 freezer here");
     };

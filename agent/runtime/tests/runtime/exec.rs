@@ -7,8 +7,8 @@ use std::process::{Command, Output, Stdio};
 use crate::common::{Gate, Yard, await_output, ended, records, refuse, text};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_runtime::cgroup::Layout;
-use runyard_runtime::{Isolate, Limits, WorkerDir};
+use runyard_runtime::cgroup::CgroupLayout;
+use runyard_runtime::{CgroupLimits, IsolationMode, WorkerDir};
 use runyard_testkit::skip;
 
 /// What a process tells of where it is.
@@ -31,7 +31,7 @@ fn said(output: &Output) -> (Option<i32>, String, String) {
 #[test]
 fn a_command_is_where_the_stage_is() {
     let yard = Yard::new();
-    for isolation in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let gate = Gate::new(&yard);
         let tmp = yard.path().join(format!("tmp-{isolation:?}"));
         std::fs::create_dir(&tmp).expect("made");
@@ -39,8 +39,8 @@ fn a_command_is_where_the_stage_is() {
         (spec.isolation, spec.tmp) = (isolation, Some(tmp));
         spec.env.push(("SEEN".into(), "yes".into()));
         spec.rlimits = vec![(nix::libc::RLIMIT_NOFILE as i32, 321, 321)];
-        spec.limits = Limits { memory_bytes: Some(256 << 20), ..Limits::default() };
-        spec.cgroups = Layout::detect().plan(&spec.uid, &spec.limits, false);
+        spec.limits = CgroupLimits { memory_bytes: Some(256 << 20), ..CgroupLimits::default() };
+        spec.cgroups = CgroupLayout::detect().plan(&spec.uid, &spec.limits, false);
         let worker = WorkerDir::create(yard.path(), &spec).expect("a worker");
         let secrets = [("TOKEN".to_owned(), "kestrel".to_owned())];
         yard.launcher.launch(worker.path(), &secrets).expect("launched");
@@ -70,7 +70,7 @@ fn a_command_enters_and_ends_before_linux_5_3_too() {
 
 fn come_and_go() {
     let yard = Yard::new();
-    for isolation in [Isolate::Auto, Isolate::None] {
+    for isolation in [IsolationMode::Auto, IsolationMode::None] {
         let gate = Gate::new(&yard);
         let mut spec = yard.script(&format!("echo up; {}", gate.wait()));
         spec.isolation = isolation;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::common::{LONG, Yard, await_output, ended, heard, text, until};
-use runyard_runtime::{Isolate, Reason, WorkerSpec};
+use runyard_runtime::{ExitReason, IsolationMode, WorkerSpec};
 
 /// A training that saves what it has when it is told to stop.
 const TRAINING: &str = "
@@ -24,7 +24,7 @@ while True:
 fn who_works_below_a_shell_has_the_grace_and_no_more_of_it_than_he_needs() {
     let yard = Yard::new();
     std::fs::write(yard.path().join("train.py"), TRAINING).expect("written");
-    for isolation in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         // TERM ends the shell at once.
         let spec = yard.script("python3 train.py; echo went on");
         let worker = yard.start(&WorkerSpec { isolation, ..spec });
@@ -32,7 +32,11 @@ fn who_works_below_a_shell_has_the_grace_and_no_more_of_it_than_he_needs() {
         heard(|| worker.stop(LONG * 10));
         let status = ended(&worker);
         assert_eq!(text(&worker), "ready\nsaved\n", "{isolation:?}");
-        assert_eq!((status.signal, status.reason), (Some(15), Reason::Stopped), "{isolation:?}");
+        assert_eq!(
+            (status.signal, status.reason),
+            (Some(15), ExitReason::Stopped),
+            "{isolation:?}"
+        );
     }
 }
 
@@ -40,13 +44,13 @@ fn who_works_below_a_shell_has_the_grace_and_no_more_of_it_than_he_needs() {
 fn a_second_stop_shortens_the_grace_of_one_whose_shell_is_gone() {
     let yard = Yard::new();
     let deaf = "sh -c 'trap \"\" TERM; echo ready; while :; do sleep 0.05; done'; echo went on";
-    for isolation in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let worker = yard.start(&WorkerSpec { isolation, ..yard.script(deaf) });
         await_output(&worker, "ready\n");
         heard(|| worker.stop(LONG * 10));
         until("the shell to end", || heard(|| worker.ping()).ended);
         heard(|| worker.stop(Duration::ZERO));
-        assert_eq!(ended(&worker).reason, Reason::Stopped, "{isolation:?}");
+        assert_eq!(ended(&worker).reason, ExitReason::Stopped, "{isolation:?}");
         assert_eq!(text(&worker), "ready\n", "{isolation:?}");
     }
 }

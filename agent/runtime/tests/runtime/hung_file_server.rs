@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::common::hung_mount::Silent;
 use crate::common::{LONG, Yard, until};
 use nix::fcntl::{Flock, FlockArg};
-use runyard_runtime::{Isolate, State, WorkerDir, WorkerError};
+use runyard_runtime::{IsolationMode, WorkerDir, WorkerDirState, WorkerError};
 use runyard_testkit::skip;
 
 #[test]
@@ -18,15 +18,15 @@ fn f33_a_shim_that_waits_for_a_dead_file_server_can_be_killed_and_leaves_nothing
         Ok(silent) => silent,
         Err(e) => return skip(format!("a dead file server: no FUSE can be mounted here: {e}")),
     };
-    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let mut spec = yard.script("");
         (spec.argv, spec.isolation) = (vec![silent.path.join("train").into()], isolate);
         let worker = yard.start(&spec);
         worker.stop(Duration::ZERO).expect_err("nobody listens");
-        assert_eq!(worker.state().expect("a state"), State::Running, "{isolate:?}");
+        assert_eq!(worker.state().expect("a state"), WorkerDirState::Running, "{isolate:?}");
         assert!(worker.kill("it was deaf").expect("allowed"), "{isolate:?}");
         until("the lock to fall", || !worker.is_alive().expect("looked"));
-        assert_eq!(worker.state().expect("a state"), State::Lost { rebooted: false });
+        assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
         assert_eq!(worker.killed().as_deref(), Some("it was deaf"));
         assert!(worker.clean_up(LONG).expect("cleaned").is_empty(), "{isolate:?}");
         assert!(!worker.kill("again").expect("looked"), "it is gone");

@@ -3,9 +3,9 @@
 mod cgroup_v2;
 
 use crate::common::{Yard, await_output, bytes, ended, heard, kill9, records, text, until};
-use runyard_runtime::cgroup::Layout;
-use runyard_runtime::spool::Stream;
-use runyard_runtime::{Isolate, Isolation, Limits, PIDS_BY_NAMESPACE_MIN};
+use runyard_runtime::cgroup::CgroupLayout;
+use runyard_runtime::spool::OutputStream;
+use runyard_runtime::{CgroupLimits, Isolation, IsolationMode, PIDS_BY_NAMESPACE_MIN};
 use runyard_testkit::skip;
 
 #[test]
@@ -30,7 +30,7 @@ fn a_stage_sees_only_its_own_processes_and_tmp() {
     let yard = Yard::new();
     // A name that nobody else gives in the host's `/tmp`.
     let mine = format!("mine-{}", std::process::id());
-    for isolate in [Isolate::Auto, Isolate::User] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User] {
         let tmp = yard.path().join("private");
         let _ = std::fs::create_dir(&tmp);
         let mut spec = yard.script(&format!("ls -d /proc/[0-9]* | wc -l; ls -A /tmp; echo x > /tmp/{mine}; pwd; ls source; ls /dev/shm | wc -l; id -u"));
@@ -88,7 +88,7 @@ fn a_private_tmp_that_can_not_be_made_whole_is_not_made_at_all() {
     let yard = Yard::new();
     let host = tempfile::tempdir_in("/tmp").expect("a folder");
     let name = host.path().file_name().expect("a name");
-    for isolate in [Isolate::Auto, Isolate::User] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User] {
         // What is to stay visible can't be shown: a file stands where its folder should.
         let tmp = yard.path().join("private");
         std::fs::create_dir(&tmp).expect("made");
@@ -109,14 +109,14 @@ fn a_private_tmp_that_can_not_be_made_whole_is_not_made_at_all() {
 
 #[test]
 fn f31_out_of_memory_is_told_with_its_peak() {
-    let layout = Layout::detect();
+    let layout = CgroupLayout::detect();
     if !layout.limits("memory") {
         return skip(format!("a limit of memory: no cgroup for it: {:?}", layout.refused));
     }
     let yard = Yard::new();
     let neighbour = yard.start(&yard.script("sleep 100"));
     let mut spec = yard.script("echo up; exec tail /dev/zero");
-    spec.limits = Limits { memory_bytes: Some(64 << 20), ..Limits::default() };
+    spec.limits = CgroupLimits { memory_bytes: Some(64 << 20), ..CgroupLimits::default() };
     spec.cgroups = layout.plan(&spec.uid, &spec.limits, false);
     let (worker, status) = yard.run(&spec);
     assert!(status.oom() && !status.success(), "{status:?}");
@@ -135,7 +135,7 @@ fn f31_out_of_memory_is_told_with_its_peak() {
 
 #[test]
 fn stages_that_want_all_processors_share_them_as_they_asked() {
-    let layout = Layout::detect();
+    let layout = CgroupLayout::detect();
     if !layout.limits("cpu") {
         return skip(format!("a share of processors: no cgroup for it: {:?}", layout.refused));
     }
@@ -145,7 +145,8 @@ fn stages_that_want_all_processors_share_them_as_they_asked() {
         let mut spec = yard.script(&format!(
             "n=$(($(nproc) * {times})); while [ $n -gt 0 ]; do while :; do :; done & n=$((n-1)); done; sleep 6"
         ));
-        spec.limits = Limits { cpu_milli: Some(milli), memory_bytes, ..Limits::default() };
+        spec.limits =
+            CgroupLimits { cpu_milli: Some(milli), memory_bytes, ..CgroupLimits::default() };
         spec.cgroups = layout.plan(&spec.uid, &spec.limits, false);
         (yard.start(&spec), spec.cgroups)
     };
@@ -166,27 +167,27 @@ fn stages_that_want_all_processors_share_them_as_they_asked() {
 #[test]
 fn no_program_of_the_host_gives_a_stage_more_rights_than_it_has() {
     let yard = Yard::new();
-    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let mut spec = yard.script("grep NoNewPrivs /proc/self/status");
         spec.isolation = isolate;
         assert_eq!(text(&yard.run(&spec).0), "NoNewPrivs:\t1\n", "{isolate:?}");
     }
     // A plain user's podman can do nothing without one that does.
     let mut client = yard.script("grep NoNewPrivs /proc/self/status");
-    (client.isolation, client.inner) = (Isolate::None, vec![("A".into(), "1".into())]);
+    (client.isolation, client.inner) = (IsolationMode::None, vec![("A".into(), "1".into())]);
     assert_eq!(text(&yard.run(&client).0), "NoNewPrivs:\t0\n");
 }
 
 #[test]
 fn f31_a_fork_bomb_stays_within_its_limit_and_ends() {
-    let layout = Layout::detect();
+    let layout = CgroupLayout::detect();
     if !layout.limits("pids") {
         return skip(format!("a limit of processes: no cgroup for it: {:?}", layout.refused));
     }
     let yard = Yard::new();
     let mut spec =
         yard.script("echo up; i=0; while [ $i -lt 60 ]; do sleep 1000 & i=$((i+1)); done; wait");
-    spec.limits = Limits { pids: Some(20), ..Limits::default() };
+    spec.limits = CgroupLimits { pids: Some(20), ..CgroupLimits::default() };
     spec.cgroups = layout.plan(&spec.uid, &spec.limits, false);
     let worker = yard.start(&spec);
     await_output(&worker, "fork");
@@ -194,7 +195,7 @@ fn f31_a_fork_bomb_stays_within_its_limit_and_ends() {
     assert!(alive <= 21, "{alive} processes under a limit of 20");
     heard(|| worker.stop(std::time::Duration::ZERO));
     ended(&worker);
-    let err = bytes(&records(&worker), Some(Stream::Stderr));
+    let err = bytes(&records(&worker), Some(OutputStream::Stderr));
     assert!(String::from_utf8_lossy(&err).to_lowercase().contains("fork"));
 }
 
@@ -203,7 +204,7 @@ fn f31_a_fork_bomb_stays_within_its_pid_namespace_and_no_cgroup_is_made() {
     let yard = Yard::new();
     let got = Isolation::probe(&yard.launcher, yard.path()).expect("probed");
     let host = std::fs::read_to_string("/proc/sys/kernel/pid_max").expect("read");
-    for isolate in [Isolate::Auto, Isolate::User] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User] {
         // The inner shell gives up; what it started stays.
         let mut spec = yard.script(
             "sh -c 'i=0; while [ $i -lt 600 ]; do sleep 1000 & i=$((i+1)); done'; echo full; while :; do :; done",
@@ -243,7 +244,7 @@ fn f25_what_lives_without_a_process_ends_with_a_killed_stage_too() {
     if yard.run(&yard.script("perl -e 1")).1.code != Some(0) {
         return skip("memory without a process: no perl here that could make some");
     }
-    for isolate in [Isolate::Auto, Isolate::User] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User] {
         let mut spec = yard.script("true");
         spec.isolation = isolate;
         let words = yard.run(&spec).1.isolation;

@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::common::{Gate, Yard, ended, keeper, kill9, text, until};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use runyard_runtime::{Isolate, WorkerDir, WorkerSpec};
+use runyard_runtime::{IsolationMode, WorkerDir, WorkerSpec};
 use runyard_testkit::skip;
 
 fn is_there(pid: u32) -> bool {
@@ -39,7 +39,7 @@ fn start_with(yard: &Yard, spec: &WorkerSpec, wanted: u32) -> WorkerDir {
 #[test]
 fn a_keeper_takes_one_worker_after_another_and_each_is_as_if_alone() {
     let yard = Yard::new();
-    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let gate = Gate::new(&yard);
         let mut spec = yard.script(&format!(
             "echo $OWN $$; ls /proc/self/fd | wc -l; umask; {}; exit 3",
@@ -111,7 +111,7 @@ fn a_worker_leaves_no_descriptor_with_its_keeper() {
         return skip("descriptors of keepers: only root sees them");
     }
     let yard = Yard::new();
-    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let gate = Gate::new(&yard);
         let mut spec = yard.script(&format!("{}; sleep 1000 & echo left behind", gate.wait()));
         spec.isolation = isolate;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::common::{Gate, Yard, bytes, ended, heard, records, until};
 use nix::sys::stat::Mode;
 use runyard_runtime::WorkerDir;
-use runyard_runtime::spool::{Body, Stream};
+use runyard_runtime::spool::{OutputStream, RecordBody};
 
 #[test]
 fn a_stage_that_writes_line_by_line_makes_few_records_and_no_byte_less() {
@@ -19,8 +19,8 @@ fn a_stage_that_writes_line_by_line_makes_few_records_and_no_byte_less() {
     let took = begin.elapsed();
     let all = records(&worker);
     let full: String = (0..LINES).map(|i| format!("line {i}\n")).collect();
-    assert!(bytes(&all, Some(Stream::Stdout)) == full.as_bytes(), "other bytes");
-    let data = all.iter().filter(|r| matches!(r.body, Body::Data(_))).count();
+    assert!(bytes(&all, Some(OutputStream::Stdout)) == full.as_bytes(), "other bytes");
+    let data = all.iter().filter(|r| matches!(r.body, RecordBody::Data(_))).count();
     // A millisecond is left between two of them.
     let most = took.as_millis() as usize + 10;
     assert!(data <= most, "{data} records for {LINES} lines in {took:?}");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::common::{LONG, Yard, await_output, ended, kill9, text, until};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use runyard_runtime::workspace::Workspace;
-use runyard_runtime::{Isolate, Isolation, State, WorkerSpec};
+use runyard_runtime::{Isolation, IsolationMode, WorkerDirState, WorkerSpec};
 use runyard_testkit::skip;
 
 /// A folder of the host and a workspace with a link to it, as an agent prepares them.
@@ -27,7 +27,7 @@ impl Host {
         Self { space, data, file }
     }
 
-    fn spec(&self, yard: &Yard, isolate: Isolate, script: &str) -> WorkerSpec {
+    fn spec(&self, yard: &Yard, isolate: IsolationMode, script: &str) -> WorkerSpec {
         let place = self.space.work().join("data");
         WorkerSpec {
             cwd: self.space.work(),
@@ -80,10 +80,10 @@ fn a_stage_reads_a_mount_and_changes_nothing_in_it() {
     let yard = Yard::new();
     std::fs::write(yard.path().join("changes.py"), CHANGES).expect("written");
     for (n, (isolate, private)) in [
-        (Isolate::Auto, false),
-        (Isolate::Auto, true),
-        (Isolate::User, false),
-        (Isolate::User, true),
+        (IsolationMode::Auto, false),
+        (IsolationMode::Auto, true),
+        (IsolationMode::User, false),
+        (IsolationMode::User, true),
     ]
     .into_iter()
     .enumerate()
@@ -147,7 +147,7 @@ fn what_is_mounted_below_a_mount_is_read_only_too() {
         return skip("a mount below a mount: only root can mount a tmpfs");
     }
     let yard = Yard::new();
-    for (name, isolate) in [("root", Isolate::Auto), ("user", Isolate::User)] {
+    for (name, isolate) in [("root", IsolationMode::Auto), ("user", IsolationMode::User)] {
         let host = Host::new(&yard, name);
         let below = host.data.join("sub");
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -181,18 +181,18 @@ fn what_is_mounted_below_a_mount_is_read_only_too() {
 #[test]
 fn f25_a_shim_killed_with_a_mount_leaves_the_hosts_files_when_its_space_is_removed() {
     let yard = Yard::new();
-    for (name, isolate) in [("auto", Isolate::Auto), ("none", Isolate::None)] {
+    for (name, isolate) in [("auto", IsolationMode::Auto), ("none", IsolationMode::None)] {
         let host = Host::new(&yard, name);
         let worker = yard.start(&host.spec(&yard, isolate, "cat data/x; sleep 300"));
         await_output(&worker, "host\n");
         // Also while the stage runs and its mount is there, removal goes around it.
-        if isolate == Isolate::Auto {
+        if isolate == IsolationMode::Auto {
             host.space.remove().expect("removed");
             host.is_intact();
         }
         kill9(worker.shim_pid().expect("readable").expect("a shim"));
         until("the lock to fall", || !worker.is_alive().expect("looked"));
-        assert_eq!(worker.state().expect("a state"), State::Lost { rebooted: false });
+        assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
         let left = worker.clean_up(LONG).expect("cleaned");
         assert!(left.is_empty(), "leaked {left:?}");
         worker.remove().expect("removed");
@@ -211,7 +211,7 @@ fn is_mounted(below: &Path) -> bool {
 fn without_namespaces_the_link_stays_and_nothing_is_promised() {
     let yard = Yard::new();
     let host = Host::new(&yard, "host");
-    let worker = yard.start(&host.spec(&yard, Isolate::None, "cat data/x"));
+    let worker = yard.start(&host.spec(&yard, IsolationMode::None, "cat data/x"));
     let status = ended(&worker);
     assert!(!status.isolation.contains("read-only-mounts"), "{}", status.isolation);
     assert_eq!(text(&worker), "host\n");
@@ -226,7 +226,7 @@ fn the_probe_says_what_a_worker_with_a_mount_gets() {
     let yard = Yard::new();
     let host = Host::new(&yard, "host");
     let got = Isolation::probe(&yard.launcher, yard.path()).expect("probed");
-    let (_, status) = yard.run(&host.spec(&yard, Isolate::Auto, "true"));
+    let (_, status) = yard.run(&host.spec(&yard, IsolationMode::Auto, "true"));
     assert_eq!(got.read_only_mounts, has(&status.isolation), "{}", status.isolation);
     let said = got.missing.iter().any(|one| one.starts_with("read-only mounts: "));
     assert_eq!(said, !got.read_only_mounts, "{:?}", got.missing);

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::common::{Gate, Yard, await_output, ended, records, until};
 use nix::fcntl::{Flock, FlockArg};
-use runyard_runtime::spool::{Body, CutReason, Record, Stream};
-use runyard_runtime::{ExitStatus, Reason, State, WorkerDir, clock};
+use runyard_runtime::spool::{CutReason, OutputStream, RecordBody, SpoolRecord};
+use runyard_runtime::{ExitReason, ExitStatus, WorkerDir, WorkerDirState, clock};
 
 const SPEC: &str = "runyard-shim 1\nuid 3\nold\narg 5\ntrain\ncwd 2\n/w\nisolation 4\nauto\n\
                     spool 17\n4096 100000 20000\ngrace 3\n500\nend 0\n\n";
@@ -44,11 +44,11 @@ fn f24_what_a_shim_of_old_has_left_is_read() {
     assert_eq!(worker.spec().expect("readable").argv, ["train"]);
     assert_eq!(worker.shim_pid().expect("readable"), Some(4711));
     assert_eq!(worker.started_ms().expect("readable"), Some(1_766_500_000_100));
-    assert_eq!(worker.state().expect("looked"), State::Released);
+    assert_eq!(worker.state().expect("looked"), WorkerDirState::Released);
     let status = ExitStatus {
         code: None,
         signal: Some(9),
-        reason: Reason::Timeout,
+        reason: ExitReason::Timeout,
         error: Some("one\ntwo".into()),
         oom_kills: 1,
         peak_memory_bytes: 2_048,
@@ -63,32 +63,32 @@ fn f24_what_a_shim_of_old_has_left_is_read() {
     assert_eq!(worker.status().expect("readable"), Some(status.clone()));
     assert_eq!(status.encode(), STATUS, "an agent of old reads what a shim writes now");
     for (text, reason) in [
-        ("exit", Reason::Exit),
-        ("stopped", Reason::Stopped),
-        ("deadline", Reason::Deadline),
-        ("not-started", Reason::NotStarted),
+        ("exit", ExitReason::Exit),
+        ("stopped", ExitReason::Stopped),
+        ("deadline", ExitReason::Deadline),
+        ("not-started", ExitReason::NotStarted),
     ] {
         let text = STATUS.replace("timeout", text).replace("signal 9", "exit 3");
         let status = ExitStatus { code: Some(3), signal: None, reason, ..status.clone() };
         assert_eq!(ExitStatus::decode(&text).expect("readable"), status);
         assert_eq!(status.encode(), text);
     }
-    let record = |offset, at_ms, stream, body| Record { offset, at_ms, stream, body };
-    let cut = Body::Cut { len: 300, reason: CutReason::Disk };
+    let record = |offset, at_ms, stream, body| SpoolRecord { offset, at_ms, stream, body };
+    let cut = RecordBody::Cut { len: 300, reason: CutReason::Disk };
     let expected = [
-        record(0, 1_766_500_000_123, Stream::Stdout, Body::Data(b"hello\n".into())),
-        record(6, 1_766_500_000_124, Stream::Stderr, Body::Data(b"oops\n".into())),
-        record(11, 1_766_500_000_125, Stream::Shim, cut),
-        record(311, 1_766_500_000_126, Stream::Shim, Body::End),
+        record(0, 1_766_500_000_123, OutputStream::Stdout, RecordBody::Data(b"hello\n".into())),
+        record(6, 1_766_500_000_124, OutputStream::Stderr, RecordBody::Data(b"oops\n".into())),
+        record(11, 1_766_500_000_125, OutputStream::Shim, cut),
+        record(311, 1_766_500_000_126, OutputStream::Shim, RecordBody::End),
     ];
     assert_eq!(records(&worker), expected);
 
     // Without a result: of an earlier boot, and of this one by a shim that did not say when it began.
     std::fs::remove_file(worker.path().join("status")).expect("removed");
-    assert_eq!(worker.state().expect("looked"), State::Lost { rebooted: true });
+    assert_eq!(worker.state().expect("looked"), WorkerDirState::Lost { rebooted: true });
     let worker = left(&yard, &format!("4711 {} 1766500000100\n", clock::boot_id()));
     std::fs::remove_file(worker.path().join("status")).expect("removed");
-    assert_eq!(worker.state().expect("looked"), State::Lost { rebooted: false });
+    assert_eq!(worker.state().expect("looked"), WorkerDirState::Lost { rebooted: false });
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn f24_a_living_shim_of_old_is_understood_and_understands() {
     std::fs::remove_file(worker.path().join("status")).expect("removed");
     let lock = std::fs::File::open(worker.path().join("lock")).expect("there");
     let _held = Flock::lock(lock, FlockArg::LockExclusive).expect("free");
-    assert_eq!(worker.state().expect("looked"), State::Running);
+    assert_eq!(worker.state().expect("looked"), WorkerDirState::Running);
     let socket = UnixListener::bind(worker.path().join("sock")).expect("a socket");
     let shim = std::thread::spawn(move || {
         let answers = [

@@ -6,9 +6,10 @@ use crate::common::{
     Gate, LONG, Yard, await_output, bytes, ended, heard, kill9, records, refuse, text, until,
 };
 use nix::libc;
-use runyard_runtime::spool::{Body, CutReason, Stream};
+use runyard_runtime::spool::{CutReason, OutputStream, RecordBody};
 use runyard_runtime::{
-    ExitStatus, Isolate, LaunchError, Reason, SpoolLimits, State, WorkerDir, WorkerSpec,
+    ExitReason, ExitStatus, IsolationMode, LaunchError, SpoolLimits, WorkerDir, WorkerDirState,
+    WorkerSpec,
 };
 use runyard_testkit::skip;
 
@@ -18,10 +19,10 @@ fn exit_code_streams_and_environment_come_back() {
     let mut spec = yard.script("echo out $A; echo err >&2; cat; exit 7");
     spec.env.push(("A".into(), "b c".into()));
     let (worker, status) = yard.run(&spec);
-    assert_eq!((status.code, status.signal, status.reason), (Some(7), None, Reason::Exit));
+    assert_eq!((status.code, status.signal, status.reason), (Some(7), None, ExitReason::Exit));
     let all = records(&worker);
-    assert_eq!(bytes(&all, Some(Stream::Stdout)), b"out b c\n");
-    assert_eq!(bytes(&all, Some(Stream::Stderr)), b"err\n");
+    assert_eq!(bytes(&all, Some(OutputStream::Stdout)), b"out b c\n");
+    assert_eq!(bytes(&all, Some(OutputStream::Stderr)), b"err\n");
     assert_eq!(status.log_end, 12);
     worker.remove().expect("removed");
     assert!(!worker.path().exists());
@@ -35,7 +36,7 @@ fn what_can_not_start_says_why() {
     let (_, status) = yard.run(&spec);
     let error = status.error.expect("an error");
     assert!(error.contains("command not found: no-such-command (PATH="), "{error}");
-    assert_eq!((status.code, status.reason), (Some(127), Reason::NotStarted));
+    assert_eq!((status.code, status.reason), (Some(127), ExitReason::NotStarted));
     let mut spec = yard.script("");
     spec.cwd = "/no/such/folder".into();
     let error = yard.run(&spec).1.error.expect("an error");
@@ -57,7 +58,7 @@ fn a_simple_command_goes_without_its_shell_and_one_that_fails_has_it() {
     assert!(said.lines().any(|l| l == cwd), "{said}");
     // Not there; and no program, but words for a shell.
     let (worker, status) = yard.run(&shell("/no/such/program x"));
-    assert_eq!((status.code, status.reason), (Some(127), Reason::Exit), "{}", text(&worker));
+    assert_eq!((status.code, status.reason), (Some(127), ExitReason::Exit), "{}", text(&worker));
     assert!(text(&worker).contains("/no/such/program"), "{}", text(&worker));
     let script = yard.path().join("script");
     std::fs::write(&script, "echo by the shell; exit 4\n").expect("written");
@@ -74,14 +75,14 @@ fn a_worker_can_be_asked_and_stopped_from_its_first_moment() {
         let worker = yard.start(&yard.script("sleep 100"));
         assert!(!heard(|| worker.ping()).ended);
         heard(|| worker.stop(Duration::from_millis(500)));
-        assert_eq!(ended(&worker).reason, Reason::Stopped);
+        assert_eq!(ended(&worker).reason, ExitReason::Stopped);
         assert!(!worker.path().join("sock").exists());
     }
     // One that has ended before it listened is no error. On a busy machine it may listen first.
     let worker = yard.start(&yard.script("exit 0"));
     heard(|| worker.stop(Duration::ZERO));
     let status = ended(&worker);
-    assert!(status.code == Some(0) || status.reason == Reason::Stopped, "{status:?}");
+    assert!(status.code == Some(0) || status.reason == ExitReason::Stopped, "{status:?}");
     heard(|| worker.stop(Duration::ZERO));
 }
 
@@ -111,13 +112,13 @@ fn a_notice_comes_before_linux_5_3_too() {
 fn notices() {
     let yard = Yard::new();
     let script = "sh -c \"trap 'echo saved; exit 3' USR1; echo ready; while :; do sleep 0.05; done\"; echo left $?";
-    for isolation in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let worker = yard.start(&WorkerSpec { isolation, ..yard.script(script) });
         await_output(&worker, "ready\n");
         assert_eq!(worker.notify("USR2").expect("a signal"), 0, "nobody handles that");
         assert_eq!(worker.notify("USR1").expect("a signal"), 1, "{isolation:?}");
         let status = ended(&worker);
-        assert_eq!((status.code, status.reason), (Some(0), Reason::Exit), "{isolation:?}");
+        assert_eq!((status.code, status.reason), (Some(0), ExitReason::Exit), "{isolation:?}");
         assert_eq!(text(&worker), "ready\nsaved\nleft 3\n", "{isolation:?}");
         assert_eq!(worker.notify("USR1").expect("a signal"), 0, "it has ended");
     }
@@ -149,12 +150,12 @@ fn stop_deadline_and_timeout_end_a_stage_and_say_which() {
     assert!(!answer.ended && answer.log_offset == 3, "{answer:?}");
     heard(|| worker.stop(LONG));
     let status = ended(&worker);
-    assert_eq!((status.code, status.reason), (Some(5), Reason::Stopped));
+    assert_eq!((status.code, status.reason), (Some(5), ExitReason::Stopped));
     assert!(text(&worker).contains("bye\n"), "{}", text(&worker));
 
     a_later_deadline_replaces_an_earlier_one(&yard, script);
     let status = overdue(&yard);
-    assert_eq!((status.reason, status.signal), (Reason::Timeout, Some(9)));
+    assert_eq!((status.reason, status.signal), (ExitReason::Timeout, Some(9)));
 }
 
 fn a_later_deadline_replaces_an_earlier_one(yard: &Yard, script: &str) {
@@ -173,7 +174,7 @@ fn a_later_deadline_replaces_an_earlier_one(yard: &Yard, script: &str) {
         for told in told {
             told.expect("heard");
         }
-        assert_eq!(ended(&worker).reason, Reason::Deadline);
+        assert_eq!(ended(&worker).reason, ExitReason::Deadline);
         assert!(now() >= later, "the first deadline still held");
         return;
     }
@@ -190,7 +191,7 @@ fn f22_a_deadline_that_passed_while_the_shim_stood_still_is_not_undone_by_a_late
         spec
     };
     let (worker, status) = yard.run(&until(now() - 1));
-    assert_eq!((status.reason, text(&worker).as_str()), (Reason::NotStarted, ""), "{status:?}");
+    assert_eq!((status.reason, text(&worker).as_str()), (ExitReason::NotStarted, ""), "{status:?}");
     assert!(status.error.expect("why").contains("lease was over"));
 
     // By its spec alone: nobody may live to tell it.
@@ -210,7 +211,7 @@ fn f22_a_deadline_that_passed_while_the_shim_stood_still_is_not_undone_by_a_late
     // It hears that as soon as it goes on.
     let _ = worker.deadline(now() + 3_600_000);
     signal(nix::sys::signal::Signal::SIGCONT);
-    assert_eq!(ended(&worker).reason, Reason::Deadline);
+    assert_eq!(ended(&worker).reason, ExitReason::Deadline);
 }
 
 #[test]
@@ -220,7 +221,7 @@ fn f22_what_an_engines_daemon_has_started_ends_with_its_client() {
     let deaf = "trap '' TERM; echo up; while :; do sleep 0.05; done";
     for script in [deaf, "echo up"] {
         let mut spec = yard.script(script);
-        spec.isolation = Isolate::None;
+        spec.isolation = IsolationMode::None;
         spec.inner = vec![("A".into(), "1".into())];
         // No child of the shim.
         let mut contained = std::process::Command::new("sleep")
@@ -248,7 +249,7 @@ fn overdue(yard: &Yard) -> ExitStatus {
         if text(&worker) == "up\n" {
             return status;
         }
-        assert_eq!(status.reason, Reason::Timeout);
+        assert_eq!(status.reason, ExitReason::Timeout);
     }
     panic!("a shell did not start within 20 s");
 }
@@ -258,10 +259,10 @@ fn time_limits_hold_where_no_timer_can_be_had() {
     refuse(libc::SYS_timerfd_create, libc::ENOMEM);
     let yard = Yard::new();
     let status = overdue(&yard);
-    assert_eq!((status.reason, status.signal), (Reason::Timeout, Some(9)));
+    assert_eq!((status.reason, status.signal), (ExitReason::Timeout, Some(9)));
     let worker = yard.start(&yard.script("sleep 100"));
     heard(|| worker.deadline(runyard_runtime::clock::boottime_ms() + 100));
-    assert_eq!(ended(&worker).reason, Reason::Deadline);
+    assert_eq!(ended(&worker).reason, ExitReason::Deadline);
     let worker = yard.start(&yard.script("trap '' TERM; echo up; while :; do sleep 0.05; done"));
     await_output(&worker, "up");
     heard(|| worker.stop(Duration::from_millis(100)));
@@ -299,7 +300,7 @@ fn f24_workers_outlive_their_launcher_and_are_adopted_without_losing_a_byte() {
     });
     let adopted = WorkerDir::scan(yard.path()).expect("scanned");
     assert_eq!(adopted.len(), 20);
-    assert!(adopted.iter().all(|w| w.state().expect("a state") == State::Running));
+    assert!(adopted.iter().all(|w| w.state().expect("a state") == WorkerDirState::Running));
     gate.open();
     let expected: String = (0..300).map(|i| format!("line {i}\n")).collect();
     for worker in adopted {
@@ -324,7 +325,7 @@ fn await_hydra(worker: &WorkerDir) {
 
 #[test]
 fn f25_a_killed_shim_takes_everything_along() {
-    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let yard = Yard::new();
         let mut spec = yard.script(HYDRA);
         spec.isolation = isolate;
@@ -332,7 +333,7 @@ fn f25_a_killed_shim_takes_everything_along() {
         await_hydra(&worker);
         kill9(worker.shim_pid().expect("readable").expect("a shim"));
         until("the lock to fall", || !worker.is_alive().expect("looked"));
-        assert_eq!(worker.state().expect("a state"), State::Lost { rebooted: false });
+        assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
         let left = worker.clean_up(LONG).expect("cleaned");
         assert!(left.is_empty(), "{isolate:?}: leaked {left:?}");
         assert!(worker.status().expect("readable").is_none(), "a lost shim never succeeds");
@@ -343,7 +344,7 @@ fn f25_a_killed_shim_takes_everything_along() {
 fn f25_without_namespaces_what_hides_its_environment_dies_with_a_killed_shim_too() {
     let yard = Yard::new();
     let mut spec = yard.script("env -i setsid sleep 1000 & echo $!; wait");
-    spec.isolation = Isolate::None;
+    spec.isolation = IsolationMode::None;
     let worker = yard.start(&spec);
     await_output(&worker, "\n");
     let hidden = bytes(&worker.output().poll_new(100).expect("readable"), None);
@@ -368,7 +369,7 @@ fn f26_a_stopped_shim_loses_nothing() {
     until("the stage to end", || over.exists());
     assert_eq!(
         worker.state().expect("a state"),
-        State::Running,
+        WorkerDirState::Running,
         "absence of an answer is no death"
     );
     nix::sys::signal::kill(shim, nix::sys::signal::Signal::SIGCONT).expect("woken");
@@ -380,24 +381,24 @@ fn f26_a_stopped_shim_loses_nothing() {
 fn f30_life_is_the_lock_not_a_number() {
     let yard = Yard::new();
     let worker = WorkerDir::create(yard.path(), &yard.script("true")).expect("a worker");
-    assert_eq!(worker.state().expect("a state"), State::Prepared);
+    assert_eq!(worker.state().expect("a state"), WorkerDirState::Prepared);
     // A foreign process now has the number that the lock names, and carries no mark.
     let mut foreign = std::process::Command::new("sleep").arg("100").spawn().expect("a sleeper");
     let lock = worker.path().join("lock");
     let boot = runyard_runtime::clock::boot_id();
     std::fs::write(&lock, format!("{} {boot} 1\n", foreign.id())).expect("written");
-    assert_eq!(worker.state().expect("a state"), State::Lost { rebooted: false });
+    assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
     assert!(worker.clean_up(LONG).expect("cleaned").is_empty());
     assert!(foreign.try_wait().expect("looked").is_none(), "a foreign process was signalled");
     std::fs::write(&lock, format!("{} 11111111-2222 1\n", foreign.id())).expect("written");
-    assert_eq!(worker.state().expect("a state"), State::Lost { rebooted: true });
+    assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: true });
     foreign.kill().expect("killed");
     foreign.wait().expect("reaped");
 }
 
 #[test]
 fn f32_daemons_die_within_the_grace_and_two_seconds() {
-    for isolate in [Isolate::Auto, Isolate::User, Isolate::None] {
+    for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let yard = Yard::new();
         let mut spec = yard.script(HYDRA);
         spec.isolation = isolate;
@@ -408,7 +409,7 @@ fn f32_daemons_die_within_the_grace_and_two_seconds() {
         // By themselves its processes would sleep for longer than this waits.
         let status = ended(&worker);
         assert!(begin.elapsed() >= Duration::from_millis(300), "the grace was cut short");
-        assert_eq!((status.signal, status.reason), (Some(9), Reason::Stopped), "{status:?}");
+        assert_eq!((status.signal, status.reason), (Some(9), ExitReason::Stopped), "{status:?}");
         assert!(worker.remains().expect("looked").is_empty(), "{isolate:?}");
         // And one that ends by itself while its daemons, which hold the pipes, do not.
         let mut spec = yard.script(
@@ -436,15 +437,15 @@ fn f34_over_its_quota_a_log_keeps_head_and_end_and_names_the_cut() {
     for r in records(&worker) {
         let (at, end) = (r.offset as usize, r.end() as usize);
         match &r.body {
-            Body::Data(data) => {
+            RecordBody::Data(data) => {
                 assert_eq!(data, &full.as_bytes()[at..end], "other bytes at {at}");
                 kept += data.len() as u64;
             }
-            Body::Cut { len, reason } => {
+            RecordBody::Cut { len, reason } => {
                 assert_eq!((*len, *reason), (status.log_dropped, CutReason::Quota));
                 assert!(at >= 20_000 && end <= full.len() - 30_000, "cut {at}..{end}");
             }
-            Body::End => {}
+            RecordBody::End => {}
         }
     }
     assert_eq!(kept + status.log_dropped, status.log_end);
@@ -474,7 +475,7 @@ fn f34_a_full_disk_stops_no_stage_and_the_status_still_comes() {
     assert!(status.log_dropped > 5_000_004 - (1 << 20), "{status:?}");
     let all = records(&worker);
     let cut: u64 =
-        all.iter().map(|r| if let Body::Cut { len, .. } = r.body { len } else { 0 }).sum();
+        all.iter().map(|r| if let RecordBody::Cut { len, .. } = r.body { len } else { 0 }).sum();
     assert_eq!(cut, status.log_dropped, "the cut is not what was dropped");
     nix::mount::umount2(&disk, nix::mount::MntFlags::MNT_DETACH).expect("unmounted");
 }
@@ -510,7 +511,7 @@ fn f35_a_hundred_megabytes_without_a_newline_come_through_byte_exact_in_a_small_
     assert!(field("VmHWM") < 3 << 10, "the shim takes {} kB", field("VmHWM"));
     heard(|| worker.stop(Duration::ZERO));
     ended(&worker);
-    let got = bytes(&records(&worker), Some(Stream::Stdout));
+    let got = bytes(&records(&worker), Some(OutputStream::Stdout));
     assert_eq!(blake3::hash(&got), blake3::hash(&noise), "{} bytes came", got.len());
 }
 
@@ -565,7 +566,7 @@ fn a43_a_shims_socket_is_its_users_alone_and_answers_no_other() {
 #[test]
 fn a29_a_stage_inherits_three_descriptors_and_no_ignored_signal() {
     let yard = Yard::new();
-    for isolate in [Isolate::Auto, Isolate::None] {
+    for isolate in [IsolationMode::Auto, IsolationMode::None] {
         let mut spec = yard.script("for n in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19; do [ -e /proc/$$/fd/$n ] && echo $n; done; grep SigIgn /proc/self/status; grep SigBlk /proc/self/status; exec readlink /proc/self/fd/0");
         spec.isolation = isolate;
         let (worker, _) = yard.run(&spec);

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::libc;
-use runyard_runtime::spool::{Body, Record, Stream};
+use runyard_runtime::spool::{OutputStream, RecordBody, SpoolRecord};
 use runyard_runtime::{
-    ExitStatus, Launcher, SpoolLimits, State, WorkerDir, WorkerError, WorkerSpec,
+    ExitStatus, Launcher, SpoolLimits, WorkerDir, WorkerDirState, WorkerError, WorkerSpec,
 };
 
 /// What is waited for comes within this on any machine, or never.
@@ -62,12 +62,12 @@ impl Yard {
 
 pub(crate) fn ended(worker: &WorkerDir) -> ExitStatus {
     let state = worker.wait(LONG).expect("a state");
-    assert_eq!(state, State::Released, "{}: {:?}", worker.uid(), worker.remains());
+    assert_eq!(state, WorkerDirState::Released, "{}: {:?}", worker.uid(), worker.remains());
     worker.status().expect("readable").expect("a status")
 }
 
 /// All records, checked to be without gap or overlap up to the status's end.
-pub(crate) fn records(worker: &WorkerDir) -> Vec<Record> {
+pub(crate) fn records(worker: &WorkerDir) -> Vec<SpoolRecord> {
     let end = worker.status().expect("readable").map(|s| s.log_end);
     let mut reader = worker.output();
     let mut all = Vec::new();
@@ -83,10 +83,10 @@ pub(crate) fn records(worker: &WorkerDir) -> Vec<Record> {
     all
 }
 
-pub(crate) fn bytes(records: &[Record], stream: Option<Stream>) -> Vec<u8> {
+pub(crate) fn bytes(records: &[SpoolRecord], stream: Option<OutputStream>) -> Vec<u8> {
     let mut out = Vec::new();
     for r in records {
-        if let Body::Data(data) = &r.body
+        if let RecordBody::Data(data) = &r.body
             && stream.is_none_or(|s| s == r.stream)
         {
             out.extend_from_slice(data);

@@ -13,13 +13,13 @@ use super::{WorkerDir, WorkerError};
 use crate::processes;
 
 /// A shim answers from its one loop, in microseconds; a stopped one not at all.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A shim binds its socket some 40 ms after its start.
-const UNTIL_BOUND: Duration = Duration::from_secs(1);
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a shim says to `ping`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShimAnswer {
+pub struct PingResponse {
     /// Its process number.
     pub pid: u32,
     /// Bytes of output so far.
@@ -64,12 +64,12 @@ impl WorkerDir {
     }
 
     /// Asks how it goes.
-    pub fn ping(&self) -> Result<ShimAnswer, WorkerError> {
+    pub fn ping(&self) -> Result<PingResponse, WorkerError> {
         let text = self.call("ping")?;
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         let number = |n: usize| words.get(n).and_then(|w| w.parse::<u64>().ok()).unwrap_or(0);
         let pid = u32::try_from(number(0)).unwrap_or(0);
-        Ok(ShimAnswer { pid, log_offset: number(1), ended: words.get(2) == Some(&"ended") })
+        Ok(PingResponse { pid, log_offset: number(1), ended: words.get(2) == Some(&"ended") })
     }
 
     /// Blocks until the shim goes away, at most so long. False at once when it does not listen
@@ -109,8 +109,8 @@ impl WorkerDir {
 
     fn exchange(&self, command: &str) -> io::Result<String> {
         let mut stream = self.connect_to_living()?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.write_all(format!("{command}\n").as_bytes())?;
         let mut line = String::new();
         if BufReader::new(stream).read_line(&mut line)? == 0 {
@@ -121,7 +121,7 @@ impl WorkerDir {
 
     /// Waits for the socket of a shim that has only just begun.
     fn connect_to_living(&self) -> io::Result<UnixStream> {
-        let give_up = Instant::now() + UNTIL_BOUND;
+        let give_up = Instant::now() + BIND_TIMEOUT;
         loop {
             match self.connect() {
                 Err(e) if e.kind() == io::ErrorKind::NotFound && Instant::now() < give_up => {

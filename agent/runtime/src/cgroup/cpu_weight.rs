@@ -14,11 +14,11 @@ use nix::unistd::Pid;
 /// What such a cgroup is called among those of a worker ([`crate::WorkerSpec::cgroups`]).
 pub(crate) const SHARE: &str = "share";
 /// Looks for processes that have not come yet. Only who forks all the time has some after the second.
-const LOOKS_MAX: usize = 5;
+const MOVE_PASSES_MAX: usize = 5;
 
 /// Has a cgroup weigh as much as its worker has asked for, in thousandths of a core. One that asked for a core weighs as much as
 /// a cgroup of which nothing was said.
-pub(super) fn weigh(cgroup: &Path, milli: u64) -> io::Result<()> {
+pub(super) fn set_cpu_weight(cgroup: &Path, milli: u64) -> io::Result<()> {
     let write = |file: &str, weight: u64| {
         // No create: a file that is missing is a controller that is missing.
         let file = OpenOptions::new().write(true).open(cgroup.join(file));
@@ -33,10 +33,10 @@ pub(super) fn weigh(cgroup: &Path, milli: u64) -> io::Result<()> {
 }
 
 /// Takes processes that run into a cgroup. The first error; the others come all the same.
-pub(super) fn take_in(cgroup: &Path, processes: impl Fn() -> Vec<Pid>) -> io::Result<()> {
+pub(super) fn move_processes(cgroup: &Path, processes: impl Fn() -> Vec<Pid>) -> io::Result<()> {
     let mut entrance = OpenOptions::new().write(true).open(cgroup.join("cgroup.procs"))?;
     let (mut seen, mut result) = (BTreeSet::new(), Ok(()));
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..MOVE_PASSES_MAX {
         // Whoever was born meanwhile is where its parent was then: a further look finds it.
         let new: Vec<i32> =
             processes().iter().map(|pid| pid.as_raw()).filter(|pid| seen.insert(*pid)).collect();

@@ -18,20 +18,20 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::time::TimeValLike;
 use nix::unistd::{Pid, pipe2};
 
-use super::contained::Contained;
-use super::control::{Command, Control};
-use super::inner;
-use super::level::{Footing, Level};
+use super::container_env;
+use super::container_stop::ContainerProcesses;
+use super::control::{ControlSocket, ShimCommand};
 use super::mounts;
-use super::stage::Stage;
+use super::namespaces::{NamespaceLevel, ShimSetup};
+use super::stage::StageCommand;
 use super::start::{not_started, write_status};
-use crate::cgroup::{WorkerGroup, holds_pids};
+use crate::cgroup::{WorkerCgroups, holds_pids};
 use crate::clock::{boot_id, boottime_ms, utc_ms};
 use crate::processes::{self, MARK};
-use crate::secrets::{Mask, Secrets};
+use crate::secrets::{SecretMasker, StageSecrets};
 use crate::spec::WorkerSpec;
-use crate::spool::{SpoolWriter, Stream};
-use crate::status::{ExitStatus, Reason};
+use crate::spool::{OutputStream, SpoolWriter};
+use crate::status::{ExitReason, ExitStatus};
 use crate::sys::{self, SingleThreaded};
 
 /// One read of a pipe, so one record of the spool, at most.
@@ -48,27 +48,27 @@ const DRAIN_MS: u64 = 2_000;
 /// the stage has written is in them.
 const DRAIN_READS_MIN: usize = PIPE as usize / BUFFER + 1;
 /// Between one KILL and the next, for what does not go at the first.
-const KILL_AGAIN_MS: u64 = 200;
+const KILL_RETRY_MS: u64 = 200;
 /// While a container stops, what is left in it is looked at this often.
-const LOOK_CONTAINED_MS: u64 = 50;
+const CONTAINER_POLL_MS: u64 = 50;
 /// A stage that has lived for so long gets its share of the processors, if it has a cgroup for nothing else.
 const SHARE_AFTER_MS: u64 = 1_000;
 /// A poll counts no time asleep, our limits do. So while there is one, it is looked at this often.
-const LOOK_MS: u64 = 1_000;
+const DEADLINE_POLL_MS: u64 = 1_000;
 
 /// Owns one worker while it runs.
 #[derive(Debug)]
-pub(super) struct Pump<'a> {
+pub(super) struct ShimLoop<'a> {
     /// Our process number, as the host counts.
     pid: u32,
-    level: Level,
+    level: NamespaceLevel,
     spec: &'a WorkerSpec,
-    secrets: Secrets,
-    control: Control,
+    secrets: StageSecrets,
+    control: ControlSocket,
     spool: SpoolWriter,
     started_ms: u64,
     started_boottime_ms: u64,
-    outputs: Vec<Output>,
+    outputs: Vec<OutputPipe>,
     words: Vec<String>,
     failed: Option<String>,
     /// The stage's main process.
@@ -77,14 +77,14 @@ pub(super) struct Pump<'a> {
     ended: Option<(i32, u64)>,
     /// No process of the stage is left.
     alone: bool,
-    reason: Reason,
+    reason: ExitReason,
     deadline: Option<u64>,
     /// When it gets its share of the processors; `None`: it has it, or is the client of what has.
     share_at: Option<u64>,
     /// It was told to stop; its grace ends then.
     kill_at: Option<u64>,
     /// What was told to stop in a container.
-    contained: Option<Contained>,
+    contained: Option<ContainerProcesses>,
     /// When output was read last.
     read_at: Option<Instant>,
     /// The last read found much.
@@ -92,20 +92,20 @@ pub(super) struct Pump<'a> {
 }
 
 #[derive(Debug)]
-struct Output {
-    stream: Stream,
+struct OutputPipe {
+    stream: OutputStream,
     pipe: File,
     /// The pipe has got its size, as it does with the first output.
     is_wide: bool,
-    mask: Option<Mask>,
+    mask: Option<SecretMasker>,
 }
 
-impl<'a> Pump<'a> {
+impl<'a> ShimLoop<'a> {
     pub(super) fn new(
-        footing: Footing,
+        footing: ShimSetup,
         spec: &'a WorkerSpec,
-        secrets: Secrets,
-        control: Control,
+        secrets: StageSecrets,
+        control: ControlSocket,
         started_ms: u64,
     ) -> Self {
         let started_boottime_ms = boottime_ms();
@@ -124,7 +124,7 @@ impl<'a> Pump<'a> {
             main: Pid::from_raw(0),
             ended: None,
             alone: false,
-            reason: Reason::Exit,
+            reason: ExitReason::Exit,
             deadline: spec.deadline_ms,
             share_at: spec.inner.is_empty().then_some(started_boottime_ms + SHARE_AFTER_MS),
             kill_at: None,
@@ -140,7 +140,7 @@ impl<'a> Pump<'a> {
     /// `buffer` is for reading; and before that, the stage's first moments need a stack.
     pub(super) fn run(mut self, proof: SingleThreaded, buffer: &mut [u8]) -> ExitStatus {
         let (cgroups, limits) = (&self.spec.cgroups, &self.spec.limits);
-        let mut group = WorkerGroup::create(cgroups, limits, &mut self.words);
+        let mut group = WorkerCgroups::create(cgroups, limits, &mut self.words);
         if self.is_client() {
             // Its container enters by itself, before it begins.
             group.share(cgroups, limits, Vec::new, &mut self.words);
@@ -184,16 +184,16 @@ impl<'a> Pump<'a> {
     fn begin(
         &mut self,
         proof: SingleThreaded,
-        group: &WorkerGroup,
+        group: &WorkerCgroups,
         scratch: &mut [u8],
     ) -> Result<SignalFd, String> {
-        if self.level == Level::Bare {
+        if self.level == NamespaceLevel::Bare {
             if self.spec.limits.pids.is_some() && !holds_pids(&self.spec.cgroups) {
                 self.words.push("no-pids:no-pid-namespace".into());
             }
         } else {
             mounts::arrange(self.spec, &mut self.words);
-            if self.level == Level::User {
+            if self.level == NamespaceLevel::User {
                 self.words.push("user-namespace".into());
             }
         }
@@ -214,22 +214,22 @@ impl<'a> Pump<'a> {
         let env = self.environment();
         // A client needs no part of what its container is given, which enters by itself.
         let entrances = if self.is_client() { Vec::new() } else { group.entrances() };
-        let stdin = inner::input(&self.spec.inner, &self.secrets)
+        let stdin = container_env::input(&self.spec.inner, &self.secrets)
             .map_err(|e| format!("cannot hand its variables over: {e}"))?;
-        let stage = Stage { spec: self.spec, env, entrances, stdin, stdout, stderr };
+        let stage = StageCommand { spec: self.spec, env, entrances, stdin, stdout, stderr };
         let (main, said) = stage
             .start(proof, scratch)
             .map_err(|e| format!("cannot fork the stage's process: {e}"))?;
         self.main = main;
         self.words.extend(said.words);
         self.failed = said.failed;
-        let output = |stream, pipe: std::os::fd::OwnedFd| Output {
+        let output = |stream, pipe: std::os::fd::OwnedFd| OutputPipe {
             stream,
             pipe: File::from(pipe),
             is_wide: false,
             mask: self.secrets.mask(),
         };
-        self.outputs = vec![output(Stream::Stdout, out), output(Stream::Stderr, err)];
+        self.outputs = vec![output(OutputStream::Stdout, out), output(OutputStream::Stderr, err)];
         Ok(signals)
     }
 
@@ -361,16 +361,16 @@ impl<'a> Pump<'a> {
         self.control.serve(|command| {
             commands.push(command);
             match command {
-                Command::Ping => answer.clone(),
+                ShimCommand::Ping => answer.clone(),
                 _ => "ok".into(),
             }
         });
         for command in commands {
             match command {
-                Command::Ping => {}
-                Command::Stop { grace_ms } => self.stop(Reason::Stopped, grace_ms),
-                Command::Deadline { boottime_ms } => self.deadline = Some(boottime_ms),
-                Command::Signal(n) => self.signal_group(n),
+                ShimCommand::Ping => {}
+                ShimCommand::Stop { grace_ms } => self.stop(ExitReason::Stopped, grace_ms),
+                ShimCommand::Deadline { boottime_ms } => self.deadline = Some(boottime_ms),
+                ShimCommand::Signal(n) => self.signal_group(n),
             }
         }
     }
@@ -402,7 +402,7 @@ impl<'a> Pump<'a> {
     }
 
     /// TERM now, KILL after the grace. A second stop may only shorten it.
-    fn stop(&mut self, reason: Reason, grace_ms: u64) {
+    fn stop(&mut self, reason: ExitReason, grace_ms: u64) {
         if self.ended.is_some() && !self.has_grace() {
             return;
         }
@@ -410,7 +410,7 @@ impl<'a> Pump<'a> {
         if self.kill_at.is_none() {
             self.reason = reason;
             if self.is_client() {
-                self.contained = Contained::stop(&self.spec.uid);
+                self.contained = ContainerProcesses::stop(&self.spec.uid);
                 if self.contained.is_none() {
                     let _ = kill(self.main, Signal::SIGTERM);
                 }
@@ -430,24 +430,24 @@ impl<'a> Pump<'a> {
         }
         let due = |at: Option<u64>| at.is_some_and(|at| at <= now);
         if self.kill_at.is_none() && due(self.time_limit()) {
-            self.stop(Reason::Timeout, self.spec.grace_ms);
+            self.stop(ExitReason::Timeout, self.spec.grace_ms);
         }
         if self.kill_at.is_none()
             && let Some(at) = self.deadline.filter(|at| *at <= now)
         {
             // Where the machine stood still, the grace may be over as well.
             let killed = at.saturating_add(self.spec.grace_ms);
-            self.stop(Reason::Deadline, killed.saturating_sub(now));
+            self.stop(ExitReason::Deadline, killed.saturating_sub(now));
         }
         if due(self.kill_at) {
             self.level.signal_all(Signal::SIGKILL);
             self.kill_elsewhere();
-        } else if self.contained.as_mut().is_some_and(Contained::is_over) {
+        } else if self.contained.as_mut().is_some_and(ContainerProcesses::is_over) {
             self.contained = None;
         }
     }
 
-    fn share_if_due(&mut self, now: u64, group: &mut WorkerGroup) {
+    fn share_if_due(&mut self, now: u64, group: &mut WorkerCgroups) {
         if self.share_at.take_if(|at| *at <= now).is_some() && self.ended.is_none() {
             let (cgroups, limits) = (&self.spec.cgroups, &self.spec.limits);
             let stage = || processes::descendants(Pid::this());
@@ -458,11 +458,11 @@ impl<'a> Pump<'a> {
     /// Until [`Self::keep_time`] has something to do, or is to look again. `None`: nothing is set.
     fn time_left(&self, now: u64) -> Option<u64> {
         let next = match self.kill_at {
-            Some(at) if at <= now => return Some(KILL_AGAIN_MS),
+            Some(at) if at <= now => return Some(KILL_RETRY_MS),
             Some(at) => Some(at),
             None => [self.deadline, self.time_limit()].into_iter().flatten().min(),
         };
-        let most = if self.contained.is_some() { LOOK_CONTAINED_MS } else { LOOK_MS };
+        let most = if self.contained.is_some() { CONTAINER_POLL_MS } else { DEADLINE_POLL_MS };
         next.map(|at| at.saturating_sub(now).min(most))
     }
 
@@ -471,7 +471,7 @@ impl<'a> Pump<'a> {
     }
 
     /// The last record, then the status.
-    fn finish(&mut self, group: &WorkerGroup) -> ExitStatus {
+    fn finish(&mut self, group: &WorkerCgroups) -> ExitStatus {
         for o in &mut self.outputs {
             if let Some(mask) = &mut o.mask {
                 self.spool.write(o.stream, utc_ms(), &mask.finish());
@@ -488,7 +488,7 @@ impl<'a> Pump<'a> {
         let status = ExitStatus {
             code: exited.then(|| libc::WEXITSTATUS(raw)),
             signal: (!exited).then(|| libc::WTERMSIG(raw)),
-            reason: if self.failed.is_some() { Reason::NotStarted } else { self.reason },
+            reason: if self.failed.is_some() { ExitReason::NotStarted } else { self.reason },
             error: self.failed.take(),
             oom_kills: group.oom_kills(),
             peak_memory_bytes: group.peak_memory_bytes().unwrap_or(largest.unsigned_abs() * 1024),
@@ -508,13 +508,13 @@ impl<'a> Pump<'a> {
 
     /// Waits until the last process is gone. What is in uninterruptible sleep keeps us here, and
     /// the lock taken: finished, not released.
-    fn release(&mut self, group: &WorkerGroup, signals: &SignalFd, buffer: &mut [u8]) {
+    fn release(&mut self, group: &WorkerCgroups, signals: &SignalFd, buffer: &mut [u8]) {
         let mut pause = 1;
         while !self.alone {
             group.kill();
             self.control.bind_if_due(boottime_ms());
             // It may stay for hours, and each look at it can take a walk through all processes of the host.
-            pause = (pause * 2).min(LOOK_MS);
+            pause = (pause * 2).min(DEADLINE_POLL_MS);
             self.turn(signals, buffer, Some(pause));
         }
         group.remove();

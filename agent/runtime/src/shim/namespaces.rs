@@ -16,15 +16,15 @@ use nix::unistd::{Gid, Pid, Uid};
 use super::mounts;
 use crate::cgroup::short;
 use crate::processes;
-use crate::spec::Isolate;
+use crate::spec::IsolationMode;
 use crate::sys::{self, SingleThreaded};
 
 /// Between two looks at what does not die.
-const SWEEP_AGAIN_MAX: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Which namespaces a shim begins in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Level {
+pub(super) enum NamespaceLevel {
     /// PID, mount and IPC namespace, as root.
     Root,
     /// The same inside a user namespace.
@@ -35,8 +35,8 @@ pub(super) enum Level {
 
 /// What a shim begins with.
 #[derive(Debug)]
-pub(super) struct Footing {
-    pub(super) level: Level,
+pub(super) struct ShimSetup {
+    pub(super) level: NamespaceLevel,
     /// Why no more was to be had, in words of the status.
     pub(super) missing: Vec<String>,
     /// Its process number, as the host counts.
@@ -46,13 +46,13 @@ pub(super) struct Footing {
 /// Runs `shim` to its end, in a process at the best level that works here. False: it was killed.
 pub(super) fn run(
     proof: SingleThreaded,
-    isolate: Isolate,
+    isolate: IsolationMode,
     stack: &mut [u8],
-    mut shim: impl FnMut(Footing),
+    mut shim: impl FnMut(ShimSetup),
 ) -> io::Result<bool> {
     let ids = (Uid::effective(), Gid::effective());
     let mut missing = Vec::new();
-    for &level in Level::ladder(isolate) {
+    for &level in NamespaceLevel::ladder(isolate) {
         let mut refused = None;
         let ended = sys::run_beside(proof, level.flags(), stack, &mut || {
             // The host's `/proc` is still there.
@@ -60,14 +60,14 @@ pub(super) fn run(
             match level.settle(ids) {
                 Ok(()) => {
                     missing.extend(level.separate_ipc().err());
-                    shim(Footing { level, missing: std::mem::take(&mut missing), pid });
+                    shim(ShimSetup { level, missing: std::mem::take(&mut missing), pid });
                 }
                 Err(why) => refused = Some(why),
             }
         });
         match (ended, refused) {
             (Ok(_), Some(why)) => missing.push(why),
-            (Err(e), _) if level != Level::Bare => missing.push(level.refused(&e)),
+            (Err(e), _) if level != NamespaceLevel::Bare => missing.push(level.refused(&e)),
             (ended, _) => return ended,
         }
     }
@@ -88,7 +88,7 @@ pub(super) fn sweep(killed: bool) {
         processes::kill_descendants(Pid::this());
         std::thread::sleep(pause);
         // What is stuck in the kernel may stay for hours, and each round walks through all processes of the host.
-        pause = (pause * 2).min(SWEEP_AGAIN_MAX);
+        pause = (pause * 2).min(SWEEP_INTERVAL_MAX);
     }
 }
 
@@ -103,13 +103,15 @@ fn reap_all() -> bool {
     }
 }
 
-impl Level {
+impl NamespaceLevel {
     /// What to try, best first.
-    fn ladder(isolate: Isolate) -> &'static [Self] {
+    fn ladder(isolate: IsolationMode) -> &'static [Self] {
         match isolate {
-            Isolate::Auto if Uid::effective().is_root() => &[Self::Root, Self::User, Self::Bare],
-            Isolate::Auto | Isolate::User => &[Self::User, Self::Bare],
-            Isolate::None => &[Self::Bare],
+            IsolationMode::Auto if Uid::effective().is_root() => {
+                &[Self::Root, Self::User, Self::Bare]
+            }
+            IsolationMode::Auto | IsolationMode::User => &[Self::User, Self::Bare],
+            IsolationMode::None => &[Self::Bare],
         }
     }
 

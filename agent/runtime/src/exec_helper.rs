@@ -23,9 +23,9 @@ use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, Uid, fchown, getppid, setsid};
 
-use crate::cgroup::WorkerGroup;
-use crate::processes::{self, Handle, MARK};
-use crate::shim::Stage;
+use crate::cgroup::WorkerCgroups;
+use crate::processes::{self, MARK, ProcessHandle};
+use crate::shim::StageCommand;
 use crate::spec::WorkerSpec;
 use crate::sys::{self, SingleThreaded, exit_now};
 use crate::worker::WorkerDir;
@@ -52,7 +52,7 @@ const PASSED: [Signal; 6] = [
 /// Between that HUP and KILL.
 const GRACE: Duration = Duration::from_secs(2);
 /// Between two looks at a process that has no descriptor.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes of the stack on which a command begins.
 const STACK: usize = 256 << 10;
 
@@ -94,7 +94,7 @@ fn enter(mut args: impl Iterator<Item = OsString>) -> Result<i32, String> {
     };
     // Nobody of the same user may look into this process (A29): it has the stage's variables, secrets among them.
     prctl::set_dumpable(false).map_err(|error| error.to_string())?;
-    let (room, stage) = Room::of(Path::new(&dir), args.collect())?;
+    let (room, stage) = ExecTarget::of(Path::new(&dir), args.collect())?;
     let agent = agent();
     // From before the command on, so that its end is not missed.
     let mut mask = SigSet::empty();
@@ -113,11 +113,11 @@ fn enter(mut args: impl Iterator<Item = OsString>) -> Result<i32, String> {
     };
     // Whoever writes to it is to learn when the command has closed it.
     let _ = nix::unistd::dup2_stdin(&nothing);
-    Ok(Watch { command, signals, stage: Some(stage), agent, kill_at: None }.run())
+    Ok(ExecSupervisor { command, signals, stage: Some(stage), agent, kill_at: None }.run())
 }
 
 /// Where the command goes.
-struct Room {
+struct ExecTarget {
     /// The worker's, but for what is run.
     spec: WorkerSpec,
     env: Vec<CString>,
@@ -125,14 +125,14 @@ struct Room {
     namespaces: Vec<(&'static str, File)>,
 }
 
-impl Room {
+impl ExecTarget {
     /// The room of the worker whose folder this is, and a handle on the stage's main process: with that all in it ends.
-    fn of(dir: &Path, argv: Vec<OsString>) -> Result<(Self, Handle), String> {
+    fn of(dir: &Path, argv: Vec<OsString>) -> Result<(Self, ProcessHandle), String> {
         let worker = WorkerDir::adopt(dir).map_err(|error| error.to_string())?;
         let ended = || format!("{} has ended", worker.uid());
         let looked = worker.main().map_err(|error| error.to_string())?;
         let main = looked.ok_or_else(ended)?;
-        let stage = Handle::open(Pid::from_raw(main)).map_err(|_| ended())?;
+        let stage = ProcessHandle::open(Pid::from_raw(main)).map_err(|_| ended())?;
         let spec = worker.spec().map_err(|error| error.to_string())?;
         let room = Self {
             env: variables(&spec, main),
@@ -157,7 +157,7 @@ impl Room {
         let lost = |error| format!("its output: {error}");
         let stdout = io::stdout().as_fd().try_clone_to_owned().map_err(lost)?;
         let stderr = io::stderr().as_fd().try_clone_to_owned().map_err(lost)?;
-        let entrances = WorkerGroup::planned(&spec.cgroups).entrances();
+        let entrances = WorkerCgroups::planned(&spec.cgroups).entrances();
         // That of the mounts is for the command alone: here the host's processes are to be seen.
         let mounts = namespaces.pop_if(|(name, _)| *name == "mnt");
         let join = |(name, namespace): &(&str, File)| {
@@ -165,7 +165,7 @@ impl Room {
                 .map_err(|error| format!("cannot enter its {name} namespace: {error}"))
         };
         namespaces.iter().try_for_each(join)?;
-        let mut stage = Stage { spec: &spec, env, entrances, stdin: None, stdout, stderr };
+        let mut stage = StageCommand { spec: &spec, env, entrances, stdin: None, stdout, stderr };
         let mut failed = None;
         let command = sys::fork_to_exec(proof, &mut vec![0; STACK], || {
             let mut words = Vec::new();
@@ -194,7 +194,7 @@ fn take_terminal(spec: &WorkerSpec) -> Result<(), String> {
     setsid()
         .and_then(|_| if owner.is_some() { fchown(&terminal, owner, None) } else { Ok(()) })
         .map_err(io::Error::from)
-        .and_then(|()| sys::control_by(terminal.as_fd()))
+        .and_then(|()| sys::set_controlling_terminal(terminal.as_fd()))
         .map_err(|error| format!("cannot take the terminal: {error}"))
 }
 
@@ -248,22 +248,22 @@ fn namespaces(main: i32) -> io::Result<Vec<(&'static str, File)>> {
 }
 
 /// A handle on the agent that has started us. (PR_SET_PDEATHSIG would tell of the end of its thread.)
-fn agent() -> Option<Handle> {
+fn agent() -> Option<ProcessHandle> {
     let parent = getppid();
-    Handle::open(parent).ok().filter(|_| getppid() == parent)
+    ProcessHandle::open(parent).ok().filter(|_| getppid() == parent)
 }
 
 /// Waits for the command.
-struct Watch {
+struct ExecSupervisor {
     command: Pid,
     signals: SignalFd,
     /// `None` once it has ended, as for the agent.
-    stage: Option<Handle>,
-    agent: Option<Handle>,
+    stage: Option<ProcessHandle>,
+    agent: Option<ProcessHandle>,
     kill_at: Option<Instant>,
 }
 
-impl Watch {
+impl ExecSupervisor {
     /// To its end; the exit code is the command's, 128 + n for signal n.
     fn run(mut self) -> i32 {
         loop {
@@ -271,7 +271,7 @@ impl Watch {
                 if libc::WIFEXITED(status) {
                     return libc::WEXITSTATUS(status);
                 }
-                if self.stage.as_ref().is_none_or(Handle::has_ended) {
+                if self.stage.as_ref().is_none_or(ProcessHandle::has_ended) {
                     say("the stage has ended, and with it all that was started beside it");
                 }
                 return 128 + libc::WTERMSIG(status);
@@ -287,13 +287,13 @@ impl Watch {
     fn turn(&mut self) {
         let handles = || self.stage.iter().chain(&self.agent);
         let left = self.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
-        let look = handles().any(|process| process.fd().is_none()).then_some(LOOK);
+        let look = handles().any(|process| process.fd().is_none()).then_some(POLL_INTERVAL);
         let timeout = left.into_iter().chain(look).min().map_or(PollTimeout::NONE, |left| {
             PollTimeout::try_from(left.as_millis() as i32 + 1).unwrap_or(PollTimeout::ZERO)
         });
         let on = |fd| PollFd::new(fd, PollFlags::POLLIN);
         let mut fds = vec![on(self.signals.as_fd())];
-        fds.extend(handles().filter_map(Handle::fd).map(on));
+        fds.extend(handles().filter_map(ProcessHandle::fd).map(on));
         if let Err(error) = poll(&mut fds, timeout)
             && error != Errno::EINTR
         {

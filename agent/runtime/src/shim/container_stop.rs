@@ -6,21 +6,21 @@
 
 use nix::sys::signal::Signal;
 
-use crate::processes::{self, Handle};
+use crate::processes::{self, ProcessHandle};
 
 /// What was told to stop in a worker's container.
 #[derive(Debug)]
-pub(super) struct Contained {
+pub(super) struct ContainerProcesses {
     uid: String,
     /// When the shim began: nothing of its container is older.
     since: u64,
-    first: Handle,
+    first: ProcessHandle,
     /// It is the first of its PID namespace, as where the engine has no init: the kernel drops a TERM that it does not handle.
     is_init: bool,
-    others: Vec<Handle>,
+    others: Vec<ProcessHandle>,
 }
 
-impl Contained {
+impl ContainerProcesses {
     /// Tells all but the first. `None`, and nobody was told: there is no other, or the first handles TERM and knows what is to
     /// become of them. Its client tells it.
     pub(super) fn stop(uid: &str) -> Option<Self> {
@@ -41,7 +41,7 @@ impl Contained {
     /// Whether the others have ended; then the first was told as well.
     pub(super) fn is_over(&mut self) -> bool {
         // They may have started more since they were told.
-        if !self.others.iter().all(Handle::has_ended) || self.tell_others() {
+        if !self.others.iter().all(ProcessHandle::has_ended) || self.tell_others() {
             return false;
         }
         match self.is_init {
@@ -61,7 +61,7 @@ impl Contained {
     }
 }
 
-fn tell(process: &Handle) {
+fn tell(process: &ProcessHandle) {
     // It may have ended. And what is stopped can't hear TERM.
     let _ = process.signal(Signal::SIGTERM);
     let _ = process.signal(Signal::SIGCONT);

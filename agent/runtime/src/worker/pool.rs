@@ -29,18 +29,18 @@ const FIRST_SEGMENT: &str = "00000000000000000000.seg";
 
 /// Makes and removes the workers' folders of one agent, using them again where that is safe.
 #[derive(Debug)]
-pub struct Spares {
+pub struct WorkerDirPool {
     root: PathBuf,
-    inner: Mutex<Inner>,
+    inner: Mutex<DirPoolState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct DirPoolState {
     free: Vec<PathBuf>,
     named: u64,
 }
 
-impl Spares {
+impl WorkerDirPool {
     /// Spares below `root`, a folder of workers that is this process's alone. What an earlier one
     /// kept or left half done there (all names that begin with a dot) is removed.
     pub fn open(root: &Path) -> io::Result<Self> {
@@ -98,7 +98,7 @@ impl Spares {
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, DirPoolState> {
         // Nothing panics while it is held.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -17,10 +17,10 @@ const TICK: Duration = Duration::from_millis(20);
 /// and whenever an entry of a folder is made or removed; and nobody can set it back. So equal marks
 /// mean that nothing was done here but looking (the time of the last access is not compared).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Marks(Vec<Mark>);
+pub struct WorkspaceFingerprint(Vec<InodeFingerprint>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Mark {
+struct InodeFingerprint {
     inode: (u64, u64),
     mode: u32,
     owner: (u32, u32),
@@ -32,7 +32,7 @@ struct Mark {
 
 impl Workspace {
     /// How its folders and files are now. A link in the place of one is looked at itself.
-    pub fn marks(&self) -> io::Result<Marks> {
+    pub fn marks(&self) -> io::Result<WorkspaceFingerprint> {
         let run = self.root.join("run");
         let all = [
             self.root.clone(),
@@ -45,12 +45,13 @@ impl Workspace {
             self.output(),
             self.summary(),
         ];
-        let marks = all.iter().map(|path| path.symlink_metadata().map(|meta| Mark::of(&meta)));
-        marks.collect::<io::Result<_>>().map(Marks)
+        let marks =
+            all.iter().map(|path| path.symlink_metadata().map(|meta| InodeFingerprint::of(&meta)));
+        marks.collect::<io::Result<_>>().map(WorkspaceFingerprint)
     }
 }
 
-impl Mark {
+impl InodeFingerprint {
     fn of(meta: &std::fs::Metadata) -> Self {
         Self {
             inode: (meta.dev(), meta.ino()),
@@ -64,7 +65,7 @@ impl Mark {
     }
 }
 
-impl Marks {
+impl WorkspaceFingerprint {
     /// True when a change made at `now` or later is certain to show: the last one was so long ago
     /// that it can't have the same time.
     pub fn are_settled(&self, now: SystemTime) -> bool {
@@ -88,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    fn settled(root: &Path) -> (Workspace, Marks) {
+    fn settled(root: &Path) -> (Workspace, WorkspaceFingerprint) {
         let space = Workspace::create(root).expect("made");
         let marks = space.marks().expect("marks");
         assert!(!marks.are_settled(UNIX_EPOCH), "a clock that was set back");

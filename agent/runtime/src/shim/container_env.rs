@@ -8,13 +8,13 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 
-use crate::secrets::{Secrets, in_memory};
+use crate::secrets::{StageSecrets, in_memory};
 
 /// The variables and the secrets as lines of a shell, in a file that is in memory only. `None`: there are no such
 /// variables, and secrets go another way.
 pub(super) fn input(
     inner: &[(OsString, OsString)],
-    secrets: &Secrets,
+    secrets: &StageSecrets,
 ) -> io::Result<Option<OwnedFd>> {
     if inner.is_empty() {
         return Ok(None);
@@ -51,8 +51,8 @@ mod tests {
         let values = ["plain", "a b", "it's", "$(id) `id` \\ \"x\"", "two\nlines\n\n", "", "ä=é"];
         let inner: Vec<(OsString, OsString)> =
             values.iter().enumerate().map(|(n, v)| (format!("V{n}").into(), v.into())).collect();
-        let secrets = Secrets::encode(&[("S".into(), "p'w\nd".into())]);
-        let secrets = Secrets::read(&secrets[..]).expect("read");
+        let secrets = StageSecrets::encode(&[("S".into(), "p'w\nd".into())]);
+        let secrets = StageSecrets::read(&secrets[..]).expect("read");
         let input = input(&inner, &secrets).expect("made").expect("there are some");
         let shown = r#"eval "$(cat)"; printf '%s|' "$V0" "$V1" "$V2" "$V3" "$V4" "$V5" "$V6" "$S""#;
         let out = Command::new("sh").args(["-c", shown]).stdin(input).output().expect("run");

@@ -7,24 +7,24 @@ use std::sync::{Mutex, PoisonError};
 
 use runyard_types::{Digest, ImageRef};
 
-use super::engine::Engine;
-use super::image::ImageError;
+use super::engine::ContainerEngine;
+use super::image::ImagePullError;
 
 /// By which a file is known that was written anew: its inode, when it was written, and its bytes.
-type Written = (u64, i64, i64, u64);
+type FileStamp = (u64, i64, i64, u64);
 
 /// Remembers them as long as no image of this host changes: to ask podman takes a fifth of what a container's start does.
 #[derive(Debug, Default)]
-pub struct Names(Mutex<(Option<Written>, BTreeMap<ImageRef, Digest>)>);
+pub struct LocalImageCache(Mutex<(Option<FileStamp>, BTreeMap<ImageRef, Digest>)>);
 
-impl Names {
-    /// What [`Engine::digest`] answers. Blocks.
+impl LocalImageCache {
+    /// What [`ContainerEngine::digest`] answers. Blocks.
     pub fn digest(
         &self,
-        engine: &Engine,
+        engine: &ContainerEngine,
         image: &ImageRef,
         log: impl FnMut(&str) -> ControlFlow<()>,
-    ) -> Result<Digest, ImageError> {
+    ) -> Result<Digest, ImagePullError> {
         // A registry may have given the name to another image since. Looked at before the question: an answer is as old as that.
         let written = if image.registry() == "localhost" { engine.images_written() } else { None };
         if written.is_none() {
@@ -46,9 +46,9 @@ impl Names {
     }
 }
 
-impl Engine {
+impl ContainerEngine {
     /// Differs whenever an image of this host was made, named or removed; `None`: nobody can tell.
-    fn images_written(&self) -> Option<Written> {
+    fn images_written(&self) -> Option<FileStamp> {
         let file = self.images.as_ref()?.metadata().ok()?;
         Some((file.ino(), file.mtime(), file.mtime_nsec(), file.size()))
     }
@@ -59,7 +59,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-    use crate::container::engine::Kind;
+    use crate::container::engine::EngineKind;
 
     #[test]
     fn podman_is_asked_again_for_a_name_only_when_an_image_has_changed() {
@@ -70,9 +70,9 @@ mod tests {
         std::fs::write(&program, script).expect("written");
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))
             .expect("changed");
-        let mut engine = Engine::of_test(Kind::Podman);
+        let mut engine = ContainerEngine::of_test(EngineKind::Podman);
         (engine.program, engine.images) = (program, Some(images.clone()));
-        let names = Names::default();
+        let names = LocalImageCache::default();
         let asked = || std::fs::read(&calls).map_or(0, |calls| calls.len());
         let image = ImageRef::parse("localhost/trainer:latest").expect("an image");
         let meant = |digest: Digest| {

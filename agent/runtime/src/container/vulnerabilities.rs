@@ -14,55 +14,55 @@ use super::engine::on_path;
 use crate::step;
 
 /// A program that says its version does so at once.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Version = [u32; 3];
+type RuntimeVersion = [u32; 3];
 
 /// A program that takes part in the start of containers.
 #[derive(Debug, PartialEq, Eq)]
-struct Program {
+struct RuntimeAdvisories {
     name: &'static str,
     package: &'static str,
     /// The one that was mended last comes first.
-    holes: &'static [Hole],
+    holes: &'static [Vulnerability],
 }
 
 /// What an image could get out by.
 #[derive(Debug, PartialEq, Eq)]
-struct Hole {
+struct Vulnerability {
     names: &'static str,
     /// The first version without it of each line that its makers look after, the newest last.
-    mended: &'static [Version],
+    mended: &'static [RuntimeVersion],
     /// Who says so.
     source: &'static str,
 }
 
 /// All that are known. crun has none of runc's, as its makers found: <https://github.com/containers/crun/issues/1906>.
-static PROGRAMS: [Program; 2] = [
-    Program {
+static PROGRAMS: [RuntimeAdvisories; 2] = [
+    RuntimeAdvisories {
         name: "runc",
         package: "runc",
-        holes: &[Hole {
+        holes: &[Vulnerability {
             names: "CVE-2025-31133, CVE-2025-52565, CVE-2025-52881",
             mended: &[[1, 2, 8], [1, 3, 3], [1, 4, 0]],
             source: "https://github.com/opencontainers/runc/security/advisories/GHSA-9493-h29p-rfm2",
         }],
     },
-    Program {
+    RuntimeAdvisories {
         name: "nvidia-ctk",
         package: "nvidia-container-toolkit",
         holes: &[
-            Hole {
+            Vulnerability {
                 names: "CVE-2026-24260",
                 mended: &[[1, 19, 1]],
                 source: "https://www.cve.org/CVERecord?id=CVE-2026-24260",
             },
-            Hole {
+            Vulnerability {
                 names: "CVE-2025-23266",
                 mended: &[[1, 17, 8]],
                 source: "https://www.cve.org/CVERecord?id=CVE-2025-23266",
             },
-            Hole {
+            Vulnerability {
                 names: "CVE-2024-0132",
                 mended: &[[1, 16, 2]],
                 source: "https://www.cve.org/CVERecord?id=CVE-2024-0132",
@@ -73,13 +73,13 @@ static PROGRAMS: [Program; 2] = [
 
 /// A program of this host with holes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leak {
-    program: &'static Program,
-    version: Version,
-    holes: Vec<&'static Hole>,
+pub struct VulnerableRuntime {
+    program: &'static RuntimeAdvisories,
+    version: RuntimeVersion,
+    holes: Vec<&'static Vulnerability>,
 }
 
-impl Leak {
+impl VulnerableRuntime {
     /// What closes it.
     pub fn remedy(&self) -> String {
         let (package, newest) = (self.program.package, self.holes[0]);
@@ -93,7 +93,7 @@ impl Leak {
     }
 }
 
-impl fmt::Display for Leak {
+impl fmt::Display for VulnerableRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.holes.iter().map(|hole| hole.names).collect();
         let (program, version) = (self.program.name, dotted(self.version));
@@ -102,7 +102,7 @@ impl fmt::Display for Leak {
 }
 
 /// What is known of the programs that start containers here, `runtime` among them. Asks for their versions, so it blocks.
-pub(super) fn leaks(runtime: Option<&Path>) -> Vec<Leak> {
+pub(super) fn vulnerable_runtimes(runtime: Option<&Path>) -> Vec<VulnerableRuntime> {
     let [runc, toolkit] = &PROGRAMS;
     let runtime = runtime.filter(|path| path.ends_with(runc.name)).map(Path::to_path_buf);
     let found = [(runc, runtime), (toolkit, on_path(toolkit.name))];
@@ -111,25 +111,26 @@ pub(super) fn leaks(runtime: Option<&Path>) -> Vec<Leak> {
 }
 
 /// By what a program says of its version, as `runc version 1.1.12-0ubuntu3`.
-fn leak(program: &'static Program, said: &str) -> Option<Leak> {
+fn leak(program: &'static RuntimeAdvisories, said: &str) -> Option<VulnerableRuntime> {
     let word = said.split(' ').next_back()?;
     let end = word.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(word.len());
     let (number, rest) = word.split_at(end);
     let mut parts = number.split('.').map(|part| part.parse().ok());
-    let version: Version = [parts.next()??, parts.next()??, parts.next()??];
+    let version: RuntimeVersion = [parts.next()??, parts.next()??, parts.next()??];
     // A candidate comes before its release.
     let is_release = !rest.trim_start_matches(['-', '~', '.']).starts_with("rc");
-    let has = |hole: &&Hole| {
-        let is_mended =
-            |first: &Version| version[..2] == first[..2] && (version, is_release) >= (*first, true);
+    let has = |hole: &&Vulnerability| {
+        let is_mended = |first: &RuntimeVersion| {
+            version[..2] == first[..2] && (version, is_release) >= (*first, true)
+        };
         let is_newer = hole.mended.last().is_some_and(|last| version[..2] > last[..2]);
         !is_newer && !hole.mended.iter().any(is_mended)
     };
-    let holes: Vec<&Hole> = program.holes.iter().filter(has).collect();
-    (!holes.is_empty()).then_some(Leak { program, version, holes })
+    let holes: Vec<&Vulnerability> = program.holes.iter().filter(has).collect();
+    (!holes.is_empty()).then_some(VulnerableRuntime { program, version, holes })
 }
 
-fn dotted(version: Version) -> String {
+fn dotted(version: RuntimeVersion) -> String {
     version.map(|number| number.to_string()).join(".")
 }
 
@@ -142,7 +143,7 @@ fn first_line(program: &Path) -> Option<String> {
         if first.is_none() && !line.is_empty() {
             first = Some(line.to_owned());
         }
-        match begun.elapsed() < ANSWER_WITHIN {
+        match begun.elapsed() < VERSION_TIMEOUT {
             true => ControlFlow::Continue(()),
             false => ControlFlow::Break(()),
         }
