@@ -11,28 +11,28 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
-use crate::exchange::Exchange;
+use crate::exchange::RequestAttempt;
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// The body of every answer.
-pub(crate) type AnswerBody = UnsyncBoxBody<Bytes, BoxError>;
+pub(crate) type ResponseBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// Of a request body so much is kept for a second try; a longer one is sent once.
 const REPLAY_MAX: usize = 256 * 1024;
 
-pub(crate) fn full(bytes: impl Into<Bytes>) -> AnswerBody {
+pub(crate) fn full(bytes: impl Into<Bytes>) -> ResponseBody {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
 /// A request body that streams through and remembers its beginning.
 ///
-/// Every [`Sending`] begins at the first byte again: it hands out what is remembered, then goes on
+/// Every [`AttemptBody`] begins at the first byte again: it hands out what is remembered, then goes on
 /// reading. Nothing waits for the body to be complete.
 #[derive(Debug, Clone)]
-pub(crate) struct Replay(Arc<Mutex<Source>>);
+pub(crate) struct ReplayableBody(Arc<Mutex<ReplayState>>);
 
 #[derive(Debug)]
-struct Source {
+struct ReplayState {
     rest: Option<Incoming>,
     kept: Vec<Bytes>,
     kept_bytes: usize,
@@ -41,37 +41,37 @@ struct Source {
     trailers: Option<http::HeaderMap>,
     /// Fresh bytes go to the latest sending only; an earlier one that still polls gets an error.
     sending: u64,
-    awaited: Awaited,
+    awaited: AwaitedParty,
     /// Since when that is so, or when the last bytes went through.
     since: Instant,
 }
 
 /// Whose turn it is while a request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Awaited {
+pub(crate) enum AwaitedParty {
     /// To send more of the body.
     User,
     /// To take what there is of the body, or to answer.
     Replica,
 }
 
-impl Replay {
+impl ReplayableBody {
     pub(crate) fn new(body: Incoming) -> Self {
         let rest = (!body.is_end_stream()).then_some(body);
-        Self(Arc::new(Mutex::new(Source {
+        Self(Arc::new(Mutex::new(ReplayState {
             rest,
             kept: Vec::new(),
             kept_bytes: 0,
             too_long: false,
             trailers: None,
             sending: 0,
-            awaited: Awaited::Replica,
+            awaited: AwaitedParty::Replica,
             since: Instant::now(),
         })))
     }
 
     /// Comes back when one side has been awaited for `within` without a byte going through.
-    pub(crate) async fn overdue(&self, within: Duration) -> Awaited {
+    pub(crate) async fn overdue(&self, within: Duration) -> AwaitedParty {
         loop {
             let (awaited, since) = {
                 let source = lock(&self.0);
@@ -90,35 +90,35 @@ impl Replay {
         !lock(&self.0).too_long
     }
 
-    pub(crate) fn send(&self) -> Sending {
+    pub(crate) fn send(&self) -> AttemptBody {
         let mut source = lock(&self.0);
         source.sending += 1;
-        source.turn(Awaited::Replica);
+        source.turn(AwaitedParty::Replica);
         let again: VecDeque<Bytes> = source.kept.iter().cloned().collect();
-        Sending { source: Arc::clone(&self.0), again, number: source.sending, ended: false }
+        AttemptBody { source: Arc::clone(&self.0), again, number: source.sending, ended: false }
     }
 }
 
-impl Source {
-    fn turn(&mut self, awaited: Awaited) {
+impl ReplayState {
+    fn turn(&mut self, awaited: AwaitedParty) {
         (self.awaited, self.since) = (awaited, Instant::now());
     }
 }
 
-/// One try at sending a [`Replay`].
+/// One try at sending a [`ReplayableBody`].
 #[derive(Debug)]
-pub(crate) struct Sending {
-    source: Arc<Mutex<Source>>,
+pub(crate) struct AttemptBody {
+    source: Arc<Mutex<ReplayState>>,
     again: VecDeque<Bytes>,
     number: u64,
     ended: bool,
 }
 
-fn lock(source: &Mutex<Source>) -> MutexGuard<'_, Source> {
+fn lock(source: &Mutex<ReplayState>) -> MutexGuard<'_, ReplayState> {
     source.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Body for Sending {
+impl Body for AttemptBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -143,11 +143,11 @@ impl Body for Sending {
             return Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))));
         };
         let frame = Pin::new(rest).poll_frame(context);
-        if frame.is_pending() && source.awaited == Awaited::Replica {
-            source.turn(Awaited::User);
+        if frame.is_pending() && source.awaited == AwaitedParty::Replica {
+            source.turn(AwaitedParty::User);
         }
         let frame = ready!(frame);
-        source.turn(Awaited::Replica);
+        source.turn(AwaitedParty::Replica);
         let Some(frame) = frame else {
             source.rest = None;
             this.ended = true;
@@ -190,13 +190,13 @@ impl Body for Sending {
 
 /// An answer's body, passed on frame by frame; its end settles the exchange.
 #[derive(Debug)]
-pub(crate) struct Watched {
+pub(crate) struct TrackedBody {
     inner: Incoming,
-    exchange: Option<Exchange>,
+    exchange: Option<RequestAttempt>,
 }
 
-impl Watched {
-    pub(crate) fn new(inner: Incoming, exchange: Exchange) -> Self {
+impl TrackedBody {
+    pub(crate) fn new(inner: Incoming, exchange: RequestAttempt) -> Self {
         let mut watched = Self { inner, exchange: Some(exchange) };
         watched.settle_if_ended();
         watched
@@ -216,7 +216,7 @@ impl Watched {
     }
 }
 
-impl Body for Watched {
+impl Body for TrackedBody {
     type Data = Bytes;
     type Error = BoxError;
 

@@ -9,24 +9,24 @@ use arc_swap::ArcSwap;
 use runyard_types::{DeploymentName, ProjectName};
 use tokio::sync::watch;
 
-use crate::choice::{Choice, Draws};
-use crate::feedback::Recent;
-use crate::latch::{Latch, Latches};
+use crate::canary::CanaryMonitor;
+use crate::feedback::RecentResponses;
+use crate::latch::{LatchStore, RollbackLatch};
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
 use crate::route::{RevisionReport, Route};
-use crate::watch::Watch;
+use crate::traffic_split::{AtomicRng, TrafficSplit};
 
 /// A request that was drawn just before the traffic moved counts as in flight by then.
-const DRAWN_WITHIN: Duration = Duration::from_millis(100);
+const SELECTION_GRACE: Duration = Duration::from_millis(100);
 /// The weight of a revision that gets every request.
 const ALL: u32 = 1_000;
 
 /// What all deployments of a gateway share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) draws: Draws,
-    pub(crate) latches: Latches,
+pub(crate) struct GatewayContext {
+    pub(crate) draws: AtomicRng,
+    pub(crate) latches: LatchStore,
     /// Counts what a report should not wait for: readiness, failures, rollbacks.
     pub(crate) changes: watch::Sender<u64>,
 }
@@ -35,26 +35,26 @@ pub(crate) struct Shared {
 pub(crate) struct Deployment {
     pub(crate) project: ProjectName,
     pub(crate) name: DeploymentName,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) recent: Mutex<Recent>,
+    pub(crate) shared: Arc<GatewayContext>,
+    pub(crate) recent: Mutex<RecentResponses>,
     /// Read by every request; written under `state`'s lock only.
-    choice: ArcSwap<Choice>,
-    state: Mutex<State>,
+    choice: ArcSwap<TrafficSplit>,
+    state: Mutex<DeploymentState>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct State {
-    pub(crate) revisions: BTreeMap<u32, Entry>,
+pub(crate) struct DeploymentState {
+    pub(crate) revisions: BTreeMap<u32, RevisionEntry>,
     serving: u32,
     latched_by_route: u32,
-    pub(crate) latch: Option<Latch>,
+    pub(crate) latch: Option<RollbackLatch>,
     drain: Duration,
     /// Of the revisions on trial, and of the one that all falls back to.
-    pub(crate) watches: BTreeMap<u32, Watch>,
+    pub(crate) watches: BTreeMap<u32, CanaryMonitor>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct RevisionEntry {
     pub(crate) revision: Arc<Revision>,
     weight: u32,
     /// No longer in the route; kept until nothing is in flight.
@@ -63,7 +63,7 @@ pub(crate) struct Entry {
     pub(crate) baseline: (u64, u64),
 }
 
-impl State {
+impl DeploymentState {
     /// The revision that traffic falls back to. A route that still names a rolled back one as serving
     /// is behind the latch, unless it no longer has the one before: then a bad one is better than none.
     pub(crate) fn serving(&self) -> u32 {
@@ -88,14 +88,18 @@ impl State {
 }
 
 impl Deployment {
-    pub(crate) fn new(project: ProjectName, name: DeploymentName, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(
+        project: ProjectName,
+        name: DeploymentName,
+        shared: Arc<GatewayContext>,
+    ) -> Self {
         let latch = shared.latches.get(&project, &name);
-        let state = Mutex::new(State { latch, ..State::default() });
+        let state = Mutex::new(DeploymentState { latch, ..DeploymentState::default() });
         let (recent, choice) = (Mutex::default(), ArcSwap::default());
         Self { project, name, shared, recent, choice, state }
     }
 
-    pub(crate) fn choice(&self) -> Arc<Choice> {
+    pub(crate) fn choice(&self) -> Arc<TrafficSplit> {
         self.choice.load_full()
     }
 
@@ -112,7 +116,7 @@ impl Deployment {
             state.latched_by_route = route.latch;
             state.drain = Duration::from_millis(route.drain_ms);
             for spec in &route.revisions {
-                let entry = state.revisions.entry(spec.number).or_insert_with(|| Entry {
+                let entry = state.revisions.entry(spec.number).or_insert_with(|| RevisionEntry {
                     revision: Arc::new(Revision::new(spec)),
                     weight: 0,
                     leaving: false,
@@ -157,7 +161,7 @@ impl Deployment {
     }
 
     /// Computes who gets traffic now, and swaps it in.
-    pub(crate) fn rearrange(&self, state: &mut State) {
+    pub(crate) fn rearrange(&self, state: &mut DeploymentState) {
         let now = Instant::now();
         let serving = state.serving();
         for (number, entry) in &state.revisions {
@@ -189,7 +193,7 @@ impl Deployment {
             })
             .or_else(|| last_resort.filter(|_| weighted.is_empty()))
             .map(|entry| Arc::clone(&entry.revision));
-        let choice = Choice::new(weighted, fallback, whole);
+        let choice = TrafficSplit::new(weighted, fallback, whole);
         for (number, entry) in &state.revisions {
             let mut status = entry.revision.status();
             status.idle_since =
@@ -205,7 +209,7 @@ impl Deployment {
             .collect();
         state.watches.retain(|number, _| watched.contains(number));
         for number in watched {
-            state.watches.entry(number).or_insert_with(|| Watch::new(number));
+            state.watches.entry(number).or_insert_with(|| CanaryMonitor::new(number));
         }
         self.choice.store(Arc::new(choice));
     }
@@ -225,7 +229,7 @@ impl Deployment {
     pub(crate) fn reports(&self) -> Vec<RevisionReport> {
         let now = Instant::now();
         let state = self.lock();
-        let report = |(&number, entry): (&u32, &Entry)| {
+        let report = |(&number, entry): (&u32, &RevisionEntry)| {
             let revision = &entry.revision;
             let latch = state.latch.as_ref().filter(|latch| {
                 latch.revision == number
@@ -249,7 +253,7 @@ impl Deployment {
                 in_flight: counters.in_flight.load(Ordering::Relaxed),
                 drained,
                 latency: counters.latency(),
-                e_value: state.watches.get(&number).map_or(1.0, Watch::e_value),
+                e_value: state.watches.get(&number).map_or(1.0, CanaryMonitor::e_value),
                 rolled_back: latch.is_some(),
                 reason: latch.map(|latch| latch.reason.clone()).unwrap_or_default(),
                 affected: latch.map_or(0, |latch| latch.affected.max(affected(revision))),
@@ -258,7 +262,7 @@ impl Deployment {
         state.revisions.iter().map(report).collect()
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, DeploymentState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -274,7 +278,7 @@ fn is_drained(revision: &Revision, drain: Duration, now: Instant) -> bool {
     let in_flight = revision.counters.in_flight.load(Ordering::Relaxed);
     idle_since.is_some_and(|since| {
         let idle = now - since;
-        in_flight == 0 && idle >= DRAWN_WITHIN || idle >= drain
+        in_flight == 0 && idle >= SELECTION_GRACE || idle >= drain
     })
 }
 

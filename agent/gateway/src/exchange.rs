@@ -4,30 +4,30 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use crate::choice::{Choice, Shares};
 use crate::deployment::Deployment;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
+use crate::traffic_split::{TrafficShares, TrafficSplit};
 
 /// Dropped without being settled it counts as neither good nor bad: the user has left.
 #[derive(Debug)]
-pub(crate) struct Exchange {
+pub(crate) struct RequestAttempt {
     deployment: Arc<Deployment>,
     pub(crate) revision: Arc<Revision>,
     pub(crate) replica: Arc<ReplicaState>,
     /// The shares at the draw; `None` on a second try, of which the watch knows nothing, because it
     /// did not get there by chance.
-    shares: Option<Arc<Shares>>,
+    shares: Option<Arc<TrafficShares>>,
     started: Instant,
     settled: bool,
 }
 
-impl Exchange {
+impl RequestAttempt {
     pub(crate) fn begin(
         deployment: &Arc<Deployment>,
         revision: Arc<Revision>,
         replica: Arc<ReplicaState>,
-        shares: Option<Arc<Shares>>,
+        shares: Option<Arc<TrafficShares>>,
     ) -> Self {
         revision.counters.requests.fetch_add(1, Ordering::Relaxed);
         revision.counters.in_flight.fetch_add(1, Ordering::Relaxed);
@@ -46,12 +46,12 @@ impl Exchange {
         self.count(true);
     }
 
-    pub(crate) fn shares(&self) -> Option<Arc<Shares>> {
+    pub(crate) fn shares(&self) -> Option<Arc<TrafficShares>> {
         self.shares.clone()
     }
 
     /// Who gets traffic now.
-    pub(crate) fn choice(&self) -> Arc<Choice> {
+    pub(crate) fn choice(&self) -> Arc<TrafficSplit> {
         self.deployment.choice()
     }
 
@@ -73,7 +73,7 @@ impl Exchange {
     }
 }
 
-impl Drop for Exchange {
+impl Drop for RequestAttempt {
     fn drop(&mut self) {
         self.revision.counters.in_flight.fetch_sub(1, Ordering::Relaxed);
         self.replica.in_flight.fetch_sub(1, Ordering::Relaxed);

@@ -16,11 +16,11 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::answer;
-use crate::body::AnswerBody;
-use crate::choice::Shares;
+use crate::body::ResponseBody;
 use crate::deployment::Deployment;
+use crate::response;
 use crate::revision::Revision;
+use crate::traffic_split::TrafficShares;
 
 /// Answers of a deployment that can still get feedback.
 const RECENT_MAX: usize = 65_536;
@@ -28,19 +28,19 @@ const BODY_MAX: usize = 4 * 1024;
 
 /// Who gave the last answers.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
-    by_id: HashMap<Bytes, Given>,
+pub(crate) struct RecentResponses {
+    by_id: HashMap<Bytes, ServedResponse>,
     /// With the number under which the id was remembered; an id that came again is in here twice.
     oldest_first: VecDeque<(Bytes, u64)>,
     count: u64,
 }
 
 #[derive(Debug)]
-struct Given {
+struct ServedResponse {
     number: u64,
     revision: Arc<Revision>,
     /// `None` where it was not drawn by chance, which the watch must not hear of.
-    shares: Option<Arc<Shares>>,
+    shares: Option<Arc<TrafficShares>>,
     is_error: bool,
 }
 
@@ -56,14 +56,14 @@ impl Deployment {
         &self,
         id: &HeaderValue,
         revision: &Arc<Revision>,
-        shares: Option<Arc<Shares>>,
+        shares: Option<Arc<TrafficShares>>,
         is_error: bool,
     ) {
         let id = Bytes::copy_from_slice(id.as_bytes());
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         recent.count += 1;
         let number = recent.count;
-        let given = Given { number, revision: Arc::clone(revision), shares, is_error };
+        let given = ServedResponse { number, revision: Arc::clone(revision), shares, is_error };
         recent.by_id.insert(id.clone(), given);
         recent.oldest_first.push_back((id, number));
         if recent.oldest_first.len() <= RECENT_MAX {
@@ -101,9 +101,9 @@ pub(crate) async fn take(
     method: &Method,
     headers: &HeaderMap,
     body: Incoming,
-) -> Response<AnswerBody> {
+) -> Response<ResponseBody> {
     if method != Method::POST {
-        let mut answer = answer::refused(
+        let mut answer = response::refused(
             StatusCode::METHOD_NOT_ALLOWED,
             "feedback is sent with POST: {\"request_id\": \"…\", \"score\": 1}",
         );
@@ -117,26 +117,26 @@ pub(crate) async fn take(
     });
     if !is_json {
         let error = "feedback is JSON: set content-type: application/json";
-        return answer::refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, error);
+        return response::refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, error);
     }
     if headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site") {
         let error = "feedback is not taken from pages of other sites";
-        return answer::refused(StatusCode::FORBIDDEN, error);
+        return response::refused(StatusCode::FORBIDDEN, error);
     }
     let Ok(body) = Limited::new(body, BODY_MAX).collect().await else {
         let error = format!("feedback has at most {BODY_MAX} bytes");
-        return answer::refused(StatusCode::PAYLOAD_TOO_LARGE, &error);
+        return response::refused(StatusCode::PAYLOAD_TOO_LARGE, &error);
     };
     let feedback: Feedback = match serde_json::from_slice(&body.to_bytes()) {
         Ok(feedback) => feedback,
         Err(error) => {
             let error = format!("feedback is {{\"request_id\": \"…\", \"score\": 1}}: {error}");
-            return answer::refused(StatusCode::BAD_REQUEST, &error);
+            return response::refused(StatusCode::BAD_REQUEST, &error);
         }
     };
     match deployment.score(&feedback.request_id, feedback.score <= 0.0) {
-        Some(revision) => answer::ok(&json!({ "revision": revision })),
-        None => answer::refused(
+        Some(revision) => response::ok(&json!({ "revision": revision })),
+        None => response::refused(
             StatusCode::NOT_FOUND,
             "this request id (the x-request-id of an answer) is unknown, too old, or has its feedback",
         ),

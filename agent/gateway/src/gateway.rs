@@ -21,25 +21,25 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::body::AnswerBody;
-use crate::choice::Draws;
-use crate::deployment::{Deployment, Shared};
-use crate::latch::{LatchError, Latches};
+use crate::body::ResponseBody;
+use crate::deployment::{Deployment, GatewayContext};
+use crate::latch::{LatchError, LatchStore};
 use crate::proxy::{Proxy, split_path};
-use crate::ready::{ProbeClient, keep_probing};
+use crate::readiness::{ProbeClient, keep_probing};
 use crate::route::{RevisionReport, Route};
-use crate::{answer, headers, server};
+use crate::traffic_split::AtomicRng;
+use crate::{headers, response, server};
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shorter than the five seconds after which common servers close an idle connection, which would
 /// lose the request sent at that moment.
-const IDLE_CONNECTION: Duration = Duration::from_secs(3);
+const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Until a latch that the disk refused is written again.
-const LATCH_AGAIN: Duration = Duration::from_secs(1);
+const LATCH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a gateway needs to start.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct GatewayOptions {
     /// Where users connect; port 0 takes a free one.
     pub address: SocketAddr,
     /// Its own folder, made if missing; holds `latches.json`.
@@ -55,7 +55,7 @@ pub struct Options {
     pub head_within: Duration,
 }
 
-impl Options {
+impl GatewayOptions {
     /// Five minutes for an answer to begin, 10,000 connections, half a minute for a head.
     pub fn new(address: SocketAddr, state_dir: PathBuf) -> Self {
         let answer_within = Duration::from_secs(300);
@@ -81,7 +81,7 @@ pub enum GatewayError {
 /// ends.
 #[derive(Debug)]
 pub struct Gateway {
-    inner: Arc<Inner>,
+    inner: Arc<GatewayInner>,
     address: SocketAddr,
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
@@ -91,26 +91,26 @@ pub struct Gateway {
     latch_writer_stop: CancellationToken,
 }
 
-type Key = (ProjectName, DeploymentName);
+type DeploymentKey = (ProjectName, DeploymentName);
 
 #[derive(Debug)]
-pub(crate) struct Inner {
-    shared: Arc<Shared>,
+pub(crate) struct GatewayInner {
+    shared: Arc<GatewayContext>,
     proxy: Proxy,
     probe_client: ProbeClient,
     /// All deployments with anything left; changed by `set_routes` only.
-    deployments: Mutex<BTreeMap<Key, Arc<Deployment>>>,
+    deployments: Mutex<BTreeMap<DeploymentKey, Arc<Deployment>>>,
     /// Those that are served, by name and then project; read by every request.
     table: ArcSwap<BTreeMap<DeploymentName, Vec<Arc<Deployment>>>>,
 }
 
 impl Gateway {
     /// Binds the address, reads the latches, and serves; without routes it answers 404.
-    pub async fn start(options: Options) -> Result<Self, GatewayError> {
+    pub async fn start(options: GatewayOptions) -> Result<Self, GatewayError> {
         let latches = {
             let folder = options.state_dir.clone();
             // A start-up read; nothing else runs on this gateway yet.
-            Latches::open(&folder)?
+            LatchStore::open(&folder)?
         };
         let address = options.address;
         let listen = |source| GatewayError::Listen { address, source };
@@ -118,11 +118,14 @@ impl Gateway {
         let address = listener.local_addr().map_err(listen)?;
         let connections = TaskTracker::new();
         let seed = RandomState::new().build_hasher().finish();
-        let shared =
-            Arc::new(Shared { draws: Draws::new(seed), latches, changes: watch::Sender::new(0) });
+        let shared = Arc::new(GatewayContext {
+            draws: AtomicRng::new(seed),
+            latches,
+            changes: watch::Sender::new(0),
+        });
         let mut http2 = builder();
         http2.http2_only(true);
-        let inner = Arc::new(Inner {
+        let inner = Arc::new(GatewayInner {
             shared,
             proxy: Proxy {
                 http1: builder().build(connector()),
@@ -138,7 +141,7 @@ impl Gateway {
         let accept = server::accept(
             listener,
             Arc::clone(&inner),
-            server::Limits {
+            server::ConnectionLimits {
                 connections_max: options.connections_max,
                 head_within: options.head_within,
             },
@@ -164,7 +167,7 @@ impl Gateway {
         let _runtime = self.runtime.enter();
         let inner = &self.inner;
         let mut deployments = inner.deployments.lock().unwrap_or_else(PoisonError::into_inner);
-        let routed: BTreeMap<Key, Route> = routes
+        let routed: BTreeMap<DeploymentKey, Route> = routes
             .into_iter()
             .map(|route| ((route.project.clone(), route.deployment.clone()), route))
             .collect();
@@ -221,19 +224,19 @@ impl Gateway {
 
 fn builder() -> hyper_util::client::legacy::Builder {
     let mut builder = Client::builder(TokioExecutor::new());
-    builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_CONNECTION);
+    builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_CONNECTION_TIMEOUT);
     builder
 }
 
 fn connector() -> HttpConnector {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT_WITHIN));
+    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
     connector
 }
 
 /// Writes latches as they come, and what is left at the end.
-async fn write_latches(shared: Arc<Shared>, stop: CancellationToken) {
+async fn write_latches(shared: Arc<GatewayContext>, stop: CancellationToken) {
     loop {
         let is_last = stop.is_cancelled();
         let writer = Arc::clone(&shared);
@@ -256,26 +259,26 @@ async fn write_latches(shared: Arc<Shared>, stop: CancellationToken) {
         // Cancel-safe: a missed notice is kept by `Notify`, the others hold nothing.
         tokio::select! {
             () = shared.latches.unwritten.notified() => {}
-            () = tokio::time::sleep(LATCH_AGAIN), if failed => {}
+            () = tokio::time::sleep(LATCH_RETRY_INTERVAL), if failed => {}
             () = stop.cancelled() => {}
         }
     }
 }
 
-impl Inner {
+impl GatewayInner {
     /// Answers any request.
     pub(crate) async fn handle(
         &self,
         peer: SocketAddr,
         request: Request<Incoming>,
-    ) -> Response<AnswerBody> {
+    ) -> Response<ResponseBody> {
         let (name, rest) = split_path(request.uri());
         let table = self.table.load_full();
         let found = table.get(name).map_or(&[][..], Vec::as_slice);
         let project = request.headers().get(headers::PROJECT).and_then(|value| value.to_str().ok());
         let deployment = match (found, project) {
             ([one], None) => Arc::clone(one),
-            ([], _) => return answer::no_such_deployment(name),
+            ([], _) => return response::no_such_deployment(name),
             (several, None) => {
                 let projects: Vec<&str> = several.iter().map(|d| d.project.as_str()).collect();
                 let error = format!(
@@ -283,13 +286,13 @@ impl Inner {
                      x-runyard-project: {}",
                     projects.join(" or ")
                 );
-                return answer::refused(StatusCode::MULTIPLE_CHOICES, &error);
+                return response::refused(StatusCode::MULTIPLE_CHOICES, &error);
             }
             (several, Some(project)) => {
                 let named = several.iter().find(|d| d.project.as_str() == project);
                 let Some(named) = named else {
                     let error = format!("project `{project}` has no deployment `{name}` here");
-                    return answer::refused(StatusCode::NOT_FOUND, &error);
+                    return response::refused(StatusCode::NOT_FOUND, &error);
                 };
                 Arc::clone(named)
             }

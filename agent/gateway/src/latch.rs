@@ -33,7 +33,7 @@ pub enum LatchError {
 
 /// A revision that this host's gateway took out of service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Latch {
+pub(crate) struct RollbackLatch {
     pub(crate) project: ProjectName,
     pub(crate) deployment: DeploymentName,
     pub(crate) revision: u32,
@@ -44,33 +44,33 @@ pub(crate) struct Latch {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Contents {
+struct LatchFile {
     version: u32,
-    latches: Vec<Latch>,
+    latches: Vec<RollbackLatch>,
 }
 
-type Key = (ProjectName, DeploymentName);
+type LatchKey = (ProjectName, DeploymentName);
 
 /// The newest latch of each deployment.
 #[derive(Debug)]
-pub(crate) struct Latches {
+pub(crate) struct LatchStore {
     path: PathBuf,
-    known: Mutex<Known>,
+    known: Mutex<LatchStoreState>,
     /// Wakes the task that writes.
     pub(crate) unwritten: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    latches: BTreeMap<Key, Latch>,
+struct LatchStoreState {
+    latches: BTreeMap<LatchKey, RollbackLatch>,
     /// Counts changes; those up to `written` are on disk.
     changes: u64,
     written: u64,
     tried: u64,
-    changed_at: BTreeMap<Key, u64>,
+    changed_at: BTreeMap<LatchKey, u64>,
 }
 
-impl Latches {
+impl LatchStore {
     /// Reads the file; none is no latch, an unreadable one is an error.
     pub(crate) fn open(folder: &Path) -> Result<Self, LatchError> {
         fs::create_dir_all(folder)?;
@@ -78,7 +78,7 @@ impl Latches {
         let latches = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(error.into()),
-            Ok(bytes) => match serde_json::from_slice::<Contents>(&bytes) {
+            Ok(bytes) => match serde_json::from_slice::<LatchFile>(&bytes) {
                 Ok(contents) if contents.version == VERSION => contents.latches,
                 Ok(_) => return Err(LatchError::Unreadable { path, source: None }),
                 Err(error) => return Err(LatchError::Unreadable { path, source: Some(error) }),
@@ -88,16 +88,20 @@ impl Latches {
             .into_iter()
             .map(|latch| ((latch.project.clone(), latch.deployment.clone()), latch))
             .collect();
-        let known = Mutex::new(Known { latches, ..Known::default() });
+        let known = Mutex::new(LatchStoreState { latches, ..LatchStoreState::default() });
         Ok(Self { path, known, unwritten: Notify::new() })
     }
 
-    pub(crate) fn get(&self, project: &ProjectName, deployment: &DeploymentName) -> Option<Latch> {
+    pub(crate) fn get(
+        &self,
+        project: &ProjectName,
+        deployment: &DeploymentName,
+    ) -> Option<RollbackLatch> {
         self.lock().latches.get(&(project.clone(), deployment.clone())).cloned()
     }
 
     /// Adds a latch and wakes the writer.
-    pub(crate) fn set(&self, latch: Latch) {
+    pub(crate) fn set(&self, latch: RollbackLatch) {
         let mut known = self.lock();
         known.changes += 1;
         let key = (latch.project.clone(), latch.deployment.clone());
@@ -123,7 +127,7 @@ impl Latches {
                 return Ok(());
             }
             let latches = known.latches.values().cloned().collect();
-            (known.changes, Contents { version: VERSION, latches })
+            (known.changes, LatchFile { version: VERSION, latches })
         };
         let result = self.replace(&contents);
         let mut known = self.lock();
@@ -134,7 +138,7 @@ impl Latches {
         result
     }
 
-    fn replace(&self, contents: &Contents) -> io::Result<()> {
+    fn replace(&self, contents: &LatchFile) -> io::Result<()> {
         let temp = self.path.with_extension("json.new");
         let mut file = fs::File::create(&temp)?;
         file.write_all(&serde_json::to_vec_pretty(contents)?)?;
@@ -146,7 +150,7 @@ impl Latches {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, LatchStoreState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -155,8 +159,8 @@ impl Latches {
 mod tests {
     use super::*;
 
-    fn latch(revision: u32) -> Latch {
-        Latch {
+    fn latch(revision: u32) -> RollbackLatch {
+        RollbackLatch {
             project: ProjectName::default_project(),
             deployment: DeploymentName::new("digits").expect("a name"),
             revision,
@@ -169,14 +173,14 @@ mod tests {
     #[test]
     fn a_latch_survives_and_is_said_only_after_the_write() {
         let folder = tempfile::tempdir().expect("a folder");
-        let latches = Latches::open(folder.path()).expect("no file yet");
+        let latches = LatchStore::open(folder.path()).expect("no file yet");
         let (project, deployment) = (latch(2).project, latch(2).deployment);
         assert_eq!(latches.get(&project, &deployment), None);
         latches.set(latch(2));
         assert!(!latches.may_be_said(&project, &deployment));
         latches.write().expect("room on the disk");
         assert!(latches.may_be_said(&project, &deployment));
-        let again = Latches::open(folder.path()).expect("its own file");
+        let again = LatchStore::open(folder.path()).expect("its own file");
         assert_eq!(again.get(&project, &deployment), Some(latch(2)));
     }
 
@@ -185,7 +189,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         for text in ["{", "{\"version\":9,\"latches\":[]}", ""] {
             fs::write(folder.path().join(FILE), text).expect("a file");
-            let error = Latches::open(folder.path()).expect_err("unreadable").to_string();
+            let error = LatchStore::open(folder.path()).expect_err("unreadable").to_string();
             assert!(error.contains(FILE) && error.contains("restore it"), "{error}");
         }
     }

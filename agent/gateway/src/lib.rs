@@ -8,9 +8,8 @@
 //! Invariant: the gateway only ever goes back, never forward; it needs no coordinator to do so; and no
 //! request of a user reaches a revision before that has answered its own readiness requests.
 
-mod answer;
 mod body;
-mod choice;
+mod canary;
 mod deployment;
 mod exchange;
 mod feedback;
@@ -18,17 +17,18 @@ mod gateway;
 mod headers;
 mod latch;
 mod proxy;
-mod ready;
+mod readiness;
 mod replica;
+mod response;
 mod revision;
 mod rollback;
 mod route;
 mod server;
+mod traffic_split;
 mod upgrade;
 mod warm_up;
-mod watch;
 
-pub use gateway::{Gateway, GatewayError, Options};
+pub use gateway::{Gateway, GatewayError, GatewayOptions};
 pub use latch::LatchError;
 pub use revision::LATENCY_BUCKETS_MS;
-pub use route::{Ready, Replica, RevisionReport, Route, RouteRevision};
+pub use route::{ReadinessProbe, Replica, RevisionReport, Route, RouteRevision};

@@ -15,19 +15,19 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use tokio_util::task::TaskTracker;
 
-use crate::body::{AnswerBody, Awaited, Replay, Sending, Watched};
-use crate::choice::Choice;
+use crate::body::{AttemptBody, AwaitedParty, ReplayableBody, ResponseBody, TrackedBody};
 use crate::deployment::Deployment;
-use crate::exchange::Exchange;
-use crate::ready::chain;
+use crate::exchange::RequestAttempt;
+use crate::readiness::error_chain;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
-use crate::{answer, feedback, headers, upgrade};
+use crate::traffic_split::TrafficSplit;
+use crate::{feedback, headers, response, upgrade};
 
 /// Tries at one request, the first included.
 const TRIES_MAX: usize = 3;
 
-pub(crate) type ReplicaClient = Client<HttpConnector, Sending>;
+pub(crate) type ReplicaClient = Client<HttpConnector, AttemptBody>;
 
 /// What every request needs.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(crate) struct Proxy {
 }
 
 /// How a try at a replica ended without an answer for the user.
-struct Failed {
+struct AttemptFailure {
     status: StatusCode,
     problem: String,
     /// It never reached the replica, so it may be sent again whatever it asks for.
@@ -50,9 +50,9 @@ struct Failed {
 }
 
 /// The request as it is sent, again and again if need be.
-struct Outgoing {
+struct UpstreamRequest {
     parts: Parts,
-    body: Replay,
+    body: ReplayableBody,
     is_upgrade: bool,
     is_grpc: bool,
 }
@@ -76,7 +76,7 @@ impl Proxy {
         rest: PathAndQuery,
         peer: SocketAddr,
         mut request: Request<Incoming>,
-    ) -> Response<AnswerBody> {
+    ) -> Response<ResponseBody> {
         if rest.path() == "/-/feedback" {
             let (parts, body) = request.into_parts();
             return feedback::take(deployment, &parts.method, &parts.headers, body).await;
@@ -90,7 +90,8 @@ impl Proxy {
         let kind = parts.headers.get(header::CONTENT_TYPE);
         let is_grpc = parts.version == Version::HTTP_2
             && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-        let outgoing = Outgoing { parts, body: Replay::new(body), is_upgrade, is_grpc };
+        let outgoing =
+            UpstreamRequest { parts, body: ReplayableBody::new(body), is_upgrade, is_grpc };
         let mut answer = self.answer(deployment, &outgoing, on_upgrade, &id).await;
         answer.headers_mut().insert(headers::REQUEST_ID, id);
         answer
@@ -122,13 +123,13 @@ impl Proxy {
     async fn answer(
         &self,
         deployment: &Arc<Deployment>,
-        outgoing: &Outgoing,
+        outgoing: &UpstreamRequest,
         mut on_upgrade: Option<OnUpgrade>,
         id: &HeaderValue,
-    ) -> Response<AnswerBody> {
+    ) -> Response<ResponseBody> {
         let choice = deployment.choice();
         let Some(mut revision) = choice.draw(&deployment.shared.draws).cloned() else {
-            return answer::not_ready(deployment.name.as_str(), &deployment.why_not());
+            return response::not_ready(deployment.name.as_str(), &deployment.why_not());
         };
         let mut shares = Some(Arc::clone(&choice.shares));
         let mut tried: Vec<Arc<ReplicaState>> = Vec::new();
@@ -145,12 +146,12 @@ impl Proxy {
                     None => {
                         not_rescued(&failures);
                         let why = deployment.why_not();
-                        return answer::not_ready(deployment.name.as_str(), &why);
+                        return response::not_ready(deployment.name.as_str(), &why);
                     }
                 }
             };
             let mut exchange =
-                Exchange::begin(deployment, Arc::clone(&revision), replica, shares.take());
+                RequestAttempt::begin(deployment, Arc::clone(&revision), replica, shares.take());
             let failed = match self.send(outgoing, &exchange).await {
                 Ok(answer) => {
                     exchange.answered();
@@ -172,7 +173,7 @@ impl Proxy {
                 Err(failed) => failed,
             };
             if failed.by_user {
-                return answer::refused(failed.status, &failed.problem);
+                return response::refused(failed.status, &failed.problem);
             }
             tracing::debug!(
                 deployment = %deployment.name, revision = revision.number,
@@ -198,7 +199,7 @@ impl Proxy {
                         "revision {} of `{}` gave no answer: {}",
                         revision.number, deployment.name, failed.problem
                     );
-                    return answer::refused(failed.status, &error);
+                    return response::refused(failed.status, &error);
                 }
             }
         }
@@ -208,9 +209,9 @@ impl Proxy {
     /// else the one that all falls back to.
     fn next(
         &self,
-        exchange: &Exchange,
+        exchange: &RequestAttempt,
         tried: &[Arc<ReplicaState>],
-        outgoing: &Outgoing,
+        outgoing: &UpstreamRequest,
         unsent: bool,
     ) -> Option<Arc<Revision>> {
         let may_repeat = unsent || outgoing.is_idempotent();
@@ -218,7 +219,7 @@ impl Proxy {
             return None;
         }
         // Read afresh: the failure may just have moved the traffic.
-        let choice: Arc<Choice> = exchange.choice();
+        let choice: Arc<TrafficSplit> = exchange.choice();
         let is_other = |replica: &Arc<ReplicaState>| {
             replica.was_ready()
                 && !Arc::ptr_eq(replica, &exchange.replica)
@@ -231,9 +232,9 @@ impl Proxy {
 
     async fn send(
         &self,
-        outgoing: &Outgoing,
-        exchange: &Exchange,
-    ) -> Result<Response<Incoming>, Failed> {
+        outgoing: &UpstreamRequest,
+        exchange: &RequestAttempt,
+    ) -> Result<Response<Incoming>, AttemptFailure> {
         let address = &exchange.replica.replica.address;
         let request = outgoing.request(address)?;
         let client = if outgoing.is_grpc { &self.http2 } else { &self.http1 };
@@ -246,25 +247,25 @@ impl Proxy {
         let waited = self.answer_within.as_secs();
         match answer {
             Ok(Ok(answer)) => Ok(answer),
-            Err(Awaited::User) => Err(Failed {
+            Err(AwaitedParty::User) => Err(AttemptFailure {
                 status: StatusCode::REQUEST_TIMEOUT,
                 unsent: false,
                 by_user: true,
                 problem: format!("nothing came of the request's body for {waited} s"),
             }),
-            Ok(Err(error)) if is_by_user(&error) => Err(Failed {
+            Ok(Err(error)) if is_by_user(&error) => Err(AttemptFailure {
                 status: StatusCode::BAD_REQUEST,
                 unsent: false,
                 by_user: true,
-                problem: format!("the request's body broke off: {}", chain(&error)),
+                problem: format!("the request's body broke off: {}", error_chain(&error)),
             }),
-            Ok(Err(error)) => Err(Failed {
+            Ok(Err(error)) => Err(AttemptFailure {
                 status: StatusCode::BAD_GATEWAY,
                 unsent: error.is_connect(),
                 by_user: false,
-                problem: chain(&error),
+                problem: error_chain(&error),
             }),
-            Err(Awaited::Replica) => Err(Failed {
+            Err(AwaitedParty::Replica) => Err(AttemptFailure {
                 status: StatusCode::GATEWAY_TIMEOUT,
                 unsent: false,
                 by_user: false,
@@ -277,10 +278,10 @@ impl Proxy {
         &self,
         deployment: &Deployment,
         mut answer: Response<Incoming>,
-        mut exchange: Exchange,
+        mut exchange: RequestAttempt,
         on_upgrade: Option<OnUpgrade>,
         id: &HeaderValue,
-    ) -> Response<AnswerBody> {
+    ) -> Response<ResponseBody> {
         let revision = exchange.revision.number;
         let is_error = is_error(&answer);
         if is_error {
@@ -297,14 +298,14 @@ impl Proxy {
                 upgrade::join(&self.upgrades, user, replica, exchange);
                 answer.map(|_| crate::body::full(""))
             }
-            None => answer.map(|body| Watched::new(body, exchange).boxed_unsync()),
+            None => answer.map(|body| TrackedBody::new(body, exchange).boxed_unsync()),
         }
     }
 }
 
 /// Counts the error as one that no user sees: before the watch hears of it, because that may roll back
 /// at once and tell how many users were affected.
-fn rescue(exchange: &mut Exchange, failures: &mut Vec<Arc<Revision>>) {
+fn rescue(exchange: &mut RequestAttempt, failures: &mut Vec<Arc<Revision>>) {
     exchange.revision.counters.rescued.fetch_add(1, Ordering::Relaxed);
     failures.push(Arc::clone(&exchange.revision));
     exchange.failed();
@@ -328,11 +329,11 @@ fn is_by_user(error: &hyper_util::client::legacy::Error) -> bool {
     cause.and_then(|cause| cause.downcast_ref::<hyper::Error>()).is_some_and(hyper::Error::is_user)
 }
 
-impl Outgoing {
-    fn request(&self, address: &str) -> Result<Request<Sending>, Failed> {
+impl UpstreamRequest {
+    fn request(&self, address: &str) -> Result<Request<AttemptBody>, AttemptFailure> {
         let mut uri = self.parts.uri.clone().into_parts();
         uri.scheme = Some(http::uri::Scheme::HTTP);
-        let unusable = |error: &dyn std::error::Error| Failed {
+        let unusable = |error: &dyn std::error::Error| AttemptFailure {
             status: StatusCode::BAD_GATEWAY,
             problem: format!("the replica's address `{address}` is unusable: {error}"),
             unsent: true,

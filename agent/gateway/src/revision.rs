@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 
-use crate::choice::Draws;
 use crate::replica::ReplicaState;
-use crate::route::{Ready, Replica, RouteRevision};
+use crate::route::{ReadinessProbe, Replica, RouteRevision};
+use crate::traffic_split::AtomicRng;
 
 /// Upper ends of the latency buckets, in milliseconds; a last bucket has no end.
 pub const LATENCY_BUCKETS_MS: [u64; 13] =
@@ -17,14 +17,14 @@ pub const LATENCY_BUCKETS_MS: [u64; 13] =
 #[derive(Debug)]
 pub(crate) struct Revision {
     pub(crate) number: u32,
-    pub(crate) ready: Ready,
+    pub(crate) ready: ReadinessProbe,
     pub(crate) replicas: ArcSwap<Vec<Arc<ReplicaState>>>,
-    pub(crate) counters: Counters,
-    status: Mutex<Status>,
+    pub(crate) counters: RevisionCounters,
+    status: Mutex<RevisionReadiness>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct RevisionCounters {
     pub(crate) requests: AtomicU64,
     pub(crate) errors: AtomicU64,
     pub(crate) rescued: AtomicU64,
@@ -32,7 +32,7 @@ pub(crate) struct Counters {
     latency: [AtomicU64; LATENCY_BUCKETS_MS.len() + 1],
 }
 
-impl Counters {
+impl RevisionCounters {
     pub(crate) fn count_latency(&self, took: Duration) {
         let bucket = LATENCY_BUCKETS_MS.iter().position(|&end| took <= Duration::from_millis(end));
         self.latency[bucket.unwrap_or(LATENCY_BUCKETS_MS.len())].fetch_add(1, Ordering::Relaxed);
@@ -44,7 +44,7 @@ impl Counters {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Status {
+pub(crate) struct RevisionReadiness {
     /// All replicas were ready at one moment.
     pub(crate) once_ready: bool,
     pub(crate) failed: bool,
@@ -61,12 +61,12 @@ impl Revision {
             number: spec.number,
             ready: spec.ready.clone(),
             replicas: ArcSwap::default(),
-            counters: Counters::default(),
+            counters: RevisionCounters::default(),
             status: Mutex::default(),
         }
     }
 
-    pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
+    pub(crate) fn status(&self) -> MutexGuard<'_, RevisionReadiness> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -152,7 +152,7 @@ impl Revision {
     /// come last, as do those whose last connection failed.
     pub(crate) fn replica(
         &self,
-        draws: &Draws,
+        draws: &AtomicRng,
         tried: &[Arc<ReplicaState>],
     ) -> Option<Arc<ReplicaState>> {
         let replicas = self.replicas.load();

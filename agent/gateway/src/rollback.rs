@@ -2,14 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::choice::Shares;
-use crate::deployment::{Deployment, State, affected};
-use crate::latch::Latch;
+use crate::deployment::{Deployment, DeploymentState, affected};
+use crate::latch::RollbackLatch;
 use crate::revision::Revision;
+use crate::traffic_split::TrafficShares;
 
 impl Deployment {
     /// Feeds the watches with the outcome of a request drawn with `shares`.
-    pub(crate) fn observe(&self, from: u32, shares: &Shares, is_error: bool) {
+    pub(crate) fn observe(&self, from: u32, shares: &TrafficShares, is_error: bool) {
         // Beside others only errors tell anything.
         if !is_error && shares.of(from) < 1.0 {
             return;
@@ -33,7 +33,7 @@ impl Deployment {
 
     /// Takes all traffic from a revision at once, for good, if there is one to go back to; if not, says
     /// so once.
-    fn roll_back(&self, state: &mut State, number: u32, share: f64) {
+    fn roll_back(&self, state: &mut DeploymentState, number: u32, share: f64) {
         let to = state.serving();
         let target = state.revisions.get(&to).filter(|entry| to != number && !entry.leaving);
         let target = target.is_some_and(|entry| entry.revision.was_ready());
@@ -52,7 +52,7 @@ impl Deployment {
             }
             return;
         }
-        let latch = Latch {
+        let latch = RollbackLatch {
             project: self.project.clone(),
             deployment: self.name.clone(),
             revision: number,
@@ -71,7 +71,7 @@ impl Deployment {
     }
 }
 
-impl State {
+impl DeploymentState {
     /// Errors and requests of the revision before `number`, by whoever saw more of it: the route, or
     /// this gateway.
     fn baseline(&self, number: u32) -> (u64, u64) {

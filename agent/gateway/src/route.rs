@@ -24,7 +24,7 @@ pub struct RouteRevision {
     /// Its share of the requests in thousandths, once it is ready.
     pub weight_permille: u32,
     pub replicas: Vec<Replica>,
-    pub ready: Ready,
+    pub ready: ReadinessProbe,
     /// Requests and errors of the revision before it: what it is held to when it serves alone.
     pub baseline_requests: u64,
     pub baseline_errors: u64,
@@ -40,7 +40,7 @@ pub struct Replica {
 
 /// When a revision may have traffic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ready {
+pub struct ReadinessProbe {
     /// Asked with GET until it answers 2xx. Empty: `/`, and any answer below 500 will do.
     pub path: String,
     /// Time for all replicas to become ready, from when the first is placed; 0: no limit.

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::gateway::Inner;
+use crate::gateway::GatewayInner;
 
 /// Streams that one HTTP/2 connection may have open.
 const STREAMS_MAX: u32 = 256;
@@ -26,7 +26,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// What connections from users may take.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
+pub(crate) struct ConnectionLimits {
     pub(crate) connections_max: usize,
     /// For a request's head to come, the first one included; also how long an idle HTTP/1.1
     /// connection is kept.
@@ -36,8 +36,8 @@ pub(crate) struct Limits {
 /// Accepts until `stop`; at most so many at a time as the limits say, further ones wait in the kernel's queue.
 pub(crate) async fn accept(
     listener: TcpListener,
-    inner: Arc<Inner>,
-    limits: Limits,
+    inner: Arc<GatewayInner>,
+    limits: ConnectionLimits,
     stop: CancellationToken,
     connections: TaskTracker,
 ) {
@@ -68,8 +68,8 @@ pub(crate) async fn accept(
 async fn serve(
     stream: TcpStream,
     peer: SocketAddr,
-    inner: Arc<Inner>,
-    limits: Limits,
+    inner: Arc<GatewayInner>,
+    limits: ConnectionLimits,
     stop: CancellationToken,
     _slot: OwnedSemaphorePermit,
 ) {

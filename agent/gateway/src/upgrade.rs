@@ -4,10 +4,15 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio_util::task::TaskTracker;
 
-use crate::exchange::Exchange;
+use crate::exchange::RequestAttempt;
 
 /// Joins the two connections once both sides have switched, until either ends.
-pub(crate) fn join(tasks: &TaskTracker, user: OnUpgrade, replica: OnUpgrade, exchange: Exchange) {
+pub(crate) fn join(
+    tasks: &TaskTracker,
+    user: OnUpgrade,
+    replica: OnUpgrade,
+    exchange: RequestAttempt,
+) {
     let both = async move {
         let (user, replica) = match tokio::try_join!(user, replica) {
             Ok(both) => both,

@@ -15,7 +15,7 @@ pub(crate) struct WarmUpError {
 }
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct WarmUp {
+pub(crate) struct WarmUpRequest {
     pub(crate) method: Method,
     /// Begins with a slash.
     pub(crate) path: String,
@@ -37,7 +37,7 @@ struct Line {
 }
 
 /// Reads JSON lines; blank ones are passed over.
-pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<WarmUp>, WarmUpError> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<WarmUpRequest>, WarmUpError> {
     let lines = bytes.split(|&b| b == b'\n').enumerate();
     let lines = lines.filter(|(_, line)| !line.trim_ascii().is_empty());
     lines
@@ -45,7 +45,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<WarmUp>, WarmUpError> {
         .collect()
 }
 
-fn parse_line(line: &[u8]) -> Result<WarmUp, String> {
+fn parse_line(line: &[u8]) -> Result<WarmUpRequest, String> {
     let line: Line = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     if !line.path.starts_with('/') {
         return Err(format!("`path` must begin with `/`, not `{}`", line.path));
@@ -74,7 +74,7 @@ fn parse_line(line: &[u8]) -> Result<WarmUp, String> {
             json.to_string().into()
         }
     };
-    Ok(WarmUp { method, path: line.path, headers, body, expect_status: line.expect_status })
+    Ok(WarmUpRequest { method, path: line.path, headers, body, expect_status: line.expect_status })
 }
 
 #[cfg(test)]

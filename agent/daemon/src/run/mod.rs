@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use runyard_agent_core::{Core, Found, Input};
 use runyard_devices::{DeviceManager, FIRST_POLL_TIMEOUT};
-use runyard_gateway::{Gateway, Options};
+use runyard_gateway::{Gateway, GatewayOptions};
 use runyard_runtime::container::ExecProcesses;
 use runyard_transport::ClusterTarget;
 use tokio::sync::{Notify, mpsc, watch};
@@ -75,7 +75,7 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> Result<(), Agen
     })
     .await?;
     let gateway = match config.gateway {
-        Some(address) => Some(Gateway::start(Options::new(address, paths.gateway())).await?),
+        Some(address) => Some(Gateway::start(GatewayOptions::new(address, paths.gateway())).await?),
         None => None,
     };
     let scraped = match config.metrics {

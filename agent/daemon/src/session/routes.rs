@@ -1,6 +1,6 @@
 //! Routes for the gateway, and what it reports, between the wire and its own types.
 
-use runyard_gateway::{Ready, Replica, Route, RouteRevision};
+use runyard_gateway::{ReadinessProbe, Replica, Route, RouteRevision};
 use runyard_proto::agent as wire;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
@@ -40,7 +40,7 @@ fn revision(project: &ProjectName, one: &wire::RouteRevision) -> Result<RouteRev
         number: one.number,
         weight_permille: one.weight_permille,
         replicas: replicas.collect::<Result<_, String>>()?,
-        ready: Ready {
+        ready: ReadinessProbe {
             path: one.ready_path.clone(),
             within_ms: one.ready_within_ms,
             warm_up: one.warm_up.to_vec(),

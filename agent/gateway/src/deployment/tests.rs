@@ -1,14 +1,14 @@
 //! Shares, watches and rollbacks, without the network.
 
 use super::*;
-use crate::exchange::Exchange;
-use crate::route::{Ready, Replica, RouteRevision};
+use crate::exchange::RequestAttempt;
+use crate::route::{ReadinessProbe, Replica, RouteRevision};
 use runyard_types::TaskKey;
 
 fn deployment(seed: u64, folder: &std::path::Path) -> Arc<Deployment> {
-    let latches = Latches::open(folder).expect("an empty folder");
-    let (draws, changes) = (Draws::new(seed), watch::Sender::new(0));
-    let shared = Arc::new(Shared { draws, latches, changes });
+    let latches = LatchStore::open(folder).expect("an empty folder");
+    let (draws, changes) = (AtomicRng::new(seed), watch::Sender::new(0));
+    let shared = Arc::new(GatewayContext { draws, latches, changes });
     let project = ProjectName::default_project();
     let name = DeploymentName::new("digits").expect("a name");
     Arc::new(Deployment::new(project, name, shared))
@@ -23,7 +23,7 @@ fn route(canary: u32) -> Route {
             task: TaskKey::parse(&project, &format!("digits@{number}/replica[0]")).expect("a key"),
             address: format!("127.0.0.1:{number}"),
         }],
-        ready: Ready::default(),
+        ready: ReadinessProbe::default(),
         baseline_requests: 0,
         baseline_errors: 0,
     };
@@ -41,14 +41,15 @@ fn route(canary: u32) -> Route {
 /// rolled back.
 fn serve(deployment: &Arc<Deployment>, n: u64, fails: impl Fn(u32, u64) -> bool) -> Option<u64> {
     // Drawn apart from the revisions, and anew for each deployment.
-    let chance = Draws::new(deployment.shared.draws.next());
+    let chance = AtomicRng::new(deployment.shared.draws.next());
     (0..n).find(|_| {
         let choice = deployment.choice();
         let revision = choice.draw(&deployment.shared.draws).expect("one is ready").clone();
         let number = revision.number;
         let replica = revision.replica(&deployment.shared.draws, &[]).expect("it has one");
         let shares = Some(Arc::clone(&choice.shares));
-        Exchange::begin(deployment, revision, replica, shares).settle(fails(number, chance.next()));
+        RequestAttempt::begin(deployment, revision, replica, shares)
+            .settle(fails(number, chance.next()));
         deployment.lock().latch.is_some()
     })
 }
@@ -103,9 +104,9 @@ fn a_worse_canary_is_rolled_back_soon() {
 
 /// Counts what is said as a warning.
 #[derive(Clone, Default)]
-struct Warnings(Arc<std::sync::atomic::AtomicU64>);
+struct WarningCounter(Arc<std::sync::atomic::AtomicU64>);
 
-impl tracing::Subscriber for Warnings {
+impl tracing::Subscriber for WarningCounter {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
         *metadata.level() == tracing::Level::WARN
     }
@@ -132,7 +133,7 @@ fn a_crossing_that_nothing_can_be_done_about_is_said_once() {
         replica.set_ready();
     }
     deployment.readiness_changed();
-    let warnings = Warnings::default();
+    let warnings = WarningCounter::default();
     tracing::subscriber::with_default(warnings.clone(), || {
         assert_eq!(serve(&deployment, 500, |_, _| true), None);
     });

@@ -8,7 +8,7 @@ use crate::common::{Backend, Env, revision, route, with_status};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use runyard_gateway::{Gateway, Options, Route};
+use runyard_gateway::{Gateway, GatewayOptions, Route};
 use runyard_transport::task;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
@@ -399,13 +399,13 @@ async fn a34_pages_of_other_sites_can_give_no_feedback() {
 #[tokio::test]
 async fn a_taken_port_and_a_broken_record_are_said_at_the_start() {
     let env = Env::start().await;
-    let taken = Options::new(env.gateway.address(), env.folder.path().join("other"));
+    let taken = GatewayOptions::new(env.gateway.address(), env.folder.path().join("other"));
     let error = Gateway::start(taken).await.expect_err("the port is taken").to_string();
     assert!(error.contains(&env.gateway.address().to_string()), "{error}");
     let folder = env.folder.path().join("broken");
     fs_err::create_dir(&folder).expect("a folder");
     fs_err::write(folder.join("latches.json"), "{").expect("a file");
-    let options = Options::new("127.0.0.1:0".parse().expect("an address"), folder);
+    let options = GatewayOptions::new("127.0.0.1:0".parse().expect("an address"), folder);
     let error = Gateway::start(options).await.expect_err("unreadable").to_string();
     assert!(error.contains("latches.json") && error.contains("restore it"), "{error}");
 }

@@ -11,7 +11,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 use hyper_util::rt::TokioIo;
-use runyard_gateway::{Gateway, Options};
+use runyard_gateway::{Gateway, GatewayOptions};
 use runyard_transport::task;
 use runyard_types::ProjectName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -348,7 +348,7 @@ async fn shutdown_lets_running_requests_end() {
 async fn a38_who_connects_and_says_little_is_cut() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut options =
-        Options::new("127.0.0.1:0".parse().expect("an address"), folder.path().into());
+        GatewayOptions::new("127.0.0.1:0".parse().expect("an address"), folder.path().into());
     options.head_within = Duration::from_millis(150);
     let gateway = Gateway::start(options).await.expect("a gateway");
     for says in ["", "P", "GET /digits/ HTTP/1.1\r\nhost:"] {
@@ -365,7 +365,7 @@ async fn a38_connections_beyond_the_limit_wait_and_are_served_later() {
     let backend = Backend::saying("hello").await;
     let folder = tempfile::tempdir().expect("a folder");
     let mut options =
-        Options::new("127.0.0.1:0".parse().expect("an address"), folder.path().into());
+        GatewayOptions::new("127.0.0.1:0".parse().expect("an address"), folder.path().into());
     (options.connections_max, options.head_within) = (2, Duration::from_millis(300));
     let gateway = Gateway::start(options).await.expect("a gateway");
     gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
@@ -395,7 +395,7 @@ async fn echo() -> Backend {
 
 async fn hurried(within: Duration) -> Env {
     let folder = tempfile::tempdir().expect("a folder");
-    Env::start_with(folder, |options| Options { answer_within: within, ..options }).await
+    Env::start_with(folder, |options| GatewayOptions { answer_within: within, ..options }).await
 }
 
 #[tokio::test]

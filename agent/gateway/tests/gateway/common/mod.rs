@@ -17,7 +17,9 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use runyard_gateway::{Gateway, Options, Ready, Replica, RevisionReport, Route, RouteRevision};
+use runyard_gateway::{
+    Gateway, GatewayOptions, ReadinessProbe, Replica, RevisionReport, Route, RouteRevision,
+};
 use runyard_transport::task;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 use tokio::net::{TcpListener, TcpSocket};
@@ -127,7 +129,7 @@ pub(crate) fn revision(
         number,
         weight_permille,
         replicas: replicas.collect(),
-        ready: Ready { path: "/ready".into(), within_ms: 0, warm_up: Vec::new() },
+        ready: ReadinessProbe { path: "/ready".into(), within_ms: 0, warm_up: Vec::new() },
         baseline_requests: 0,
         baseline_errors: 0,
     }
@@ -168,10 +170,10 @@ impl Env {
 
     pub(crate) async fn start_with(
         folder: tempfile::TempDir,
-        change: impl Fn(Options) -> Options,
+        change: impl Fn(GatewayOptions) -> GatewayOptions,
     ) -> Self {
         let address = "127.0.0.1:0".parse().expect("an address");
-        let options = change(Options::new(address, folder.path().join("gateway")));
+        let options = change(GatewayOptions::new(address, folder.path().join("gateway")));
         let gateway = Gateway::start(options).await.expect("a gateway");
         Self { gateway, client: Client::builder(TokioExecutor::new()).build_http(), folder }
     }

@@ -8,9 +8,9 @@ use crate::revision::Revision;
 
 /// Draws that many threads can take at once: a counter hashed by SplitMix64.
 #[derive(Debug)]
-pub(crate) struct Draws(AtomicU64);
+pub(crate) struct AtomicRng(AtomicU64);
 
-impl Draws {
+impl AtomicRng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(AtomicU64::new(seed))
     }
@@ -32,9 +32,9 @@ impl Draws {
 
 /// The probability with which each revision was drawn, kept with every request for the watch.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Shares(BTreeMap<u32, f64>);
+pub(crate) struct TrafficShares(BTreeMap<u32, f64>);
 
-impl Shares {
+impl TrafficShares {
     pub(crate) fn of(&self, revision: u32) -> f64 {
         self.0.get(&revision).copied().unwrap_or(0.0)
     }
@@ -42,15 +42,15 @@ impl Shares {
 
 /// The revisions that get traffic now. Replaced as a whole: a rollback is the swap of a pointer.
 #[derive(Debug, Default)]
-pub(crate) struct Choice {
+pub(crate) struct TrafficSplit {
     /// Each with the end of its part of `0..total`.
     parts: Vec<(u32, Arc<Revision>)>,
     total: u32,
     pub(crate) serving: Option<Arc<Revision>>,
-    pub(crate) shares: Arc<Shares>,
+    pub(crate) shares: Arc<TrafficShares>,
 }
 
-impl Choice {
+impl TrafficSplit {
     /// `weighted`: revisions other than `serving` that are ready, with their weights. What they leave
     /// of `whole` is the serving revision's; without one they share all among themselves.
     pub(crate) fn new(
@@ -68,7 +68,7 @@ impl Choice {
         let shares = all
             .iter()
             .map(|(weight, revision)| (revision.number, f64::from(*weight) / f64::from(total)));
-        let shares = Arc::new(Shares(shares.collect()));
+        let shares = Arc::new(TrafficShares(shares.collect()));
         let mut end = 0;
         for (weight, _) in &mut all {
             end += *weight;
@@ -78,7 +78,7 @@ impl Choice {
     }
 
     /// A revision for a request; `None` if none is ready.
-    pub(crate) fn draw(&self, draws: &Draws) -> Option<&Arc<Revision>> {
+    pub(crate) fn draw(&self, draws: &AtomicRng) -> Option<&Arc<Revision>> {
         let at = match self.parts.len() {
             0 => return None,
             1 => 0,
@@ -95,14 +95,14 @@ impl Choice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::{Ready, RouteRevision};
+    use crate::route::{ReadinessProbe, RouteRevision};
 
     fn revision(number: u32) -> Arc<Revision> {
         Arc::new(Revision::new(&RouteRevision {
             number,
             weight_permille: 0,
             replicas: Vec::new(),
-            ready: Ready::default(),
+            ready: ReadinessProbe::default(),
             baseline_requests: 0,
             baseline_errors: 0,
         }))
@@ -112,8 +112,8 @@ mod tests {
     fn shares_stay_within_the_band_of_chance() {
         // 99.9 % of binomial draws lie within 3.29 standard deviations.
         for (seed, weight) in [(1, 1), (2, 50), (3, 200), (4, 333), (5, 999)] {
-            let choice = Choice::new(vec![(weight, revision(2))], Some(revision(1)), 1_000);
-            let draws = Draws::new(seed);
+            let choice = TrafficSplit::new(vec![(weight, revision(2))], Some(revision(1)), 1_000);
+            let draws = AtomicRng::new(seed);
             let n = 100_000;
             let hits =
                 (0..n).filter(|_| choice.draw(&draws).is_some_and(|r| r.number == 2)).count();
@@ -126,12 +126,12 @@ mod tests {
 
     #[test]
     fn the_serving_revision_gets_what_is_left_and_nothing_more() {
-        let all = Choice::new(vec![(1_000, revision(2))], Some(revision(1)), 1_000);
+        let all = TrafficSplit::new(vec![(1_000, revision(2))], Some(revision(1)), 1_000);
         assert!(!all.has(1) && all.shares.of(2) == 1.0);
-        let none = Choice::new(Vec::new(), Some(revision(1)), 1_000);
+        let none = TrafficSplit::new(Vec::new(), Some(revision(1)), 1_000);
         assert!(none.shares.of(1) == 1.0);
-        let alone = Choice::new(vec![(100, revision(2)), (300, revision(3))], None, 1_000);
-        assert!(alone.shares.of(3) == 0.75 && alone.draw(&Draws::new(0)).is_some());
-        assert!(Choice::default().draw(&Draws::new(0)).is_none());
+        let alone = TrafficSplit::new(vec![(100, revision(2)), (300, revision(3))], None, 1_000);
+        assert!(alone.shares.of(3) == 0.75 && alone.draw(&AtomicRng::new(0)).is_some());
+        assert!(TrafficSplit::default().draw(&AtomicRng::new(0)).is_none());
     }
 }

@@ -3,9 +3,9 @@
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
 
-use crate::body::{AnswerBody, full};
+use crate::body::{ResponseBody, full};
 
-fn answer(status: StatusCode, body: &Value) -> Response<AnswerBody> {
+fn answer(status: StatusCode, body: &Value) -> Response<ResponseBody> {
     let mut answer = Response::new(full(format!("{body}\n")));
     *answer.status_mut() = status;
     let json = HeaderValue::from_static("application/json");
@@ -15,16 +15,16 @@ fn answer(status: StatusCode, body: &Value) -> Response<AnswerBody> {
     answer
 }
 
-pub(crate) fn ok(body: &Value) -> Response<AnswerBody> {
+pub(crate) fn ok(body: &Value) -> Response<ResponseBody> {
     answer(StatusCode::OK, body)
 }
 
-pub(crate) fn refused(status: StatusCode, error: &str) -> Response<AnswerBody> {
+pub(crate) fn refused(status: StatusCode, error: &str) -> Response<ResponseBody> {
     answer(status, &json!({ "error": error }))
 }
 
 /// What else is served here is nothing that any caller is told: `runyard deploy ls` lists it.
-pub(crate) fn no_such_deployment(name: &str) -> Response<AnswerBody> {
+pub(crate) fn no_such_deployment(name: &str) -> Response<ResponseBody> {
     let error = match name {
         "" => "the path begins with the name of a deployment: /DEPLOYMENT/...".to_owned(),
         name => format!("no deployment `{name}` is served here"),
@@ -33,7 +33,7 @@ pub(crate) fn no_such_deployment(name: &str) -> Response<AnswerBody> {
 }
 
 /// Nothing can answer now; a client may try again in a second.
-pub(crate) fn not_ready(name: &str, reason: &str) -> Response<AnswerBody> {
+pub(crate) fn not_ready(name: &str, reason: &str) -> Response<ResponseBody> {
     let error = format!("no revision of `{name}` is ready");
     let body = json!({ "error": error, "reason": reason });
     let mut answer = answer(StatusCode::SERVICE_UNAVAILABLE, &body);

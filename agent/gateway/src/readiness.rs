@@ -12,7 +12,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use crate::deployment::Deployment;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
-use crate::warm_up::{self, WarmUp};
+use crate::warm_up::{self, WarmUpRequest};
 
 pub(crate) type ProbeClient = Client<HttpConnector, Full<Bytes>>;
 
@@ -20,9 +20,9 @@ pub(crate) type ProbeClient = Client<HttpConnector, Full<Bytes>>;
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// For one answer to the readiness path.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// For one warm-up request where the revision sets no time: the first may load a model.
-const WARM_UP_WITHIN: Duration = Duration::from_secs(600);
+const WARM_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Probes a replica until it is ready, and again whenever it is doubted, until it is gone.
 pub(crate) async fn keep_probing(
@@ -98,7 +98,7 @@ fn time_left(revision: &Revision) -> Option<Duration> {
 async fn probe(
     revision: &Revision,
     replica: &ReplicaState,
-    warm_ups: &[WarmUp],
+    warm_ups: &[WarmUpRequest],
     client: &ProbeClient,
     left: Option<Duration>,
 ) -> Result<(), String> {
@@ -110,20 +110,20 @@ async fn probe(
         "" => "/",
         path => path,
     };
-    let health = WarmUp {
+    let health = WarmUpRequest {
         method: http::Method::GET,
         path: path.to_owned(),
         headers: Vec::new(),
         body: Bytes::new(),
         expect_status: None,
     };
-    let status = ask(client, address, &health, deadline(ANSWER_WITHIN)).await?;
+    let status = ask(client, address, &health, deadline(PROBE_TIMEOUT)).await?;
     let any_will_do = revision.ready.path.is_empty() && status < 500;
     if !any_will_do && !(200..300).contains(&status) {
         return Err(format!("GET {path} answered {status}"));
     }
     for (at, request) in warm_ups.iter().enumerate() {
-        let status = ask(client, address, request, deadline(WARM_UP_WITHIN)).await?;
+        let status = ask(client, address, request, deadline(WARM_UP_TIMEOUT)).await?;
         let good = match request.expect_status {
             Some(expected) => status == expected,
             None => (200..300).contains(&status),
@@ -145,7 +145,7 @@ async fn probe(
 async fn ask(
     client: &ProbeClient,
     address: &str,
-    request: &WarmUp,
+    request: &WarmUpRequest,
     within: Duration,
 ) -> Result<u16, String> {
     let what = || format!("{} {}", request.method, request.path);
@@ -157,11 +157,11 @@ async fn ask(
     *message.uri_mut() = uri;
     message.headers_mut().extend(request.headers.iter().cloned());
     let answer = async {
-        let answer = client.request(message).await.map_err(|error| chain(&error))?;
+        let answer = client.request(message).await.map_err(|error| error_chain(&error))?;
         let status = answer.status().as_u16();
         let mut body = answer.into_body();
         while let Some(frame) = http_body_util::BodyExt::frame(&mut body).await {
-            frame.map_err(|error| chain(&error))?;
+            frame.map_err(|error| error_chain(&error))?;
         }
         Ok(status)
     };
@@ -173,7 +173,7 @@ async fn ask(
 }
 
 /// An error with its causes in a line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

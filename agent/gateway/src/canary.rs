@@ -4,7 +4,7 @@ use runyard_evaluation::watch::{ErrorRate, ErrorRatio, WATCH_ALPHA};
 
 /// Both watches: of the revision beside others, and of the revision alone.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct CanaryMonitor {
     revision: u32,
     ratio: Option<ErrorRatio>,
     /// Begun at the first request that it got alone, by what was known of its predecessor then.
@@ -15,7 +15,7 @@ pub(crate) struct Watch {
     said: bool,
 }
 
-impl Watch {
+impl CanaryMonitor {
     pub(crate) fn new(revision: u32) -> Self {
         Self { revision, ratio: None, rate: None, e_value: 1.0, said: false }
     }
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn beside_others_a_handful_of_errors_from_a_small_share_is_enough() {
-        let mut watch = Watch::new(2);
+        let mut watch = CanaryMonitor::new(2);
         assert!((0..3).all(|_| !watch.observe(2, 0.2, true, (0, 1_000))), "crossed too early");
         assert!(watch.observe(2, 0.2, true, (0, 1_000)));
         let reason = watch.reason(0.2);
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn alone_it_is_held_to_the_old_rate() {
-        let mut watch = Watch::new(2);
+        let mut watch = CanaryMonitor::new(2);
         // One in twenty failed before, and does now.
         assert!((0..400).all(|n| !watch.observe(2, 1.0, n % 20 == 0, (50, 1_000))));
         assert!((0..200).any(|n| watch.observe(2, 1.0, n % 3 == 0, (50, 1_000))));
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn requests_of_no_informative_share_are_not_counted() {
-        let mut watch = Watch::new(2);
+        let mut watch = CanaryMonitor::new(2);
         assert!((0..100).all(|_| {
             !watch.observe(1, 0.0, true, (0, 0)) && !watch.observe(1, 1.0, true, (0, 0))
         }));
