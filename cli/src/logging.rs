@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 
 use clap::ValueEnum as _;
-use runyard_daemon::OwnLog;
+use runyard_daemon::AgentLogBuffer;
 use runyard_output::{ColorChoice, color_enabled};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -22,13 +22,13 @@ pub(crate) fn start_logging(verbose: u8, color: Option<ColorChoice>) {
 pub(crate) fn start_daemon_logging(
     verbose: u8,
     color: Option<ColorChoice>,
-    buffer: Option<OwnLog>,
+    buffer: Option<AgentLogBuffer>,
 ) {
     start(verbose.max(1), color, buffer);
 }
 
 /// Where stderr is a file, as a daemon's is, it gets no colours.
-fn start(verbose: u8, color: Option<ColorChoice>, buffer: Option<OwnLog>) {
+fn start(verbose: u8, color: Option<ColorChoice>, buffer: Option<AgentLogBuffer>) {
     let default = match verbose {
         0 => "error",
         1 => "info,h2=warn,hyper=warn,rustls=warn",

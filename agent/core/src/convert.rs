@@ -5,11 +5,11 @@ use std::sync::Arc;
 use runyard_proto::agent as wire;
 use runyard_types::{Cause, DurationMs, Outcome, ProjectName, WorkerKey, lease_holds};
 
-use crate::{DesiredSet, DesiredWorker, Phase, Position, Status, Tombstone};
+use crate::{DesiredSet, DesiredSetVersion, DesiredWorker, ReportedPhase, Tombstone, WorkerStatus};
 
 /// A set, and what of it is not the core's.
 #[derive(Debug)]
-pub struct Desired {
+pub struct DecodedDesiredSet {
     pub set: DesiredSet,
     pub specs: Vec<(WorkerKey, Arc<wire::DesiredWorker>)>,
     /// How long those that must stop may take to save a checkpoint, in ms.
@@ -17,8 +17,8 @@ pub struct Desired {
 }
 
 /// Takes a set apart.
-pub fn parse_desired_set(set: wire::DesiredSet) -> Desired {
-    let at = Position { generation: set.generation, index: set.index };
+pub fn parse_desired_set(set: wire::DesiredSet) -> DecodedDesiredSet {
+    let at = DesiredSetVersion { generation: set.generation, index: set.index };
     let mut specs = Vec::new();
     let mut workers = Vec::new();
     for worker in set.workers {
@@ -46,7 +46,7 @@ pub fn parse_desired_set(set: wire::DesiredSet) -> Desired {
         Some(Tombstone { key, reason: stop.reason, grace_ms: stop.grace_ms })
     });
     let tombstones = tombstones.collect();
-    Desired { set: DesiredSet { at, workers, tombstones }, specs, saves }
+    DecodedDesiredSet { set: DesiredSet { at, workers, tombstones }, specs, saves }
 }
 
 /// See [`DesiredWorker::holds_ms`].
@@ -70,7 +70,7 @@ fn key(project: &str, text: &str) -> Option<WorkerKey> {
 }
 
 /// Puts into a worker's report where it stands.
-pub fn write_status(report: &mut wire::WorkerReport, status: &Status) {
+pub fn write_status(report: &mut wire::WorkerReport, status: &WorkerStatus) {
     report.phase = phase(status.phase) as i32;
     if status.port != 0 {
         report.port = u32::from(status.port);
@@ -78,14 +78,14 @@ pub fn write_status(report: &mut wire::WorkerReport, status: &Status) {
     report.result = status.outcome.as_ref().map(result);
 }
 
-fn phase(phase: Phase) -> wire::Phase {
+fn phase(phase: ReportedPhase) -> wire::Phase {
     match phase {
-        Phase::Preparing => wire::Phase::Preparing,
-        Phase::Prepared => wire::Phase::Prepared,
-        Phase::Running => wire::Phase::Running,
-        Phase::Publishing => wire::Phase::Publishing,
-        Phase::Finished => wire::Phase::Finished,
-        Phase::Released => wire::Phase::Released,
+        ReportedPhase::Preparing => wire::Phase::Preparing,
+        ReportedPhase::Prepared => wire::Phase::Prepared,
+        ReportedPhase::Running => wire::Phase::Running,
+        ReportedPhase::Publishing => wire::Phase::Publishing,
+        ReportedPhase::Finished => wire::Phase::Finished,
+        ReportedPhase::Released => wire::Phase::Released,
     }
 }
 

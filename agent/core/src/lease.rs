@@ -3,17 +3,17 @@
 //! A heartbeat that the group has confirmed counts only for what the group has named since the session began: another
 //! may have taken the place of a worker while nobody was heard, and the set that says so may still be on its way.
 
-use crate::state::Step;
-use crate::{Core, Effect};
+use crate::state::LifecycleStep;
+use crate::{AgentCore, CoreEffect};
 
-impl Core {
+impl AgentCore {
     /// A session began: what was heard in the one before says nothing any more.
     pub(crate) fn connected(&mut self) {
         (self.heard_ms, self.is_told) = (None, false);
     }
 
     /// The group has confirmed a heartbeat that was sent at this time.
-    pub(crate) fn heard(&mut self, sent_ms: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn heard(&mut self, sent_ms: u64, effects: &mut Vec<CoreEffect>) {
         self.heard_ms = self.heard_ms.max(Some(sent_ms));
         if !self.is_told {
             return;
@@ -21,25 +21,25 @@ impl Core {
         let mut ready = self.ready();
         ready.retain(|key| match self.workers.get_mut(key) {
             Some(worker) if worker.holds_ms.is_some() && worker.wanted => {
-                worker.step = Step::Starting;
+                worker.step = LifecycleStep::Starting;
                 true
             }
             _ => false,
         });
         self.hold(effects);
-        effects.extend(ready.into_iter().map(Effect::Start));
+        effects.extend(ready.into_iter().map(CoreEffect::Start));
     }
 
     /// Lets those that run, or are about to, go on for as long as the last confirmed heartbeat allows.
-    pub(crate) fn hold(&self, effects: &mut Vec<Effect>) {
+    pub(crate) fn hold(&self, effects: &mut Vec<CoreEffect>) {
         let Some(heard) = self.heard_ms else { return };
         for (key, worker) in &self.workers {
-            let runs = matches!(worker.step, Step::Starting | Step::Running);
+            let runs = matches!(worker.step, LifecycleStep::Starting | LifecycleStep::Running);
             if let Some(holds) = worker.holds_ms
                 && (runs && worker.wanted && worker.stop.is_none())
             {
                 let until_ms = heard.saturating_add(holds);
-                effects.push(Effect::Hold { key: key.clone(), until_ms });
+                effects.push(CoreEffect::Hold { key: key.clone(), until_ms });
             }
         }
     }
@@ -50,7 +50,10 @@ mod tests {
     use runyard_types::{ProjectName, WorkerKey};
 
     use super::*;
-    use crate::{DesiredSet, DesiredWorker, Found, FoundStep, Input, Position, Tombstone};
+    use crate::{
+        CoreInput, DesiredSet, DesiredSetVersion, DesiredWorker, RecoveredStep, RecoveredWorker,
+        Tombstone,
+    };
 
     const HOLDS: u64 = 228_000;
 
@@ -58,67 +61,89 @@ mod tests {
         WorkerKey::parse(&ProjectName::default_project(), "db-1/migrate.1:0").expect("a key")
     }
 
-    fn set(index: u64, named: bool) -> Input {
-        let at = Position { generation: 1, index };
+    fn set(index: u64, named: bool) -> CoreInput {
+        let at = DesiredSetVersion { generation: 1, index };
         let (go, started, after) = (true, false, None);
         let worker = DesiredWorker { key: key(), go, started, after, holds_ms: Some(HOLDS) };
         let workers = if named { vec![worker] } else { Vec::new() };
-        Input::Desired(DesiredSet { at, workers, tombstones: Vec::new() })
+        CoreInput::Desired(DesiredSet { at, workers, tombstones: Vec::new() })
     }
 
     /// Until when it may run, and whether it is started, by what is told now.
-    fn told(core: &mut Core, input: Input) -> (Option<u64>, bool) {
+    fn told(core: &mut AgentCore, input: CoreInput) -> (Option<u64>, bool) {
         let effects = core.step(input);
         let hold = effects.iter().find_map(|effect| match effect {
-            Effect::Hold { until_ms, .. } => Some(*until_ms),
+            CoreEffect::Hold { until_ms, .. } => Some(*until_ms),
             _ => None,
         });
-        (hold, effects.contains(&Effect::Start(key())))
+        (hold, effects.contains(&CoreEffect::Start(key())))
     }
 
-    fn prepared() -> Core {
-        let mut core = Core::new(Position::default());
-        core.step(Input::Connected);
+    fn prepared() -> AgentCore {
+        let mut core = AgentCore::new(DesiredSetVersion::default());
+        core.step(CoreInput::Connected);
         core.step(set(1, true));
-        let effects = core.step(Input::Prepared { key: key(), port: 0 });
-        assert!(effects.contains(&Effect::Beat) && !effects.contains(&Effect::Start(key())));
+        let effects = core.step(CoreInput::Prepared { key: key(), port: 0 });
+        assert!(
+            effects.contains(&CoreEffect::Beat) && !effects.contains(&CoreEffect::Start(key()))
+        );
         core
     }
 
     #[test]
     fn f22_an_exclusive_worker_starts_and_goes_on_by_confirmed_heartbeats_alone() {
         let mut core = prepared();
-        assert_eq!(told(&mut core, Input::Heard { sent_ms: 1_000 }), (Some(1_000 + HOLDS), true));
-        core.step(Input::Started { key: key() });
-        assert_eq!(told(&mut core, Input::Heard { sent_ms: 3_000 }), (Some(3_000 + HOLDS), false));
+        assert_eq!(
+            told(&mut core, CoreInput::Heard { sent_ms: 1_000 }),
+            (Some(1_000 + HOLDS), true)
+        );
+        core.step(CoreInput::Started { key: key() });
+        assert_eq!(
+            told(&mut core, CoreInput::Heard { sent_ms: 3_000 }),
+            (Some(3_000 + HOLDS), false)
+        );
         // An answer that was overtaken takes nothing back.
-        assert_eq!(told(&mut core, Input::Heard { sent_ms: 2_000 }), (Some(3_000 + HOLDS), false));
+        assert_eq!(
+            told(&mut core, CoreInput::Heard { sent_ms: 2_000 }),
+            (Some(3_000 + HOLDS), false)
+        );
         let reason = "cancelled".to_owned();
         let tombstones = vec![Tombstone { key: key(), reason, grace_ms: 10_000 }];
-        let Input::Desired(named) = set(2, true) else { unreachable!() };
-        core.step(Input::Desired(DesiredSet { tombstones, ..named }));
-        assert_eq!(told(&mut core, Input::Heard { sent_ms: 5_000 }), (None, false), "it is to end");
+        let CoreInput::Desired(named) = set(2, true) else { unreachable!() };
+        core.step(CoreInput::Desired(DesiredSet { tombstones, ..named }));
+        assert_eq!(
+            told(&mut core, CoreInput::Heard { sent_ms: 5_000 }),
+            (None, false),
+            "it is to end"
+        );
     }
 
     #[test]
     fn f22_what_another_may_have_replaced_is_not_started_when_the_group_is_heard_again() {
         let mut core = prepared();
-        core.step(Input::Connected);
+        core.step(CoreInput::Connected);
         // Its tombstone may be on the way.
-        assert_eq!(told(&mut core, Input::Heard { sent_ms: 900_000 }), (None, false));
+        assert_eq!(told(&mut core, CoreInput::Heard { sent_ms: 900_000 }), (None, false));
         core.step(set(9, false));
-        assert_eq!(told(&mut core, Input::Heard { sent_ms: 902_000 }), (None, false), "unnamed");
+        assert_eq!(
+            told(&mut core, CoreInput::Heard { sent_ms: 902_000 }),
+            (None, false),
+            "unnamed"
+        );
     }
 
     #[test]
     fn f22_an_adopted_worker_goes_on_once_the_group_has_named_it() {
-        let mut core = Core::new(Position::default());
-        core.step(Input::Found(vec![Found { key: key(), step: FoundStep::Running }]));
-        core.step(Input::Connected);
-        assert_eq!(told(&mut core, Input::Heard { sent_ms: 1_000 }), (None, false));
+        let mut core = AgentCore::new(DesiredSetVersion::default());
+        core.step(CoreInput::Found(vec![RecoveredWorker {
+            key: key(),
+            step: RecoveredStep::Running,
+        }]));
+        core.step(CoreInput::Connected);
+        assert_eq!(told(&mut core, CoreInput::Heard { sent_ms: 1_000 }), (None, false));
         assert_eq!(told(&mut core, set(3, true)), (Some(1_000 + HOLDS), false));
         // One that a restored group has forgotten ends by itself.
         core.step(set(4, false));
-        assert_eq!(told(&mut core, Input::Heard { sent_ms: 5_000 }), (None, false));
+        assert_eq!(told(&mut core, CoreInput::Heard { sent_ms: 5_000 }), (None, false));
     }
 }

@@ -1,6 +1,6 @@
 //! The agent's decision logic: a state machine without I/O, clock or async runtime.
 //!
-//! [`Core::step`] takes one [`Input`] and returns the [`Effect`]s to execute. The caller executes
+//! [`AgentCore::step`] takes one [`CoreInput`] and returns the [`CoreEffect`]s to execute. The caller executes
 //! them in order and passes their results back as further inputs. Any input may arrive twice or
 //! late. `runyard-daemon` drives the state machine in production, the simulation in tests.
 //!
@@ -15,8 +15,9 @@ mod step;
 #[cfg(test)]
 mod tests;
 
-pub use convert::{Desired, outcome_from_wire, parse_desired_set, write_status};
+pub use convert::{DecodedDesiredSet, outcome_from_wire, parse_desired_set, write_status};
 pub use message::{
-    DesiredSet, DesiredWorker, Effect, Found, FoundStep, Input, Phase, Position, Status, Tombstone,
+    CoreEffect, CoreInput, DesiredSet, DesiredSetVersion, DesiredWorker, RecoveredStep,
+    RecoveredWorker, ReportedPhase, Tombstone, WorkerStatus,
 };
-pub use state::Core;
+pub use state::AgentCore;

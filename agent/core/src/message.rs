@@ -4,7 +4,7 @@ use runyard_types::{Outcome, WorkerKey};
 
 /// A place in the group's history: sets are obeyed in this order only.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct DesiredSetVersion {
     /// Raised by a restore of the group.
     pub generation: u64,
     /// Of the log entry that the set was derived from.
@@ -14,7 +14,7 @@ pub struct Position {
 /// All that this node should be doing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DesiredSet {
-    pub at: Position,
+    pub at: DesiredSetVersion,
     pub workers: Vec<DesiredWorker>,
     pub tombstones: Vec<Tombstone>,
 }
@@ -44,14 +44,14 @@ pub struct Tombstone {
 
 /// A worker whose folder was here when the agent started.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct RecoveredWorker {
     pub key: WorkerKey,
-    pub step: FoundStep,
+    pub step: RecoveredStep,
 }
 
 /// Where it stood.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FoundStep {
+pub enum RecoveredStep {
     /// Its shim lives, or left processes that have yet to be cleared away.
     Running,
     /// It ran, and nothing of it is left; its result is still to be taken.
@@ -62,9 +62,9 @@ pub enum FoundStep {
 
 /// What happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Input {
+pub enum CoreInput {
     /// The scan at the start.
-    Found(Vec<Found>),
+    Found(Vec<RecoveredWorker>),
     /// A session with the group began. Its first set comes later.
     Connected,
     /// The group has confirmed a heartbeat, sent at this time of the boot-time clock.
@@ -91,9 +91,9 @@ pub enum Input {
 
 /// What is to be done.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum CoreEffect {
     /// Remember that no set below this may be obeyed.
-    Persist(Position),
+    Persist(DesiredSetVersion),
     /// Make its environment and its workspace ready.
     Prepare(WorkerKey),
     /// Give up the preparation; answer `NotStarted` when it has ended.
@@ -117,15 +117,15 @@ pub enum Effect {
     /// Remove what is left on disk.
     Remove(WorkerKey),
     /// Tell the group.
-    Report { key: WorkerKey, status: Status },
+    Report { key: WorkerKey, status: WorkerStatus },
     /// Workers that are here and that the group does not name; it replaces the list before it.
     Orphans(Vec<WorkerKey>),
 }
 
 /// What is told of a worker. Phases only go forward, and an outcome never changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
-    pub phase: Phase,
+pub struct WorkerStatus {
+    pub phase: ReportedPhase,
     pub port: u16,
     /// Present when finished or released.
     pub outcome: Option<Outcome>,
@@ -133,7 +133,7 @@ pub struct Status {
 
 /// How far a worker is, as it is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
+pub enum ReportedPhase {
     Preparing,
     Prepared,
     Running,

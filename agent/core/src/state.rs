@@ -4,26 +4,26 @@ use std::collections::BTreeMap;
 
 use runyard_types::{Outcome, WorkerKey};
 
-use crate::{Phase, Position, Status};
+use crate::{DesiredSetVersion, ReportedPhase, WorkerStatus};
 
 /// The workers of one node, and the last set that was obeyed.
 #[derive(Debug, Clone)]
-pub struct Core {
-    pub(crate) seen: Position,
+pub struct AgentCore {
+    pub(crate) seen: DesiredSetVersion,
     /// A set was obeyed since the start: until then nothing can be said to be absent.
     pub(crate) has_set: bool,
     /// The same since the present session began.
     pub(crate) is_told: bool,
     /// When the last heartbeat was sent that the group has confirmed in this session.
     pub(crate) heard_ms: Option<u64>,
-    pub(crate) workers: BTreeMap<WorkerKey, Worker>,
+    pub(crate) workers: BTreeMap<WorkerKey, TrackedWorker>,
     pub(crate) orphans: Vec<WorkerKey>,
 }
 
 /// One worker.
 #[derive(Debug, Clone)]
-pub(crate) struct Worker {
-    pub(crate) step: Step,
+pub(crate) struct TrackedWorker {
+    pub(crate) step: LifecycleStep,
     pub(crate) port: u16,
     pub(crate) go: bool,
     /// For whose room it waits, as far as the last obeyed set says.
@@ -43,7 +43,7 @@ pub(crate) struct Worker {
 
 /// Where it stands.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum LifecycleStep {
     Preparing,
     Prepared,
     /// The start was asked for; it may run already.
@@ -58,9 +58,9 @@ pub(crate) enum Step {
     Released(Outcome),
 }
 
-impl Core {
+impl AgentCore {
     /// A core that obeys no set below `seen`, which was persisted by an earlier one.
-    pub fn new(seen: Position) -> Self {
+    pub fn new(seen: DesiredSetVersion) -> Self {
         Self {
             seen,
             has_set: false,
@@ -72,12 +72,12 @@ impl Core {
     }
 
     /// The highest position obeyed.
-    pub fn seen(&self) -> Position {
+    pub fn seen(&self) -> DesiredSetVersion {
         self.seen
     }
 
     /// The workers here and what is told of them.
-    pub fn workers(&self) -> impl Iterator<Item = (&WorkerKey, Status)> {
+    pub fn workers(&self) -> impl Iterator<Item = (&WorkerKey, WorkerStatus)> {
         self.workers.iter().map(|(key, worker)| (key, worker.status()))
     }
 
@@ -101,8 +101,9 @@ impl Core {
         }
         // One that was given up here before a restart is wanted anew until its end is heard, and another may be in its
         // room.
-        let taken =
-            |(other, w): (&WorkerKey, &Worker)| w.takes_room() && self.waits_behind(other, key);
+        let taken = |(other, w): (&WorkerKey, &TrackedWorker)| {
+            w.takes_room() && self.waits_behind(other, key)
+        };
         is_free && !self.workers.iter().any(taken)
     }
 
@@ -114,13 +115,13 @@ impl Core {
     }
 
     /// What is told of one worker.
-    pub fn status(&self, key: &WorkerKey) -> Option<Status> {
-        self.workers.get(key).map(Worker::status)
+    pub fn status(&self, key: &WorkerKey) -> Option<WorkerStatus> {
+        self.workers.get(key).map(TrackedWorker::status)
     }
 }
 
-impl Worker {
-    pub(crate) fn new(step: Step) -> Self {
+impl TrackedWorker {
+    pub(crate) fn new(step: LifecycleStep) -> Self {
         Self {
             step,
             port: 0,
@@ -134,24 +135,27 @@ impl Worker {
         }
     }
 
-    pub(crate) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> WorkerStatus {
         let (phase, outcome) = match &self.step {
-            Step::Preparing => (Phase::Preparing, None),
-            Step::Prepared | Step::Starting => (Phase::Prepared, None),
-            Step::Running => (Phase::Running, None),
-            Step::Publishing { .. } => (Phase::Publishing, None),
-            Step::Finished(outcome) => (Phase::Finished, Some(outcome.clone())),
-            Step::Released(outcome) => (Phase::Released, Some(outcome.clone())),
+            LifecycleStep::Preparing => (ReportedPhase::Preparing, None),
+            LifecycleStep::Prepared | LifecycleStep::Starting => (ReportedPhase::Prepared, None),
+            LifecycleStep::Running => (ReportedPhase::Running, None),
+            LifecycleStep::Publishing { .. } => (ReportedPhase::Publishing, None),
+            LifecycleStep::Finished(outcome) => (ReportedPhase::Finished, Some(outcome.clone())),
+            LifecycleStep::Released(outcome) => (ReportedPhase::Released, Some(outcome.clone())),
         };
-        Status { phase, port: self.port, outcome }
+        WorkerStatus { phase, port: self.port, outcome }
     }
 
     /// Whether something of it is there, or about to be.
     fn takes_room(&self) -> bool {
-        !matches!(self.step, Step::Preparing | Step::Prepared | Step::Released(_))
+        !matches!(
+            self.step,
+            LifecycleStep::Preparing | LifecycleStep::Prepared | LifecycleStep::Released(_)
+        )
     }
 
     pub(crate) fn is_released(&self) -> bool {
-        matches!(self.step, Step::Released(_))
+        matches!(self.step, LifecycleStep::Released(_))
     }
 }

@@ -5,31 +5,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_planted::{Bug, planted};
 use runyard_types::{Cause, Outcome, WorkerKey};
 
-use crate::state::{Step, Worker};
-use crate::{Core, DesiredSet, DesiredWorker, Effect, Found, FoundStep, Input, Tombstone};
+use crate::state::{LifecycleStep, TrackedWorker};
+use crate::{
+    AgentCore, CoreEffect, CoreInput, DesiredSet, DesiredWorker, RecoveredStep, RecoveredWorker,
+    Tombstone,
+};
 
 /// What is said of a worker that ran here and of which nothing is left.
 pub(crate) const FOLDER_GONE: &str =
     "its folder is gone from the node's state directory, so nothing is known of how it ended";
 
-impl Core {
+impl AgentCore {
     /// Takes in what happened. The effects are to be carried out in their order.
-    pub fn step(&mut self, input: Input) -> Vec<Effect> {
+    pub fn step(&mut self, input: CoreInput) -> Vec<CoreEffect> {
         let mut effects = Vec::new();
         match input {
-            Input::Found(found) => found.into_iter().for_each(|one| self.found(one, &mut effects)),
-            Input::Connected => self.connected(),
-            Input::Heard { sent_ms } => self.heard(sent_ms, &mut effects),
-            Input::Desired(set) => self.desired(set, &mut effects),
-            Input::Prepared { key, port } => self.prepared(&key, port, &mut effects),
-            Input::NotStarted { key, outcome } => self.not_started(&key, outcome, &mut effects),
-            Input::Started { key } => self.started(&key, &mut effects),
-            Input::Wedged { key } => self.wedged(&key, &mut effects),
-            Input::Ended { key } => self.ended(&key, &mut effects),
-            Input::Published { key, outcome } => self.published(&key, outcome, &mut effects),
-            Input::Sealed { key } => self.sealed(&key, &mut effects),
-            Input::Expired { key } => {
-                if self.workers.get(&key).is_some_and(Worker::is_released) {
+            CoreInput::Found(found) => {
+                found.into_iter().for_each(|one| self.found(one, &mut effects))
+            }
+            CoreInput::Connected => self.connected(),
+            CoreInput::Heard { sent_ms } => self.heard(sent_ms, &mut effects),
+            CoreInput::Desired(set) => self.desired(set, &mut effects),
+            CoreInput::Prepared { key, port } => self.prepared(&key, port, &mut effects),
+            CoreInput::NotStarted { key, outcome } => self.not_started(&key, outcome, &mut effects),
+            CoreInput::Started { key } => self.started(&key, &mut effects),
+            CoreInput::Wedged { key } => self.wedged(&key, &mut effects),
+            CoreInput::Ended { key } => self.ended(&key, &mut effects),
+            CoreInput::Published { key, outcome } => self.published(&key, outcome, &mut effects),
+            CoreInput::Sealed { key } => self.sealed(&key, &mut effects),
+            CoreInput::Expired { key } => {
+                if self.workers.get(&key).is_some_and(TrackedWorker::is_released) {
                     self.sealed(&key, &mut effects);
                 }
             }
@@ -37,33 +42,33 @@ impl Core {
         effects
     }
 
-    fn found(&mut self, found: Found, effects: &mut Vec<Effect>) {
-        let Found { key, step } = found;
+    fn found(&mut self, found: RecoveredWorker, effects: &mut Vec<CoreEffect>) {
+        let RecoveredWorker { key, step } = found;
         if self.workers.contains_key(&key) {
             return;
         }
         let step = match step {
-            FoundStep::Running => Step::Running,
-            FoundStep::Ended => Step::Publishing { gone: true },
-            FoundStep::Finished(outcome) => Step::Released(outcome),
+            RecoveredStep::Running => LifecycleStep::Running,
+            RecoveredStep::Ended => LifecycleStep::Publishing { gone: true },
+            RecoveredStep::Finished(outcome) => LifecycleStep::Released(outcome),
         };
-        let publishing = matches!(step, Step::Publishing { .. });
-        self.workers.insert(key.clone(), Worker::new(step));
-        effects.push(Effect::Follow(key.clone()));
+        let publishing = matches!(step, LifecycleStep::Publishing { .. });
+        self.workers.insert(key.clone(), TrackedWorker::new(step));
+        effects.push(CoreEffect::Follow(key.clone()));
         if publishing {
-            effects.push(Effect::Publish { key: key.clone(), stopped: false });
+            effects.push(CoreEffect::Publish { key: key.clone(), stopped: false });
         }
         self.report(&key, effects);
     }
 
-    fn desired(&mut self, set: DesiredSet, effects: &mut Vec<Effect>) {
+    fn desired(&mut self, set: DesiredSet, effects: &mut Vec<CoreEffect>) {
         // Late or from an old leader: whatever it says was superseded.
         if set.at < self.seen {
             return;
         }
         if set.at > self.seen {
             self.seen = set.at;
-            effects.push(Effect::Persist(set.at));
+            effects.push(CoreEffect::Persist(set.at));
         }
         (self.has_set, self.is_told) = (true, true);
         let stops: BTreeMap<&WorkerKey, &Tombstone> =
@@ -80,7 +85,7 @@ impl Core {
         for (key, worker) in &mut self.workers {
             worker.wanted = named.contains(key);
             if !worker.wanted && std::mem::take(&mut worker.closes_later) {
-                effects.push(Effect::CloseLog(key.clone()));
+                effects.push(CoreEffect::CloseLog(key.clone()));
             }
         }
         self.hold(effects);
@@ -96,7 +101,7 @@ impl Core {
         &mut self,
         wanted: &DesiredWorker,
         stop: Option<&Tombstone>,
-        effects: &mut Vec<Effect>,
+        effects: &mut Vec<CoreEffect>,
     ) {
         let key = &wanted.key;
         if let Some(worker) = self.workers.get_mut(key) {
@@ -106,33 +111,33 @@ impl Core {
             return;
         }
         let step = match (stop, wanted.started) {
-            (Some(stop), _) => Step::Released(cancelled(&stop.reason)),
+            (Some(stop), _) => LifecycleStep::Released(cancelled(&stop.reason)),
             // To start it anew would run it twice.
-            (None, true) => Step::Released(Outcome::Ended {
+            (None, true) => LifecycleStep::Released(Outcome::Ended {
                 cause: Cause::Error,
                 reason: FOLDER_GONE.to_owned(),
             }),
-            (None, false) => Step::Preparing,
+            (None, false) => LifecycleStep::Preparing,
         };
-        let starts = step == Step::Preparing;
-        let mut worker = Worker::new(step);
+        let starts = step == LifecycleStep::Preparing;
+        let mut worker = TrackedWorker::new(step);
         worker.go = wanted.go;
         worker.after.clone_from(&wanted.after);
         worker.holds_ms = wanted.holds_ms;
         worker.closes_later = wanted.started;
         self.workers.insert(key.clone(), worker);
         if starts {
-            effects.push(Effect::Prepare(key.clone()));
+            effects.push(CoreEffect::Prepare(key.clone()));
         } else {
             self.report(key, effects);
-            effects.extend((!wanted.started).then(|| Effect::CloseLog(key.clone())));
+            effects.extend((!wanted.started).then(|| CoreEffect::CloseLog(key.clone())));
         }
     }
 
-    fn stop(&mut self, stop: &Tombstone, effects: &mut Vec<Effect>) {
+    fn stop(&mut self, stop: &Tombstone, effects: &mut Vec<CoreEffect>) {
         let key = &stop.key;
         let Some(worker) = self.workers.get_mut(key) else { return };
-        if worker.step == Step::Running && planted(Bug::TombstoneIgnored) {
+        if worker.step == LifecycleStep::Running && planted(Bug::TombstoneIgnored) {
             return;
         }
         let asked_before = match &worker.stop {
@@ -142,28 +147,30 @@ impl Core {
         };
         worker.stop = Some((stop.reason.clone(), stop.grace_ms));
         match worker.step {
-            Step::Preparing if asked_before => {}
-            Step::Preparing => effects.push(Effect::CancelPrepare(key.clone())),
-            Step::Prepared => self.release_unstarted(key, cancelled(&stop.reason), effects),
-            // As soon as it is known to run.
-            Step::Starting => {}
-            Step::Running => {
-                effects.push(Effect::Stop { key: key.clone(), grace_ms: stop.grace_ms });
+            LifecycleStep::Preparing if asked_before => {}
+            LifecycleStep::Preparing => effects.push(CoreEffect::CancelPrepare(key.clone())),
+            LifecycleStep::Prepared => {
+                self.release_unstarted(key, cancelled(&stop.reason), effects)
             }
-            Step::Publishing { .. } => effects.push(Effect::Hurry(key.clone())),
-            Step::Finished(_) | Step::Released(_) => {}
+            // As soon as it is known to run.
+            LifecycleStep::Starting => {}
+            LifecycleStep::Running => {
+                effects.push(CoreEffect::Stop { key: key.clone(), grace_ms: stop.grace_ms });
+            }
+            LifecycleStep::Publishing { .. } => effects.push(CoreEffect::Hurry(key.clone())),
+            LifecycleStep::Finished(_) | LifecycleStep::Released(_) => {}
         }
     }
 
-    fn prepared(&mut self, key: &WorkerKey, port: u16, effects: &mut Vec<Effect>) {
-        let Some(worker) = self.at(key, |step| *step == Step::Preparing) else { return };
+    fn prepared(&mut self, key: &WorkerKey, port: u16, effects: &mut Vec<CoreEffect>) {
+        let Some(worker) = self.at(key, |step| *step == LifecycleStep::Preparing) else { return };
         worker.port = port;
         if let Some((reason, _)) = &worker.stop {
             let outcome = cancelled(reason);
             self.release_unstarted(key, outcome, effects);
             return;
         }
-        worker.step = Step::Prepared;
+        worker.step = LifecycleStep::Prepared;
         if !worker.go {
             // Its gang waits for this word; who waits for room has nobody to tell.
             self.report(key, effects);
@@ -172,13 +179,13 @@ impl Core {
     }
 
     /// Starts what is prepared and waits for nothing any more.
-    fn start_prepared(&mut self, effects: &mut Vec<Effect>) {
+    fn start_prepared(&mut self, effects: &mut Vec<CoreEffect>) {
         for key in self.ready() {
             match self.workers.get_mut(&key) {
-                Some(worker) if worker.holds_ms.is_some() => effects.push(Effect::Beat),
+                Some(worker) if worker.holds_ms.is_some() => effects.push(CoreEffect::Beat),
                 Some(worker) => {
-                    worker.step = Step::Starting;
-                    effects.push(Effect::Start(key));
+                    worker.step = LifecycleStep::Starting;
+                    effects.push(CoreEffect::Start(key));
                 }
                 None => {}
             }
@@ -187,15 +194,21 @@ impl Core {
 
     /// What is prepared and waits for nothing any more; but exclusive workers, for the group's word.
     pub(crate) fn ready(&self) -> Vec<WorkerKey> {
-        let due = |(key, worker): (&WorkerKey, &Worker)| {
-            let ready = worker.step == Step::Prepared && worker.go && worker.stop.is_none();
+        let due = |(key, worker): (&WorkerKey, &TrackedWorker)| {
+            let ready =
+                worker.step == LifecycleStep::Prepared && worker.go && worker.stop.is_none();
             (ready && self.has_room(key)).then(|| key.clone())
         };
         self.workers.iter().filter_map(due).collect()
     }
 
-    fn not_started(&mut self, key: &WorkerKey, outcome: Outcome, effects: &mut Vec<Effect>) {
-        let here = |step: &Step| matches!(step, Step::Preparing | Step::Prepared | Step::Starting);
+    fn not_started(&mut self, key: &WorkerKey, outcome: Outcome, effects: &mut Vec<CoreEffect>) {
+        let here = |step: &LifecycleStep| {
+            matches!(
+                step,
+                LifecycleStep::Preparing | LifecycleStep::Prepared | LifecycleStep::Starting
+            )
+        };
         let Some(worker) = self.at(key, here) else { return };
         let outcome = match &worker.stop {
             Some((reason, _)) => cancelled(reason),
@@ -204,47 +217,50 @@ impl Core {
         self.release_unstarted(key, outcome, effects);
     }
 
-    fn started(&mut self, key: &WorkerKey, effects: &mut Vec<Effect>) {
-        let Some(worker) = self.at(key, |step| *step == Step::Starting) else { return };
-        worker.step = Step::Running;
+    fn started(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
+        let Some(worker) = self.at(key, |step| *step == LifecycleStep::Starting) else { return };
+        worker.step = LifecycleStep::Running;
         let stop = worker.stop.clone();
         self.report(key, effects);
-        effects.push(Effect::Follow(key.clone()));
+        effects.push(CoreEffect::Follow(key.clone()));
         if let Some((_, grace_ms)) = stop {
-            effects.push(Effect::Stop { key: key.clone(), grace_ms });
+            effects.push(CoreEffect::Stop { key: key.clone(), grace_ms });
         }
     }
 
-    fn wedged(&mut self, key: &WorkerKey, effects: &mut Vec<Effect>) {
-        if self.at(key, |step| *step == Step::Running).is_some() {
+    fn wedged(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
+        if self.at(key, |step| *step == LifecycleStep::Running).is_some() {
             self.publish(key, false, effects);
         }
     }
 
-    fn ended(&mut self, key: &WorkerKey, effects: &mut Vec<Effect>) {
+    fn ended(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
         match &mut worker.step {
-            Step::Running => self.publish(key, true, effects),
-            Step::Publishing { gone } => *gone = true,
-            Step::Finished(outcome) => {
-                worker.step = Step::Released(outcome.clone());
+            LifecycleStep::Running => self.publish(key, true, effects),
+            LifecycleStep::Publishing { gone } => *gone = true,
+            LifecycleStep::Finished(outcome) => {
+                worker.step = LifecycleStep::Released(outcome.clone());
                 self.released(key, effects);
             }
-            Step::Preparing | Step::Prepared | Step::Starting | Step::Released(_) => {}
+            LifecycleStep::Preparing
+            | LifecycleStep::Prepared
+            | LifecycleStep::Starting
+            | LifecycleStep::Released(_) => {}
         }
     }
 
-    fn publish(&mut self, key: &WorkerKey, gone: bool, effects: &mut Vec<Effect>) {
+    fn publish(&mut self, key: &WorkerKey, gone: bool, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
-        worker.step = Step::Publishing { gone };
+        worker.step = LifecycleStep::Publishing { gone };
         let stopped = worker.stop.is_some();
         self.report(key, effects);
-        effects.push(Effect::Publish { key: key.clone(), stopped });
+        effects.push(CoreEffect::Publish { key: key.clone(), stopped });
     }
 
-    fn published(&mut self, key: &WorkerKey, outcome: Outcome, effects: &mut Vec<Effect>) {
+    fn published(&mut self, key: &WorkerKey, outcome: Outcome, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
-        let Step::Publishing { gone } = worker.step else { return };
+        let LifecycleStep::Publishing { gone } = worker.step else { return };
         let outcome = match (&worker.stop, outcome) {
             // It ended well before the stop reached it: that is its result.
             (_, Outcome::Succeeded) => Outcome::Succeeded,
@@ -252,48 +268,53 @@ impl Core {
             (None, ended) => ended,
         };
         if gone {
-            worker.step = Step::Released(outcome);
+            worker.step = LifecycleStep::Released(outcome);
             self.released(key, effects);
         } else {
-            worker.step = Step::Finished(outcome);
+            worker.step = LifecycleStep::Finished(outcome);
             self.report(key, effects);
         }
     }
 
-    fn released(&mut self, key: &WorkerKey, effects: &mut Vec<Effect>) {
+    fn released(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         self.report(key, effects);
         self.start_prepared(effects);
         self.remove_if_done(key, effects);
         self.tell_orphans(effects);
     }
 
-    fn sealed(&mut self, key: &WorkerKey, effects: &mut Vec<Effect>) {
+    fn sealed(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
         worker.sealed = true;
         self.remove_if_done(key, effects);
     }
 
     /// Nothing of it ever ran, so it has no log either.
-    fn release_unstarted(&mut self, key: &WorkerKey, outcome: Outcome, effects: &mut Vec<Effect>) {
+    fn release_unstarted(
+        &mut self,
+        key: &WorkerKey,
+        outcome: Outcome,
+        effects: &mut Vec<CoreEffect>,
+    ) {
         let Some(worker) = self.workers.get_mut(key) else { return };
-        worker.step = Step::Released(outcome);
+        worker.step = LifecycleStep::Released(outcome);
         self.report(key, effects);
-        effects.push(Effect::CloseLog(key.clone()));
+        effects.push(CoreEffect::CloseLog(key.clone()));
         self.start_prepared(effects);
         self.tell_orphans(effects);
     }
 
     /// A folder goes when nothing of the worker is left, its log is in the store, and the group no
     /// longer names it.
-    fn remove_if_done(&mut self, key: &WorkerKey, effects: &mut Vec<Effect>) {
+    fn remove_if_done(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get(key) else { return };
         if worker.is_released() && worker.sealed && self.has_set && !worker.wanted {
             self.workers.remove(key);
-            effects.push(Effect::Remove(key.clone()));
+            effects.push(CoreEffect::Remove(key.clone()));
         }
     }
 
-    fn tell_orphans(&mut self, effects: &mut Vec<Effect>) {
+    fn tell_orphans(&mut self, effects: &mut Vec<CoreEffect>) {
         if !self.has_set {
             return;
         }
@@ -301,18 +322,22 @@ impl Core {
         let orphans: Vec<WorkerKey> = unnamed.map(|(key, _)| key.clone()).collect();
         if orphans != self.orphans {
             self.orphans.clone_from(&orphans);
-            effects.push(Effect::Orphans(orphans));
+            effects.push(CoreEffect::Orphans(orphans));
         }
     }
 
     /// The worker, if its step is one that the input fits; what comes late or twice fits none.
-    fn at(&mut self, key: &WorkerKey, fits: impl Fn(&Step) -> bool) -> Option<&mut Worker> {
+    fn at(
+        &mut self,
+        key: &WorkerKey,
+        fits: impl Fn(&LifecycleStep) -> bool,
+    ) -> Option<&mut TrackedWorker> {
         self.workers.get_mut(key).filter(|worker| fits(&worker.step))
     }
 
-    fn report(&self, key: &WorkerKey, effects: &mut Vec<Effect>) {
+    fn report(&self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         if let Some(status) = self.status(key) {
-            effects.push(Effect::Report { key: key.clone(), status });
+            effects.push(CoreEffect::Report { key: key.clone(), status });
         }
     }
 }

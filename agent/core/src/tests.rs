@@ -13,8 +13,8 @@ fn key(number: u32) -> WorkerKey {
     WorkerKey::parse(&ProjectName::default_project(), &text).expect("a key")
 }
 
-fn at(index: u64) -> Position {
-    Position { generation: 1, index }
+fn at(index: u64) -> DesiredSetVersion {
+    DesiredSetVersion { generation: 1, index }
 }
 
 fn wanted(number: u32) -> DesiredWorker {
@@ -34,52 +34,52 @@ fn cancelled() -> Outcome {
 }
 
 /// A core and a ledger of what it asked for since last looked at.
-struct Env {
-    core: Core,
-    asked: Vec<Effect>,
+struct CoreFixture {
+    core: AgentCore,
+    asked: Vec<CoreEffect>,
 }
 
-impl Env {
+impl CoreFixture {
     fn new() -> Self {
-        Self { core: Core::new(Position::default()), asked: Vec::new() }
+        Self { core: AgentCore::new(DesiredSetVersion::default()), asked: Vec::new() }
     }
 
-    fn tell(&mut self, input: Input) -> &mut Self {
+    fn tell(&mut self, input: CoreInput) -> &mut Self {
         self.asked.extend(self.core.step(input));
         self
     }
 
     fn desired(&mut self, set: DesiredSet) -> &mut Self {
-        self.tell(Input::Desired(set))
+        self.tell(CoreInput::Desired(set))
     }
 
     /// A worker that runs, wanted by a set at this index.
     fn running(number: u32, index: u64) -> Self {
         let mut env = Self::new();
         env.desired(set(index, &[wanted(number)]));
-        env.tell(Input::Prepared { key: key(number), port: 0 });
-        env.tell(Input::Started { key: key(number) });
+        env.tell(CoreInput::Prepared { key: key(number), port: 0 });
+        env.tell(CoreInput::Started { key: key(number) });
         env.asked.clear();
         env
     }
 
     /// What was asked for, in short; the ledger is empty then.
     fn take(&mut self) -> Vec<String> {
-        let short = |effect: &Effect| match effect {
-            Effect::Persist(at) => format!("persist {}/{}", at.generation, at.index),
-            Effect::Prepare(_) => "prepare".into(),
-            Effect::CancelPrepare(_) => "cancel".into(),
-            Effect::Beat => "beat".into(),
-            Effect::Hold { until_ms, .. } => format!("hold {until_ms}"),
-            Effect::Start(_) => "start".into(),
-            Effect::Follow(_) => "follow".into(),
-            Effect::Stop { grace_ms, .. } => format!("stop {grace_ms}"),
-            Effect::Publish { stopped, .. } => format!("publish stopped={stopped}"),
-            Effect::Hurry(_) => "hurry".into(),
-            Effect::CloseLog(_) => "close".into(),
-            Effect::Remove(_) => "remove".into(),
-            Effect::Report { status, .. } => format!("report {:?}", status.phase),
-            Effect::Orphans(keys) => format!("orphans {}", keys.len()),
+        let short = |effect: &CoreEffect| match effect {
+            CoreEffect::Persist(at) => format!("persist {}/{}", at.generation, at.index),
+            CoreEffect::Prepare(_) => "prepare".into(),
+            CoreEffect::CancelPrepare(_) => "cancel".into(),
+            CoreEffect::Beat => "beat".into(),
+            CoreEffect::Hold { until_ms, .. } => format!("hold {until_ms}"),
+            CoreEffect::Start(_) => "start".into(),
+            CoreEffect::Follow(_) => "follow".into(),
+            CoreEffect::Stop { grace_ms, .. } => format!("stop {grace_ms}"),
+            CoreEffect::Publish { stopped, .. } => format!("publish stopped={stopped}"),
+            CoreEffect::Hurry(_) => "hurry".into(),
+            CoreEffect::CloseLog(_) => "close".into(),
+            CoreEffect::Remove(_) => "remove".into(),
+            CoreEffect::Report { status, .. } => format!("report {:?}", status.phase),
+            CoreEffect::Orphans(keys) => format!("orphans {}", keys.len()),
         };
         self.asked.drain(..).map(|effect| short(&effect)).collect()
     }
@@ -91,30 +91,30 @@ impl Env {
 
 #[test]
 fn a_worker_goes_from_wanted_to_removed() {
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     let only = key(1);
     env.desired(set(5, &[wanted(1)]));
     assert_eq!(env.take(), ["persist 1/5", "prepare"]);
-    env.tell(Input::Prepared { key: only.clone(), port: 0 });
+    env.tell(CoreInput::Prepared { key: only.clone(), port: 0 });
     assert_eq!(env.take(), ["start"]);
-    env.tell(Input::Started { key: only.clone() });
+    env.tell(CoreInput::Started { key: only.clone() });
     assert_eq!(env.take(), ["report Running", "follow"]);
-    env.tell(Input::Ended { key: only.clone() });
+    env.tell(CoreInput::Ended { key: only.clone() });
     assert_eq!(env.take(), ["report Publishing", "publish stopped=false"]);
-    env.tell(Input::Published { key: only.clone(), outcome: Outcome::Succeeded });
+    env.tell(CoreInput::Published { key: only.clone(), outcome: Outcome::Succeeded });
     assert_eq!(env.take(), ["report Released"]);
     env.desired(set(6, &[]));
     assert_eq!(env.take(), ["persist 1/6"], "its log is not sealed yet");
-    env.tell(Input::Sealed { key: only });
+    env.tell(CoreInput::Sealed { key: only });
     assert_eq!(env.take(), ["remove"]);
 }
 
 #[test]
 fn a_folder_stays_until_the_group_no_longer_names_it() {
-    let mut env = Env::running(1, 5);
-    env.tell(Input::Ended { key: key(1) });
-    env.tell(Input::Published { key: key(1), outcome: Outcome::Succeeded });
-    env.tell(Input::Sealed { key: key(1) });
+    let mut env = CoreFixture::running(1, 5);
+    env.tell(CoreInput::Ended { key: key(1) });
+    env.tell(CoreInput::Published { key: key(1), outcome: Outcome::Succeeded });
+    env.tell(CoreInput::Sealed { key: key(1) });
     env.take();
     env.desired(set(7, &[wanted(1)]));
     assert_eq!(env.take(), ["persist 1/7"], "the group has not heard of its end");
@@ -124,10 +124,10 @@ fn a_folder_stays_until_the_group_no_longer_names_it() {
 
 #[test]
 fn a_gang_waits_for_its_go() {
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     let waits = DesiredWorker { go: false, ..wanted(1) };
     env.desired(set(1, std::slice::from_ref(&waits)));
-    env.tell(Input::Prepared { key: key(1), port: 4711 });
+    env.tell(CoreInput::Prepared { key: key(1), port: 4711 });
     assert_eq!(env.take(), ["persist 1/1", "prepare", "report Prepared"]);
     assert_eq!(env.core.status(&key(1)).expect("here").port, 4711);
     env.desired(set(2, &[waits]));
@@ -140,34 +140,34 @@ fn a_gang_waits_for_its_go() {
 
 #[test]
 fn f28_an_older_set_is_ignored_whatever_it_says() {
-    let mut env = Env::running(1, 5);
+    let mut env = CoreFixture::running(1, 5);
     let late = DesiredSet { tombstones: vec![stop(1, 0)], ..set(4, &[wanted(2)]) };
     env.desired(late.clone());
     let mut old_term = late;
-    old_term.at = Position { generation: 0, index: 99 };
+    old_term.at = DesiredSetVersion { generation: 0, index: 99 };
     env.desired(old_term);
     assert_eq!(env.take(), Vec::<String>::new());
     assert_eq!(env.core.seen(), at(5));
-    let mut restarted = Core::new(at(5));
-    assert!(restarted.step(Input::Desired(set(4, &[wanted(3)]))).is_empty());
-    assert_eq!(restarted.step(Input::Desired(set(5, &[wanted(3)]))).len(), 1);
+    let mut restarted = AgentCore::new(at(5));
+    assert!(restarted.step(CoreInput::Desired(set(4, &[wanted(3)]))).is_empty());
+    assert_eq!(restarted.step(CoreInput::Desired(set(5, &[wanted(3)]))).len(), 1);
 }
 
 #[test]
 fn f28_absence_never_kills_and_makes_an_orphan() {
-    let mut env = Env::running(1, 5);
+    let mut env = CoreFixture::running(1, 5);
     env.desired(set(6, &[]));
     assert_eq!(env.take(), ["persist 1/6", "orphans 1"]);
     env.desired(set(7, &[]));
     assert_eq!(env.take(), ["persist 1/7"], "said once");
     env.desired(set(8, &[wanted(1)]));
     assert_eq!(env.take(), ["persist 1/8", "orphans 0"]);
-    assert_eq!(env.core.status(&key(1)).expect("here").phase, Phase::Running);
+    assert_eq!(env.core.status(&key(1)).expect("here").phase, ReportedPhase::Running);
 }
 
 #[test]
 fn a_tombstone_stops_the_worker_that_it_names_once() {
-    let mut env = Env::running(1, 5);
+    let mut env = CoreFixture::running(1, 5);
     let stops = |index, grace| DesiredSet {
         tombstones: vec![stop(1, grace)],
         ..set(index, &[wanted(1), wanted(2)])
@@ -178,21 +178,21 @@ fn a_tombstone_stops_the_worker_that_it_names_once() {
     assert_eq!(env.take(), ["persist 1/7"]);
     env.desired(stops(8, 10));
     assert_eq!(env.take(), ["persist 1/8", "stop 10"], "a shorter grace is news");
-    env.tell(Input::Ended { key: key(1) });
+    env.tell(CoreInput::Ended { key: key(1) });
     assert_eq!(env.take(), ["report Publishing", "publish stopped=true"]);
     let failed = Outcome::Ended { cause: Cause::Failure, reason: "signal 15".into() };
-    env.tell(Input::Published { key: key(1), outcome: failed });
+    env.tell(CoreInput::Published { key: key(1), outcome: failed });
     assert_eq!(env.outcome(1), Some(cancelled()));
 }
 
 #[test]
 fn what_ended_well_before_its_stop_came_has_succeeded() {
-    let mut env = Env::running(1, 5);
-    env.tell(Input::Ended { key: key(1) });
+    let mut env = CoreFixture::running(1, 5);
+    env.tell(CoreInput::Ended { key: key(1) });
     env.take();
     env.desired(DesiredSet { tombstones: vec![stop(1, 0)], ..set(6, &[wanted(1)]) });
     assert_eq!(env.take(), ["persist 1/6", "hurry"], "its room is wanted");
-    env.tell(Input::Published { key: key(1), outcome: Outcome::Succeeded });
+    env.tell(CoreInput::Published { key: key(1), outcome: Outcome::Succeeded });
     assert_eq!(env.outcome(1), Some(Outcome::Succeeded));
 }
 
@@ -200,39 +200,39 @@ fn what_ended_well_before_its_stop_came_has_succeeded() {
 fn a_stop_before_the_start_is_kept_until_it_can_be_carried_out() {
     let stops = |index| DesiredSet { tombstones: vec![stop(1, 7)], ..set(index, &[wanted(1)]) };
     // While it is prepared.
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     env.desired(set(1, &[wanted(1)]));
     env.desired(stops(2));
     assert_eq!(env.take(), ["persist 1/1", "prepare", "persist 1/2", "cancel"]);
     let failed = Outcome::Ended { cause: Cause::Error, reason: "cut off".into() };
-    env.tell(Input::NotStarted { key: key(1), outcome: failed });
+    env.tell(CoreInput::NotStarted { key: key(1), outcome: failed });
     assert_eq!(env.take(), ["report Released", "close"]);
     assert_eq!(env.outcome(1), Some(cancelled()));
     // Between the order to start and the start.
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     env.desired(set(1, &[wanted(1)]));
-    env.tell(Input::Prepared { key: key(1), port: 0 });
+    env.tell(CoreInput::Prepared { key: key(1), port: 0 });
     env.desired(stops(2));
     env.take();
-    env.tell(Input::Started { key: key(1) });
+    env.tell(CoreInput::Started { key: key(1) });
     assert_eq!(env.take(), ["report Running", "follow", "stop 7"]);
     // Prepared, and waiting for its gang.
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     env.desired(set(1, &[DesiredWorker { go: false, ..wanted(1) }]));
-    env.tell(Input::Prepared { key: key(1), port: 0 });
+    env.tell(CoreInput::Prepared { key: key(1), port: 0 });
     env.take();
     env.desired(stops(2));
     assert_eq!(env.take(), ["persist 1/2", "report Released", "close"]);
     assert_eq!(env.outcome(1), Some(cancelled()));
     // Named together with its tombstone, and never seen here.
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     env.desired(stops(1));
     assert_eq!(env.take(), ["persist 1/1", "report Released", "close"]);
 }
 
 #[test]
 fn what_ran_here_and_is_gone_is_never_started_anew() {
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     let ran = DesiredWorker { started: true, ..wanted(1) };
     env.desired(set(1, std::slice::from_ref(&ran)));
     assert_eq!(env.take(), ["persist 1/1", "report Released"]);
@@ -245,25 +245,25 @@ fn what_ran_here_and_is_gone_is_never_started_anew() {
 #[test]
 fn the_log_of_what_ran_and_is_gone_is_closed_after_the_end_of_its_attempt() {
     for tombstones in [Vec::new(), vec![stop(1, 5)]] {
-        let mut env = Env::new();
+        let mut env = CoreFixture::new();
         let ran = DesiredWorker { started: true, ..wanted(1) };
         env.desired(DesiredSet { tombstones, ..set(1, &[ran]) });
         assert_eq!(env.take(), ["persist 1/1", "report Released"]);
         env.desired(set(2, &[])).desired(set(3, &[]));
         assert_eq!(env.take(), ["persist 1/2", "close", "persist 1/3"]);
-        env.tell(Input::Sealed { key: key(1) });
+        env.tell(CoreInput::Sealed { key: key(1) });
         assert_eq!(env.take(), ["remove"]);
     }
 }
 
 #[test]
 fn f24_what_is_found_at_the_start_goes_on_where_it_was() {
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     let lost = Outcome::Ended { cause: Cause::Error, reason: "shim lost".into() };
-    env.tell(Input::Found(vec![
-        Found { key: key(1), step: FoundStep::Running },
-        Found { key: key(2), step: FoundStep::Ended },
-        Found { key: key(3), step: FoundStep::Finished(lost.clone()) },
+    env.tell(CoreInput::Found(vec![
+        RecoveredWorker { key: key(1), step: RecoveredStep::Running },
+        RecoveredWorker { key: key(2), step: RecoveredStep::Ended },
+        RecoveredWorker { key: key(3), step: RecoveredStep::Finished(lost.clone()) },
     ]));
     assert_eq!(
         env.take(),
@@ -281,25 +281,25 @@ fn f24_what_is_found_at_the_start_goes_on_where_it_was() {
     let ran = |number| DesiredWorker { started: true, ..wanted(number) };
     env.desired(set(9, &[ran(1), ran(2), ran(3)]));
     assert_eq!(env.take(), ["persist 1/9"], "nothing is started anew");
-    env.tell(Input::Ended { key: key(1) });
+    env.tell(CoreInput::Ended { key: key(1) });
     assert_eq!(env.take(), ["report Publishing", "publish stopped=false"]);
 }
 
 #[test]
 fn f34_what_cannot_be_killed_has_its_result_before_it_is_released() {
     for ends_first in [false, true] {
-        let mut env = Env::running(1, 5);
-        env.tell(Input::Wedged { key: key(1) });
+        let mut env = CoreFixture::running(1, 5);
+        env.tell(CoreInput::Wedged { key: key(1) });
         assert_eq!(env.take(), ["report Publishing", "publish stopped=false"]);
-        env.tell(Input::Wedged { key: key(1) });
+        env.tell(CoreInput::Wedged { key: key(1) });
         if ends_first {
-            env.tell(Input::Ended { key: key(1) });
+            env.tell(CoreInput::Ended { key: key(1) });
         }
         assert_eq!(env.take(), Vec::<String>::new(), "published once");
         let failed = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
-        env.tell(Input::Published { key: key(1), outcome: failed.clone() });
-        env.tell(Input::Sealed { key: key(1) });
-        env.tell(Input::Wedged { key: key(1) });
+        env.tell(CoreInput::Published { key: key(1), outcome: failed.clone() });
+        env.tell(CoreInput::Sealed { key: key(1) });
+        env.tell(CoreInput::Wedged { key: key(1) });
         assert_eq!(env.outcome(1), Some(failed.clone()));
         if ends_first {
             assert_eq!(env.take(), ["report Released"]);
@@ -307,7 +307,7 @@ fn f34_what_cannot_be_killed_has_its_result_before_it_is_released() {
             assert_eq!(env.take(), ["report Finished"]);
             env.desired(DesiredSet { tombstones: vec![stop(1, 0)], ..set(6, &[]) });
             assert_eq!(env.take(), ["persist 1/6", "orphans 1"], "it stays while it is there");
-            env.tell(Input::Ended { key: key(1) });
+            env.tell(CoreInput::Ended { key: key(1) });
             assert_eq!(env.take(), ["report Released", "remove", "orphans 0"]);
         }
     }
@@ -315,17 +315,17 @@ fn f34_what_cannot_be_killed_has_its_result_before_it_is_released() {
 
 #[test]
 fn a_worker_that_nobody_knows_is_let_go_after_its_time() {
-    let mut env = Env::running(1, 5);
+    let mut env = CoreFixture::running(1, 5);
     env.desired(set(6, &[]));
-    env.tell(Input::Expired { key: key(1) });
+    env.tell(CoreInput::Expired { key: key(1) });
     assert!(!env.take().contains(&"remove".to_owned()), "it runs");
-    env.tell(Input::Ended { key: key(1) });
-    env.tell(Input::Published { key: key(1), outcome: Outcome::Succeeded });
+    env.tell(CoreInput::Ended { key: key(1) });
+    env.tell(CoreInput::Published { key: key(1), outcome: Outcome::Succeeded });
     assert_eq!(
         env.take(),
         ["report Publishing", "publish stopped=false", "report Released", "orphans 0"]
     );
-    env.tell(Input::Expired { key: key(1) });
+    env.tell(CoreInput::Expired { key: key(1) });
     assert_eq!(env.take(), ["remove"]);
 }
 
@@ -335,57 +335,57 @@ fn behind(number: u32, before: u32) -> DesiredWorker {
 
 #[test]
 fn one_that_waits_for_room_is_prepared_and_starts_when_the_one_before_is_gone() {
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     // By name it comes before the one that it waits for.
     env.desired(set(1, &[behind(1, 2), wanted(2)]));
     assert_eq!(env.take(), ["persist 1/1", "prepare", "prepare"]);
-    env.tell(Input::Prepared { key: key(1), port: 0 });
+    env.tell(CoreInput::Prepared { key: key(1), port: 0 });
     assert_eq!(env.take(), Vec::<String>::new(), "nobody waits to hear that it is prepared");
-    env.tell(Input::Prepared { key: key(2), port: 0 });
-    env.tell(Input::Started { key: key(2) });
-    env.tell(Input::Ended { key: key(2) });
+    env.tell(CoreInput::Prepared { key: key(2), port: 0 });
+    env.tell(CoreInput::Started { key: key(2) });
+    env.tell(CoreInput::Ended { key: key(2) });
     assert_eq!(
         env.take(),
         ["start", "report Running", "follow", "report Publishing", "publish stopped=false"]
     );
-    env.tell(Input::Published { key: key(2), outcome: Outcome::Succeeded });
+    env.tell(CoreInput::Published { key: key(2), outcome: Outcome::Succeeded });
     assert_eq!(env.take(), ["report Released", "start"], "no word of the group is waited for");
     env.desired(set(2, &[behind(1, 2), wanted(2)]));
-    env.tell(Input::Started { key: key(1) });
+    env.tell(CoreInput::Started { key: key(1) });
     assert_eq!(env.take(), ["persist 1/2", "report Running", "follow"], "started once");
 }
 
 #[test]
 fn what_cant_be_killed_keeps_its_room() {
-    let mut env = Env::running(2, 1);
+    let mut env = CoreFixture::running(2, 1);
     env.desired(set(2, &[wanted(2), behind(1, 2)]));
-    env.tell(Input::Prepared { key: key(1), port: 0 });
-    env.tell(Input::Wedged { key: key(2) });
-    env.tell(Input::Published { key: key(2), outcome: Outcome::Succeeded });
+    env.tell(CoreInput::Prepared { key: key(1), port: 0 });
+    env.tell(CoreInput::Wedged { key: key(2) });
+    env.tell(CoreInput::Published { key: key(2), outcome: Outcome::Succeeded });
     assert!(!env.take().contains(&"start".to_owned()), "something of it is still there");
     let given_back =
         DesiredSet { tombstones: vec![stop(1, 0)], ..set(3, &[wanted(2), behind(1, 2)]) };
     env.desired(given_back);
     assert_eq!(env.take(), ["persist 1/3", "report Released", "close"]);
-    env.tell(Input::Ended { key: key(2) });
+    env.tell(CoreInput::Ended { key: key(2) });
     assert_eq!(env.take(), ["report Released"], "it was called off before its turn");
 }
 
 #[test]
 fn one_that_is_called_off_before_its_turn_gives_no_room_away() {
-    let mut env = Env::running(1, 1);
+    let mut env = CoreFixture::running(1, 1);
     let all = [wanted(1), behind(2, 1), behind(3, 2)];
     env.desired(set(2, &all));
-    env.tell(Input::Prepared { key: key(2), port: 0 });
-    env.tell(Input::Prepared { key: key(3), port: 0 });
+    env.tell(CoreInput::Prepared { key: key(2), port: 0 });
+    env.tell(CoreInput::Prepared { key: key(3), port: 0 });
     env.take();
     env.desired(DesiredSet { tombstones: vec![stop(2, 0)], ..set(3, &all) });
     assert_eq!(env.take(), ["persist 1/3", "report Released", "close"], "the first runs yet");
     // The group has closed the gap.
     env.desired(set(4, &[wanted(1), behind(3, 1)]));
     assert_eq!(env.take(), ["persist 1/4"]);
-    env.tell(Input::Ended { key: key(1) });
-    env.tell(Input::Published { key: key(1), outcome: Outcome::Succeeded });
+    env.tell(CoreInput::Ended { key: key(1) });
+    env.tell(CoreInput::Published { key: key(1), outcome: Outcome::Succeeded });
     assert_eq!(
         env.take(),
         ["report Publishing", "publish stopped=false", "report Released", "start"]
@@ -394,35 +394,39 @@ fn one_that_is_called_off_before_its_turn_gives_no_room_away() {
 
 #[test]
 fn the_one_before_may_be_gone_without_a_trace() {
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     env.desired(set(1, &[behind(1, 9)]));
-    env.tell(Input::Prepared { key: key(1), port: 0 });
+    env.tell(CoreInput::Prepared { key: key(1), port: 0 });
     assert_eq!(env.take(), ["persist 1/1", "prepare", "start"]);
     // A circle is a coordinator's fault: nobody starts, and nothing hangs.
-    let mut env = Env::new();
+    let mut env = CoreFixture::new();
     env.desired(set(1, &[behind(1, 2), behind(2, 1)]));
-    env.tell(Input::Prepared { key: key(1), port: 0 });
-    env.tell(Input::Prepared { key: key(2), port: 0 });
+    env.tell(CoreInput::Prepared { key: key(1), port: 0 });
+    env.tell(CoreInput::Prepared { key: key(2), port: 0 });
     assert_eq!(env.take(), ["persist 1/1", "prepare", "prepare"]);
 }
 
 /// What the world does with a worker, so that random orders stay possible ones.
-fn answer(effect: &Effect, fails: bool) -> Option<Input> {
+fn answer(effect: &CoreEffect, fails: bool) -> Option<CoreInput> {
     let failed = || Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
     match effect.clone() {
-        Effect::Prepare(key) if fails => Some(Input::NotStarted { key, outcome: failed() }),
-        Effect::Prepare(key) => Some(Input::Prepared { key, port: 1 }),
-        Effect::Start(key) => Some(Input::Started { key }),
-        Effect::Stop { key, .. } => Some(Input::Ended { key }),
-        Effect::Publish { key, .. } if fails => Some(Input::Published { key, outcome: failed() }),
-        Effect::Publish { key, .. } => Some(Input::Published { key, outcome: Outcome::Succeeded }),
-        Effect::CloseLog(key) => Some(Input::Sealed { key }),
+        CoreEffect::Prepare(key) if fails => Some(CoreInput::NotStarted { key, outcome: failed() }),
+        CoreEffect::Prepare(key) => Some(CoreInput::Prepared { key, port: 1 }),
+        CoreEffect::Start(key) => Some(CoreInput::Started { key }),
+        CoreEffect::Stop { key, .. } => Some(CoreInput::Ended { key }),
+        CoreEffect::Publish { key, .. } if fails => {
+            Some(CoreInput::Published { key, outcome: failed() })
+        }
+        CoreEffect::Publish { key, .. } => {
+            Some(CoreInput::Published { key, outcome: Outcome::Succeeded })
+        }
+        CoreEffect::CloseLog(key) => Some(CoreInput::Sealed { key }),
         _ => None,
     }
 }
 
 #[derive(Debug, Clone)]
-enum Move {
+enum RandomAction {
     /// Deliver the set of this number, however old, however often.
     Deliver(usize),
     /// Carry out the pending effect of this number; false: badly.
@@ -434,13 +438,13 @@ enum Move {
     Seal(u32),
 }
 
-fn moves() -> impl Strategy<Value = Vec<Move>> {
+fn moves() -> impl Strategy<Value = Vec<RandomAction>> {
     let one = prop_oneof![
-        4 => (0usize..12).prop_map(Move::Deliver),
-        6 => (0usize..8, any::<bool>()).prop_map(|(n, ok)| Move::CarryOut(n, ok)),
-        1 => (0u32..4).prop_map(Move::End),
-        1 => (0u32..4).prop_map(Move::Wedge),
-        1 => (0u32..4).prop_map(Move::Seal),
+        4 => (0usize..12).prop_map(RandomAction::Deliver),
+        6 => (0usize..8, any::<bool>()).prop_map(|(n, ok)| RandomAction::CarryOut(n, ok)),
+        1 => (0u32..4).prop_map(RandomAction::End),
+        1 => (0u32..4).prop_map(RandomAction::Wedge),
+        1 => (0u32..4).prop_map(RandomAction::Seal),
     ];
     proptest::collection::vec(one, 0..80)
 }
@@ -470,61 +474,61 @@ fn sets() -> impl Strategy<Value = Vec<DesiredSet>> {
 proptest! {
     #[test]
     fn f28_any_order_keeps_the_rules(sets in sets(), moves in moves()) {
-        let mut core = Core::new(Position::default());
-        let mut pending: Vec<Effect> = Vec::new();
-        let mut seen = Position::default();
+        let mut core = AgentCore::new(DesiredSetVersion::default());
+        let mut pending: Vec<CoreEffect> = Vec::new();
+        let mut seen = DesiredSetVersion::default();
         let mut named_to_stop: Vec<WorkerKey> = Vec::new();
         let mut starts: BTreeMap<WorkerKey, u32> = BTreeMap::new();
-        let mut told: BTreeMap<WorkerKey, Status> = BTreeMap::new();
+        let mut told: BTreeMap<WorkerKey, WorkerStatus> = BTreeMap::new();
         let mut after: BTreeMap<WorkerKey, Option<WorkerKey>> = BTreeMap::new();
         for one in moves {
             let input = match one {
-                Move::Deliver(n) => {
+                RandomAction::Deliver(n) => {
                     let set = sets[n % sets.len()].clone();
                     if set.at >= seen {
                         seen = set.at;
                         named_to_stop.extend(set.tombstones.iter().map(|stop| stop.key.clone()));
                         after.extend(set.workers.iter().map(|w| (w.key.clone(), w.after.clone())));
                     }
-                    Input::Desired(set)
+                    CoreInput::Desired(set)
                 }
-                Move::CarryOut(n, ok) if n < pending.len() => {
+                RandomAction::CarryOut(n, ok) if n < pending.len() => {
                     let effect = pending.remove(n);
                     match answer(&effect, !ok) {
                         Some(input) => input,
                         None => continue,
                     }
                 }
-                Move::CarryOut(..) => continue,
-                Move::End(n) => Input::Ended { key: key(n) },
-                Move::Wedge(n) => Input::Wedged { key: key(n) },
-                Move::Seal(n) => Input::Sealed { key: key(n) },
+                RandomAction::CarryOut(..) => continue,
+                RandomAction::End(n) => CoreInput::Ended { key: key(n) },
+                RandomAction::Wedge(n) => CoreInput::Wedged { key: key(n) },
+                RandomAction::Seal(n) => CoreInput::Sealed { key: key(n) },
             };
             for effect in core.step(input) {
                 match &effect {
-                    Effect::Stop { key, .. } | Effect::CancelPrepare(key) | Effect::Hurry(key) => {
+                    CoreEffect::Stop { key, .. } | CoreEffect::CancelPrepare(key) | CoreEffect::Hurry(key) => {
                         prop_assert!(named_to_stop.contains(key), "stopped unnamed: {key}");
                     }
-                    Effect::Start(key) => {
+                    CoreEffect::Start(key) => {
                         *starts.entry(key.clone()).or_default() += 1;
                         prop_assert!(starts[key] == 1, "{key} was started twice");
                         let before = after.get(key).and_then(Option::as_ref);
                         let before = before.and_then(|before| core.status(before));
                         prop_assert!(
-                            before.is_none_or(|before| before.phase == Phase::Released),
+                            before.is_none_or(|before| before.phase == ReportedPhase::Released),
                             "{key} was started in the room of another"
                         );
                     }
-                    Effect::Report { key, status } => {
+                    CoreEffect::Report { key, status } => {
                         if let Some(before) = told.get(key) {
                             prop_assert!(before.phase <= status.phase, "{key} went back");
                             prop_assert!(before.outcome.is_none() || before.outcome == status.outcome);
                         }
                         told.insert(key.clone(), status.clone());
                     }
-                    Effect::Remove(key) => {
+                    CoreEffect::Remove(key) => {
                         let last = told.remove(key);
-                        prop_assert!(last.is_some_and(|last| last.phase == Phase::Released));
+                        prop_assert!(last.is_some_and(|last| last.phase == ReportedPhase::Released));
                         prop_assert!(core.status(key).is_none());
                         // Its story is over: a set that names it anew begins another.
                         starts.remove(key);

@@ -16,33 +16,33 @@ const EVENT_BYTES_MAX: usize = 16 << 10;
 
 /// Where an agent's log is also written to, an event at a time. Clones write to the same.
 #[derive(Debug, Clone)]
-pub struct OwnLog(Arc<Inner>);
+pub struct AgentLogBuffer(Arc<LogBufferShared>);
 
 #[derive(Debug)]
-struct Inner {
-    kept: Mutex<Kept>,
+struct LogBufferShared {
+    kept: Mutex<BufferedLines>,
     /// Moves with each event.
     written: watch::Sender<()>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct BufferedLines {
     parts: VecDeque<LogPart>,
     bytes: usize,
     end: u64,
 }
 
-impl Default for OwnLog {
+impl Default for AgentLogBuffer {
     fn default() -> Self {
         // A reader that follows over a restart takes only what lies behind the place that it has reached: the
         // new process begins further on than the old one, at under a megabyte a second, can have come.
         let end = clock::utc_ms().saturating_mul(1_000);
-        let kept = Mutex::new(Kept { parts: VecDeque::new(), bytes: 0, end });
-        Self(Arc::new(Inner { kept, written: watch::Sender::new(()) }))
+        let kept = Mutex::new(BufferedLines { parts: VecDeque::new(), bytes: 0, end });
+        Self(Arc::new(LogBufferShared { kept, written: watch::Sender::new(()) }))
     }
 }
 
-impl OwnLog {
+impl AgentLogBuffer {
     /// What is kept at or behind an offset.
     pub(crate) fn from(&self, offset: u64) -> Vec<LogPart> {
         let kept = self.kept();
@@ -55,12 +55,12 @@ impl OwnLog {
         self.0.written.subscribe()
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, BufferedLines> {
         self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl io::Write for OwnLog {
+impl io::Write for AgentLogBuffer {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let mut data = event[..event.len().min(EVENT_BYTES_MAX)].to_vec();
         if data.len() < event.len() {
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn events_are_read_from_a_place_on_by_whoever_has_a_clone() {
-        let log = OwnLog::default();
+        let log = AgentLogBuffer::default();
         let mut writer = log.clone();
         writer.write_all(b"one\n").expect("kept");
         writer.write_all(b"two\n").expect("kept");
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn it_is_bounded_however_much_and_however_long_is_written() {
-        let log = OwnLog::default();
+        let log = AgentLogBuffer::default();
         let mut writer = log.clone();
         writer.write_all(&vec![b'x'; 1 << 20]).expect("cut");
         let cut = log.from(0);

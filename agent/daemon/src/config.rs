@@ -10,14 +10,14 @@ use runyard_types::{ByteSize, CpuMilli, NodeName, Taint};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent_log::OwnLog;
+use crate::agent_log::AgentLogBuffer;
 use crate::host::SyncFile;
 use crate::stage_users::StageUsers;
-use crate::upgrade::NewProgram;
+use crate::upgrade::UpgradeBinary;
 
 /// How far an agent has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Phase {
+pub enum AgentPhase {
     /// It may still have to join, and has not looked for workers yet.
     #[default]
     Starting,
@@ -35,7 +35,7 @@ const CACHE_AGE: Duration = Duration::from_secs(90 * 24 * 3_600);
 
 /// What an agent is told when it starts.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct AgentConfig {
     /// The agent's own folder: identity, workers, caches. One agent at a time.
     pub state_dir: PathBuf,
     /// Coordinators, as `host:port`. May be empty when the agent has joined before.
@@ -81,21 +81,21 @@ pub struct Config {
     /// Cancelled when the host is about to go: the group has all that is here leave, and then the agent ends.
     pub leave: CancellationToken,
     /// How far it has come; whoever looks after the process subscribes.
-    pub phase: watch::Sender<Phase>,
+    pub phase: watch::Sender<AgentPhase>,
     /// What the process logs, for who asks through the coordinator; whoever starts the log writes to a clone.
-    pub log: OwnLog,
+    pub log: AgentLogBuffer,
     /// Makes durable what workers wrote; a test may hold it up.
     pub sync: SyncFile,
-    /// Takes programs that the group wants here, and notes what came of them ([`crate::Upgraded`]). `None`: whoever looks
+    /// Takes programs that the group wants here, and notes what came of them ([`crate::UpgradeRecord`]). `None`: whoever looks
     /// after this host does that himself.
-    pub upgrades: Option<mpsc::Sender<NewProgram>>,
+    pub upgrades: Option<mpsc::Sender<UpgradeBinary>>,
     /// What this program says that it is.
     pub version: String,
     /// The binary that becomes a shim; its `main` calls [`crate::dispatch`] first. `None`: this one.
     pub exe: Option<PathBuf>,
 }
 
-impl Config {
+impl AgentConfig {
     /// A configuration with everything of the host offered, no gateway and a cache of 20 GiB.
     pub fn new(state_dir: PathBuf, addresses: Vec<String>, node: NodeName) -> Self {
         Self {
@@ -122,7 +122,7 @@ impl Config {
             workers_cgroup: None,
             leave: CancellationToken::new(),
             phase: watch::Sender::default(),
-            log: OwnLog::default(),
+            log: AgentLogBuffer::default(),
             sync: crate::host::sync,
             upgrades: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -4,12 +4,12 @@ use runyard_types::{Cause, Outcome};
 
 /// A worker that did not get on: who is answerable, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct WorkerFailure {
     pub(crate) cause: Cause,
     pub(crate) reason: String,
 }
 
-impl Fault {
+impl WorkerFailure {
     /// The user's code or file is the cause.
     pub(crate) fn failure(reason: impl Into<String>) -> Self {
         Self { cause: Cause::Failure, reason: reason.into() }
@@ -43,10 +43,10 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
 
 /// Runs something that blocks.
 pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
-) -> Result<T, Fault> {
+    work: impl FnOnce() -> Result<T, WorkerFailure> + Send + 'static,
+) -> Result<T, WorkerFailure> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
-        Err(error) => Err(Fault::error(format!("the agent failed on the way: {error}"))),
+        Err(error) => Err(WorkerFailure::error(format!("the agent failed on the way: {error}"))),
     }
 }

@@ -44,14 +44,14 @@ mod tasks;
 mod upgrade;
 mod worker;
 
-pub use agent_log::OwnLog;
-pub use config::{Config, Phase};
+pub use agent_log::AgentLogBuffer;
+pub use config::{AgentConfig, AgentPhase};
 pub use error::AgentError;
-pub use host::{Extent, SyncFile, host_memory_bytes};
+pub use host::{SyncFile, SyncScope, host_memory_bytes};
 pub use run::run;
 pub use runyard_runtime::Account;
 pub use stage_users::StageUsers;
-pub use upgrade::{NewProgram, Upgraded};
+pub use upgrade::{UpgradeBinary, UpgradeRecord};
 
 /// Goes into the part of its control group in which an agent works, and so do all that this process starts: for who looks
 /// after an agent. Where there is no such part, nothing happens.

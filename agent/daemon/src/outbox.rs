@@ -20,13 +20,13 @@ const SEND_INTERVAL_MIN: Duration = Duration::from_millis(4);
 
 /// The reports of all workers here.
 #[derive(Debug, Default)]
-pub(crate) struct Board {
-    inner: Mutex<Inner>,
+pub(crate) struct ReportOutbox {
+    inner: Mutex<OutboxState>,
     urgent: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct OutboxState {
     reports: BTreeMap<WorkerKey, WorkerReport>,
     urgent: BTreeSet<WorkerKey>,
     later: BTreeSet<WorkerKey>,
@@ -44,8 +44,8 @@ struct Inner {
     taken: Option<Instant>,
 }
 
-impl Board {
-    fn with<T>(&self, f: impl FnOnce(&mut Inner) -> T) -> T {
+impl ReportOutbox {
+    fn with<T>(&self, f: impl FnOnce(&mut OutboxState) -> T) -> T {
         f(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -198,7 +198,7 @@ impl Board {
     }
 }
 
-impl Inner {
+impl OutboxState {
     fn report(&mut self, key: &WorkerKey) -> &mut WorkerReport {
         self.reports.entry(key.clone()).or_insert_with(|| WorkerReport {
             project: key.attempt.task.project.to_string(),
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn the_newest_is_sent_once_and_again_after_a_hello() {
-        let board = Board::default();
+        let board = ReportOutbox::default();
         board.update_now(&key(1), |report| report.phase = Phase::Running as i32);
         board.update_later(&key(2), |report| report.detail = "building".into());
         board.update_now(&key(1), |report| report.phase = Phase::Released as i32);
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_release_is_told_though_the_worker_was_removed_at_once() {
-        let board = Board::default();
+        let board = ReportOutbox::default();
         board.set_orphans(vec![key(1).to_string()]);
         assert_eq!(board.take(true).expect("the list").orphans.len(), 1);
         for number in [1, 2] {
@@ -263,7 +263,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_worker_that_ends_at_once_is_told_once_and_one_that_runs_soon() {
-        let board = Board::default();
+        let board = ReportOutbox::default();
         let begun = Instant::now();
         board.update_soon(&key(1), |report| report.phase = Phase::Running as i32);
         board.urgent().await;
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn messages_stay_small_and_nothing_is_left_out() {
-        let board = Board::default();
+        let board = ReportOutbox::default();
         for number in 0..40 {
             board.update_now(&key(number), |report| report.summary = "x".repeat(60 << 10));
         }

@@ -3,22 +3,26 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use runyard_agent_core::{Core, Effect, Found, Input, Phase, Status, write_status};
+use runyard_agent_core::{
+    AgentCore, CoreEffect, CoreInput, RecoveredWorker, ReportedPhase, WorkerStatus, write_status,
+};
 use runyard_proto::agent as wire;
 use runyard_types::{TimestampMs, WorkerKey};
 use tokio::sync::{Notify, mpsc};
 
 use crate::logs::{self, LogContext};
-use crate::worker::{self, End, Job, Syncs, WorkerContext, WorkerRegistry};
+use crate::worker::{
+    self, CompletionAction, SyncBatcher, WorkerContext, WorkerHandle, WorkerRegistry,
+};
 
 /// What is needed to execute the state machine's effects.
 #[derive(Debug)]
 pub(crate) struct Reconciler {
     pub(crate) workers: Arc<WorkerContext>,
     pub(crate) logs: Arc<LogContext>,
-    pub(crate) sync_batcher: Arc<Syncs>,
+    pub(crate) sync_batcher: Arc<SyncBatcher>,
     /// Queues removed workers, whose directories are then deleted.
-    pub(crate) cleanup_tx: mpsc::UnboundedSender<Arc<Job>>,
+    pub(crate) cleanup_tx: mpsc::UnboundedSender<Arc<WorkerHandle>>,
     /// Requests a heartbeat ahead of schedule.
     pub(crate) heartbeat_now: Arc<Notify>,
 }
@@ -26,12 +30,12 @@ pub(crate) struct Reconciler {
 /// Runs until the agent stops. `found` is what the scan of the state directory showed.
 pub(crate) async fn run(
     reconciler: Reconciler,
-    mut core: Core,
-    found: Vec<Found>,
-    mut inbox: mpsc::Receiver<Input>,
+    mut core: AgentCore,
+    found: Vec<RecoveredWorker>,
+    mut inbox: mpsc::Receiver<CoreInput>,
 ) {
     // What was done at once, and so has happened before anything that waits in the inbox is heard.
-    let mut done = VecDeque::from([Input::Found(found)]);
+    let mut done = VecDeque::from([CoreInput::Found(found)]);
     loop {
         let next = match done.pop_front() {
             Some(next) => next,
@@ -47,17 +51,17 @@ pub(crate) async fn run(
 }
 
 /// Does it, or sees to it that it is done; answers what has happened if that was at once.
-fn execute(reconciler: &Reconciler, effect: Effect) -> Option<Input> {
+fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
     let ctx = &reconciler.workers;
     tracing::debug!(?effect, "effect");
     match effect {
-        Effect::Persist(at) => {
+        CoreEffect::Persist(at) => {
             if let Err(error) = ctx.paths.save_position(at) {
                 tracing::error!(%error, "cannot note the position that was obeyed");
             }
             None
         }
-        Effect::Prepare(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Prepare(key) => with_job(&ctx.registry, &key, |job| {
             hold_devices(ctx, job);
             worker::try_prepare_inline(ctx, job).or_else(|| {
                 let (task_ctx, job) = (ctx.clone(), job.clone());
@@ -65,35 +69,35 @@ fn execute(reconciler: &Reconciler, effect: Effect) -> Option<Input> {
                 None
             })
         }),
-        Effect::CancelPrepare(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::CancelPrepare(key) => with_job(&ctx.registry, &key, |job| {
             job.cancel.cancel();
             None
         }),
-        Effect::Beat => {
+        CoreEffect::Beat => {
             reconciler.heartbeat_now.notify_one();
             None
         }
-        Effect::Hold { key, until_ms } => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Hold { key, until_ms } => with_job(&ctx.registry, &key, |job| {
             job.set_lease_deadline(until_ms);
             None
         }),
-        Effect::Start(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Start(key) => with_job(&ctx.registry, &key, |job| {
             let (task_ctx, job) = (ctx.clone(), job.clone());
             ctx.tasks.spawn("start", async move { worker::start(&task_ctx, &job).await });
             None
         }),
-        Effect::Follow(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Follow(key) => with_job(&ctx.registry, &key, |job| {
             follow(ctx, &reconciler.logs, job);
             None
         }),
-        Effect::Stop { key, grace_ms } => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Stop { key, grace_ms } => with_job(&ctx.registry, &key, |job| {
             let (paths, job) = (ctx.paths.clone(), job.clone());
             ctx.tasks.spawn("stop", async move {
                 worker::stop(&paths, &job, grace_ms).await;
             });
             None
         }),
-        Effect::Publish { key, stopped } => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Publish { key, stopped } => with_job(&ctx.registry, &key, |job| {
             worker::try_publish_inline(ctx, job, stopped).or_else(|| {
                 let (task_ctx, job) = (ctx.clone(), job.clone());
                 ctx.tasks.spawn("publish", async move {
@@ -102,19 +106,19 @@ fn execute(reconciler: &Reconciler, effect: Effect) -> Option<Input> {
                 None
             })
         }),
-        Effect::Hurry(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Hurry(key) => with_job(&ctx.registry, &key, |job| {
             job.skip_optional.cancel();
             None
         }),
-        Effect::CloseLog(key) => {
+        CoreEffect::CloseLog(key) => {
             let (log_ctx, inbox) = (reconciler.logs.clone(), ctx.inbox.clone());
             ctx.tasks.spawn("close-log", async move {
                 logs::close(&log_ctx, &key).await;
-                inbox.send_input(Input::Sealed { key }).await;
+                inbox.send_input(CoreInput::Sealed { key }).await;
             });
             None
         }
-        Effect::Remove(key) => {
+        CoreEffect::Remove(key) => {
             if let Some(job) = ctx.registry.get(&key) {
                 ctx.registry.remove(&key);
                 // Who takes them lives as long as this task.
@@ -123,11 +127,11 @@ fn execute(reconciler: &Reconciler, effect: Effect) -> Option<Input> {
             ctx.outbox.remove(&key);
             None
         }
-        Effect::Report { key, status } => {
+        CoreEffect::Report { key, status } => {
             report(ctx, &reconciler.sync_batcher, &key, status);
             None
         }
-        Effect::Orphans(keys) => {
+        CoreEffect::Orphans(keys) => {
             ctx.outbox.set_orphans(keys.iter().map(ToString::to_string).collect());
             None
         }
@@ -138,8 +142,8 @@ fn execute(reconciler: &Reconciler, effect: Effect) -> Option<Input> {
 fn with_job(
     registry: &WorkerRegistry,
     key: &WorkerKey,
-    act: impl FnOnce(&Arc<Job>) -> Option<Input>,
-) -> Option<Input> {
+    act: impl FnOnce(&Arc<WorkerHandle>) -> Option<CoreInput>,
+) -> Option<CoreInput> {
     let job = registry.get(key);
     if job.is_none() {
         tracing::warn!(%key, "an effect on a worker that is not here");
@@ -147,7 +151,7 @@ fn with_job(
     job.and_then(|job| act(&job))
 }
 
-fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<Job>) {
+fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) {
     let (task_ctx, one) = (ctx.clone(), job.clone());
     ctx.tasks.spawn("supervise", async move { worker::supervise(&task_ctx, &one).await });
     if job.spec().lease_ms > 0 {
@@ -171,12 +175,12 @@ fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<Job>) {
         let (sealed, ()) =
             tokio::join!(logs::follow(&log_ctx, &one), logs::follow_metrics(&log_ctx, &one));
         if sealed {
-            inbox.send_input(Input::Sealed { key: one.key.clone() }).await;
+            inbox.send_input(CoreInput::Sealed { key: one.key.clone() }).await;
         }
     });
 }
 
-fn hold_devices(ctx: &WorkerContext, job: &Job) {
+fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
     let spec = job.spec();
     if spec.devices.is_empty() {
         return;
@@ -199,12 +203,17 @@ fn release_devices(ctx: &WorkerContext, key: &WorkerKey) {
     }
 }
 
-fn report(ctx: &Arc<WorkerContext>, sync_batcher: &Arc<Syncs>, key: &WorkerKey, status: Status) {
+fn report(
+    ctx: &Arc<WorkerContext>,
+    sync_batcher: &Arc<SyncBatcher>,
+    key: &WorkerKey,
+    status: WorkerStatus,
+) {
     let job = ctx.registry.get(key);
     match &job {
         Some(job) if status.outcome.is_some() => match job.end(status) {
-            End::Report(status) => publish_status(ctx, key, Some(job), status),
-            End::Sync => {
+            CompletionAction::Report(status) => publish_status(ctx, key, Some(job), status),
+            CompletionAction::Sync => {
                 let (task_ctx, sync_batcher, job) =
                     (ctx.clone(), sync_batcher.clone(), job.clone());
                 ctx.tasks.spawn("sync", async move {
@@ -218,25 +227,35 @@ fn report(ctx: &Arc<WorkerContext>, sync_batcher: &Arc<Syncs>, key: &WorkerKey, 
                     }
                 });
             }
-            End::Wait => {}
+            CompletionAction::Wait => {}
         },
         job => publish_status(ctx, key, job.as_ref(), status),
     }
 }
 
-fn publish_status(ctx: &WorkerContext, key: &WorkerKey, job: Option<&Arc<Job>>, status: Status) {
+fn publish_status(
+    ctx: &WorkerContext,
+    key: &WorkerKey,
+    job: Option<&Arc<WorkerHandle>>,
+    status: WorkerStatus,
+) {
     let is_replica = job.is_some_and(|job| job.spec().serve.is_some());
-    if status.phase == Phase::Released {
+    if status.phase == ReportedPhase::Released {
         release_devices(ctx, key);
     } else if let Some(job) = job {
         hold_devices(ctx, job);
     }
     let change = |report: &mut wire::WorkerReport| write_status(report, &status);
     match status.phase {
-        Phase::Preparing | Phase::Publishing => ctx.outbox.update_later(key, change),
+        ReportedPhase::Preparing | ReportedPhase::Publishing => {
+            ctx.outbox.update_later(key, change)
+        }
         // Nobody waits for it: what waits for a worker waits for its result.
-        Phase::Running if !is_replica => ctx.outbox.update_soon(key, change),
-        Phase::Running | Phase::Prepared | Phase::Finished | Phase::Released => {
+        ReportedPhase::Running if !is_replica => ctx.outbox.update_soon(key, change),
+        ReportedPhase::Running
+        | ReportedPhase::Prepared
+        | ReportedPhase::Finished
+        | ReportedPhase::Released => {
             ctx.outbox.update_now(key, change);
         }
     }

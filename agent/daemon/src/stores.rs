@@ -5,7 +5,7 @@ use std::sync::Arc;
 use runyard_blobs::BlobCache;
 use runyard_runtime::environment::EnvironmentCache;
 
-use crate::containers::{Containers, Images};
+use crate::containers::{ContainerManager, ImageTracker};
 
 /// Cached files, Python environments and container images.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub(crate) struct LocalStores {
     pub(crate) files: Arc<BlobCache>,
     pub(crate) environments: EnvironmentCache,
     /// The container engine, which stores the images.
-    pub(crate) containers: Arc<Containers>,
+    pub(crate) containers: Arc<ContainerManager>,
     /// Which images stages have used, and when.
-    pub(crate) images: Arc<Images>,
+    pub(crate) images: Arc<ImageTracker>,
 }

@@ -1,6 +1,6 @@
 //! Another program for this agent, as the group wants it.
 //!
-//! The agent fetches the program, and hands it to whoever has started it ([`Config::upgrades`](crate::Config::upgrades)):
+//! The agent fetches the program, and hands it to whoever has started it ([`Config::upgrades`](crate::AgentConfig::upgrades)):
 //! that one puts it in place, has the agent go on as it, and notes in the agent's folder what came of it. Whoever tells the
 //! group that may be another program by then.
 
@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::client::CoordinatorClient;
 use crate::fault::chain;
-use crate::state_dir::{Paths, replace};
+use crate::state_dir::{AgentPaths, replace};
 use crate::tasks::TaskSpawner;
 
 /// How often it is looked whether there is word of an order.
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A program that the group wants here, fetched and verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewProgram {
+pub struct UpgradeBinary {
     /// Tells the order from any other.
     pub order: u64,
     /// Where it lies; whoever takes it copies it.
@@ -39,7 +39,7 @@ pub struct NewProgram {
 
 /// What has become of an order so far, as it is noted in the agent's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upgraded {
+pub struct UpgradeRecord {
     /// Which one.
     pub order: u64,
     /// The agent works as the new program, and has a session if it had one before.
@@ -48,7 +48,7 @@ pub struct Upgraded {
     pub failed: String,
 }
 
-impl Upgraded {
+impl UpgradeRecord {
     fn file(dir: &Path) -> PathBuf {
         dir.join("upgrade.json")
     }
@@ -73,9 +73,9 @@ impl Upgraded {
 /// What is needed to download a new binary and to report the result of the upgrade.
 #[derive(Debug)]
 pub(crate) struct UpgradeContext {
-    pub(crate) paths: Paths,
-    /// Receives downloaded binaries; see [`crate::Config::upgrades`].
-    pub(crate) installer: Option<mpsc::Sender<NewProgram>>,
+    pub(crate) paths: AgentPaths,
+    /// Receives downloaded binaries; see [`crate::AgentConfig::upgrades`].
+    pub(crate) installer: Option<mpsc::Sender<UpgradeBinary>>,
     /// The state of the latest upgrade order. The session reports its changes.
     pub(crate) status: watch::Sender<Option<UpgradeReport>>,
     pub(crate) client: Arc<CoordinatorClient>,
@@ -83,8 +83,8 @@ pub(crate) struct UpgradeContext {
 }
 
 /// What is known of the last order, as an agent begins.
-pub(crate) fn load_status(paths: &Paths) -> Option<UpgradeReport> {
-    Upgraded::read(&paths.root).map(Upgraded::report)
+pub(crate) fn load_status(paths: &AgentPaths) -> Option<UpgradeReport> {
+    UpgradeRecord::read(&paths.root).map(UpgradeRecord::report)
 }
 
 /// Goes on waiting for word of an order that this agent began under.
@@ -116,14 +116,14 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
         match fetch(&one, &order).await {
             Ok(file) => {
                 let (version, within) = (order.version, Duration::from_millis(order.within_ms));
-                let program = NewProgram { order: number, file, version, within };
+                let program = UpgradeBinary { order: number, file, version, within };
                 let _ = install.send(program).await;
                 wait_for_result(&one, number).await;
             }
             Err(why) => {
                 tracing::warn!(order = number, why, "the new program cannot be had");
                 let failed = format!("the new program cannot be had: {why}");
-                let word = Upgraded { order: number, done: false, failed };
+                let word = UpgradeRecord { order: number, done: false, failed };
                 // A later start of the agent is not to begin anew with it.
                 let _ = word.note(&one.paths.root);
                 publish_status(&one, word);
@@ -153,7 +153,7 @@ async fn fetch(ctx: &UpgradeContext, order: &UpgradeOrder) -> Result<PathBuf, St
 /// Waits until it is known what came of an order, and tells that.
 async fn wait_for_result(ctx: &UpgradeContext, order: u64) {
     let word = loop {
-        let word = Upgraded::read(&ctx.paths.root).filter(|word| word.order == order);
+        let word = UpgradeRecord::read(&ctx.paths.root).filter(|word| word.order == order);
         match word.filter(|word| word.done || !word.failed.is_empty()) {
             Some(word) => break word,
             None => tokio::time::sleep(POLL_INTERVAL).await,
@@ -165,7 +165,7 @@ async fn wait_for_result(ctx: &UpgradeContext, order: u64) {
     publish_status(ctx, word);
 }
 
-fn publish_status(ctx: &UpgradeContext, word: Upgraded) {
+fn publish_status(ctx: &UpgradeContext, word: UpgradeRecord) {
     ctx.status.send_replace(Some(word.report()));
 }
 

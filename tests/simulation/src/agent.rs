@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use runyard_agent_core::{Core, Desired, DesiredSet, Effect, Found, FoundStep, Input, Phase};
+use runyard_agent_core::{
+    AgentCore, CoreEffect, CoreInput, DecodedDesiredSet, DesiredSet, RecoveredStep,
+    RecoveredWorker, ReportedPhase,
+};
 use runyard_proto::agent::{DesiredWorker, Report, SealRequest, WorkerSpec};
 use runyard_types::{Cause, NodeName, Outcome, WorkerKey};
 
@@ -29,7 +32,7 @@ const SILENT_MAX: u32 = 8;
 /// Something that happens on the host itself after a while.
 #[derive(Debug, Clone)]
 pub(crate) enum Local {
-    Input(Input),
+    Input(CoreInput),
     Spawn(WorkerKey),
     /// Not lost with the agent.
     End {
@@ -82,7 +85,7 @@ pub(crate) struct Agent {
 
 #[derive(Debug)]
 struct Memory {
-    core: Core,
+    core: AgentCore,
     /// How far each log is known to be sealed.
     sealed: BTreeMap<WorkerKey, u64>,
     closing: BTreeSet<WorkerKey>,
@@ -126,7 +129,7 @@ impl Agent {
         let mut wishes = Wishes::default();
         self.life += 1;
         self.memory = Some(Memory {
-            core: Core::new(self.disk.seen),
+            core: AgentCore::new(self.disk.seen),
             sealed: BTreeMap::new(),
             closing: BTreeSet::new(),
             until: BTreeMap::new(),
@@ -140,14 +143,14 @@ impl Agent {
         self.disk.folders.retain(|key, _| ran(key));
         let found = self.disk.folders.iter().map(|(key, folder)| {
             let step = match (self.processes[key].alive, folder.published) {
-                (true, _) => FoundStep::Running,
-                (false, true) => FoundStep::Finished(Outcome::Succeeded),
-                (false, false) => FoundStep::Ended,
+                (true, _) => RecoveredStep::Running,
+                (false, true) => RecoveredStep::Finished(Outcome::Succeeded),
+                (false, false) => RecoveredStep::Ended,
             };
-            Found { key: key.clone(), step }
+            RecoveredWorker { key: key.clone(), step }
         });
         let found = found.collect();
-        self.input(Input::Found(found), random, &mut wishes);
+        self.input(CoreInput::Found(found), random, &mut wishes);
         self.connect(random, &mut wishes);
         wishes
     }
@@ -178,12 +181,12 @@ impl Agent {
 
     fn connect(&mut self, random: &mut Random, wishes: &mut Wishes) {
         self.disk.session += 1;
-        self.input(Input::Connected, random, wishes);
+        self.input(CoreInput::Connected, random, wishes);
         wishes.send.push(ToServer::Hello(Box::new(self.hello())));
     }
 
     /// The decisions of the agent that runs.
-    pub(crate) fn core(&self) -> Option<&Core> {
+    pub(crate) fn core(&self) -> Option<&AgentCore> {
         self.memory.as_ref().map(|memory| &memory.core)
     }
 
@@ -229,7 +232,8 @@ impl Agent {
             ToAgent::Desired(session, _) if session != self.disk.session => {}
             ToAgent::Desired(_, mut set) => {
                 let routes = std::mem::take(&mut set.routes);
-                let Desired { set, specs, .. } = runyard_agent_core::parse_desired_set(set);
+                let DecodedDesiredSet { set, specs, .. } =
+                    runyard_agent_core::parse_desired_set(set);
                 if set.at >= memory.core.seen() {
                     memory.told.extend(specs);
                     self.note_doomed(&set);
@@ -237,11 +241,11 @@ impl Agent {
                         gateway.routes = routes;
                     }
                 }
-                self.input(Input::Desired(set), random, &mut wishes);
+                self.input(CoreInput::Desired(set), random, &mut wishes);
             }
             ToAgent::Confirmed { session, sent } => {
                 if session == self.disk.session {
-                    self.input(Input::Heard { sent_ms: sent }, random, &mut wishes);
+                    self.input(CoreInput::Heard { sent_ms: sent }, random, &mut wishes);
                 }
             }
             ToAgent::Sealed { life, .. } if life != self.life => {}
@@ -250,7 +254,7 @@ impl Agent {
                 memory.sealed.insert(worker.clone(), to);
                 if complete && memory.core.status(&worker).is_some() {
                     memory.closing.remove(&worker);
-                    self.input(Input::Sealed { key: worker }, random, &mut wishes);
+                    self.input(CoreInput::Sealed { key: worker }, random, &mut wishes);
                 }
             }
         }
@@ -261,7 +265,7 @@ impl Agent {
         let mut wishes = Wishes::default();
         match local {
             Local::Input(input) => {
-                if let Input::Published { key, outcome: Outcome::Succeeded } = &input
+                if let CoreInput::Published { key, outcome: Outcome::Succeeded } = &input
                     && let Some(folder) = self.disk.folders.get_mut(key)
                 {
                     folder.published = true;
@@ -281,7 +285,7 @@ impl Agent {
                 if stopped {
                     process.end = End::Stopped;
                 }
-                self.input(Input::Ended { key }, random, &mut wishes);
+                self.input(CoreInput::Ended { key }, random, &mut wishes);
             }
         }
         wishes
@@ -321,7 +325,7 @@ impl Agent {
         let until = self.memory.as_ref().and_then(|memory| memory.until.get(&key)).copied();
         if until.is_some_and(|at| at <= self.clock.ticks(now)) {
             let outcome = failure(Cause::Error, "its lease was over before it began");
-            return self.input(Input::NotStarted { key, outcome }, random, wishes);
+            return self.input(CoreInput::NotStarted { key, outcome }, random, wishes);
         }
         if let Some(at) = until {
             wishes.later.push((self.clock.until(now, at), Local::Look(key.clone())));
@@ -358,19 +362,19 @@ impl Agent {
         if !serves || end == End::Failure {
             wishes.later.push((after, Local::End { key: key.clone(), stopped: false }));
         }
-        self.input(Input::Started { key }, random, wishes);
+        self.input(CoreInput::Started { key }, random, wishes);
     }
 
-    fn input(&mut self, input: Input, random: &mut Random, wishes: &mut Wishes) {
+    fn input(&mut self, input: CoreInput, random: &mut Random, wishes: &mut Wishes) {
         let Some(memory) = &mut self.memory else { return };
         for effect in memory.core.step(input) {
             self.carry_out(effect, random, wishes);
         }
     }
 
-    fn carry_out(&mut self, effect: Effect, random: &mut Random, wishes: &mut Wishes) {
+    fn carry_out(&mut self, effect: CoreEffect, random: &mut Random, wishes: &mut Wishes) {
         let spec = match &effect {
-            Effect::Prepare(key) => self.spec(key),
+            CoreEffect::Prepare(key) => self.spec(key),
             _ => None,
         };
         let is_short = spec.is_some_and(|spec| spec.command == SHORT);
@@ -385,8 +389,8 @@ impl Agent {
             wishes.later.push((random.between(from, to), Local::Input(input)));
         };
         match effect {
-            Effect::Persist(position) => self.disk.seen = position,
-            Effect::Prepare(key) => {
+            CoreEffect::Persist(position) => self.disk.seen = position,
+            CoreEffect::Prepare(key) => {
                 // What another life of the group had under this name has left nothing here.
                 if let Some(before) = self.processes.get_mut(&key).filter(|one| !one.alive) {
                     before.wiped |= before.is_old;
@@ -396,37 +400,37 @@ impl Agent {
                     let reason = "its checkpoint can't be had".to_owned();
                     memory.lost.insert(key.clone(), reason.clone());
                     let outcome = failure(Cause::Error, &reason);
-                    return soon(10, 2_000, Input::NotStarted { key, outcome });
+                    return soon(10, 2_000, CoreInput::NotStarted { key, outcome });
                 }
                 wishes.send.extend(has_secrets.then(|| ToServer::Secrets(key.clone())));
-                soon(10, if is_short { 200 } else { 2_000 }, Input::Prepared { key, port });
+                soon(10, if is_short { 200 } else { 2_000 }, CoreInput::Prepared { key, port });
             }
-            Effect::CancelPrepare(key) => {
+            CoreEffect::CancelPrepare(key) => {
                 let outcome = Outcome::Ended { cause: Cause::Error, reason: "given up".into() };
-                soon(10, 2_000, Input::NotStarted { key, outcome });
+                soon(10, 2_000, CoreInput::NotStarted { key, outcome });
             }
-            Effect::Beat => wishes.later.push((1, Local::Beat)),
-            Effect::Hold { key, until_ms } => {
+            CoreEffect::Beat => wishes.later.push((1, Local::Beat)),
+            CoreEffect::Hold { key, until_ms } => {
                 memory.until.insert(key.clone(), until_ms);
                 wishes.later.push((random.between(1, 50), Local::Hold(key, until_ms)));
             }
-            Effect::Start(key) if fails => {
+            CoreEffect::Start(key) if fails => {
                 let outcome = Outcome::Ended { cause: Cause::Error, reason: "no memory".into() };
-                let input = Input::NotStarted { key, outcome };
+                let input = CoreInput::NotStarted { key, outcome };
                 wishes.later.push((5, Local::Input(input)));
             }
-            Effect::Start(key) => {
+            CoreEffect::Start(key) => {
                 wishes.later.push((random.between(1, 50), Local::Spawn(key)));
             }
             // Here results are taken in a moment anyway.
-            Effect::Follow(_) | Effect::Hurry(_) => {}
-            Effect::Orphans(keys) => memory.orphans = keys,
-            Effect::Stop { key, grace_ms } => {
+            CoreEffect::Follow(_) | CoreEffect::Hurry(_) => {}
+            CoreEffect::Orphans(keys) => memory.orphans = keys,
+            CoreEffect::Stop { key, grace_ms } => {
                 wishes.stopped.push(key.clone());
                 let after = random.between(1, grace_ms.max(1));
                 wishes.later.push((after, Local::End { key, stopped: true }));
             }
-            Effect::Publish { key, .. } => {
+            CoreEffect::Publish { key, .. } => {
                 let outcome = match self.processes.get(&key).map(|process| process.end) {
                     Some(End::Success) => Outcome::Succeeded,
                     Some(End::Failure) => failure(Cause::Failure, "exit status 1"),
@@ -434,16 +438,16 @@ impl Agent {
                     Some(End::Lease) => failure(Cause::Error, "its lease ran out"),
                     Some(End::PowerCut) | None => failure(Cause::Error, "the host went down"),
                 };
-                soon(5, 500, Input::Published { key, outcome });
+                soon(5, 500, CoreInput::Published { key, outcome });
             }
-            Effect::CloseLog(key) => drop(memory.closing.insert(key)),
-            Effect::Remove(key) => {
+            CoreEffect::CloseLog(key) => drop(memory.closing.insert(key)),
+            CoreEffect::Remove(key) => {
                 self.disk.folders.remove(&key);
                 memory.sealed.remove(&key);
                 memory.told.remove(&key);
                 memory.lost.remove(&key);
             }
-            Effect::Report { key, status } => {
+            CoreEffect::Report { key, status } => {
                 let workers = vec![self.report(&key, &status)];
                 let report = Report { workers, ..Report::default() };
                 wishes.send.push(ToServer::Report(self.disk.session, report));
@@ -475,7 +479,7 @@ impl Agent {
         wishes.send.push(ToServer::Report(self.disk.session, report));
         for (key, status) in memory.core.workers() {
             let from = memory.sealed.get(key).copied().unwrap_or(0);
-            let released = status.phase == Phase::Released;
+            let released = status.phase == ReportedPhase::Released;
             let (to, last) = match self.processes.get(key).filter(|process| !process.wiped) {
                 Some(process) if !process.alive => (process.bytes, released),
                 Some(process) => (random.between(from, process.bytes.max(from)), false),

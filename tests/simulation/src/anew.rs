@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use runyard_agent_core::Input;
+use runyard_agent_core::CoreInput;
 use runyard_consensus::PeerId;
 use runyard_state::entity::WorkerPhase;
 use runyard_state::{Command, State, StopOrphan};
@@ -178,7 +178,7 @@ impl World {
             |key: &&WorkerKey| state.worker(key).is_none_or(|(_, worker)| worker.node != *name);
         let forgotten: Vec<WorkerKey> = folders.filter(is_forgotten).cloned().collect();
         for key in forgotten {
-            let expired = Local::Input(Input::Expired { key });
+            let expired = Local::Input(CoreInput::Expired { key });
             self.host(name, |host, now, random| host.local(expired, now, random))?;
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_agent_core::Position;
+use runyard_agent_core::DesiredSetVersion;
 use runyard_proto::agent::SavedCheckpoint;
 use runyard_proto::v1::Output;
 use runyard_types::WorkerKey;
@@ -10,7 +10,7 @@ use runyard_types::WorkerKey;
 /// What is on the host's disk.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostDisk {
-    pub(crate) seen: Position,
+    pub(crate) seen: DesiredSetVersion,
     pub(crate) session: u64,
     pub(crate) folders: BTreeMap<WorkerKey, Folder>,
 }

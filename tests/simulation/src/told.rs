@@ -1,6 +1,6 @@
 //! What an agent tells of its host and its workers, in the product's own messages.
 
-use runyard_agent_core::Status;
+use runyard_agent_core::WorkerStatus;
 use runyard_proto::agent::{Exit, Hello, Inventory, SavedCheckpoint, WorkerReport, WorkerSpec};
 use runyard_proto::v1::{Device, Output};
 use runyard_types::{Digest, WorkerKey};
@@ -54,7 +54,7 @@ impl Agent {
         known.map(|(key, status)| self.report(key, &status)).collect()
     }
 
-    pub(crate) fn report(&self, key: &WorkerKey, status: &Status) -> WorkerReport {
+    pub(crate) fn report(&self, key: &WorkerKey, status: &WorkerStatus) -> WorkerReport {
         let mut report = WorkerReport {
             project: key.attempt.task.project.to_string(),
             key: key.to_string(),

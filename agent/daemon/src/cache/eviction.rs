@@ -14,12 +14,12 @@ use crate::stores::LocalStores;
 
 /// Something that nobody needs now, and of which there are few. Files of code and inputs are many, and go by their bytes.
 #[derive(Debug)]
-enum Idle {
+enum EvictionCandidate {
     Environment(String),
     Image(ImageRef),
 }
 
-impl Idle {
+impl EvictionCandidate {
     /// Somebody may need it by now: then it stays.
     fn remove(&self, stores: &LocalStores) {
         let removed = match self {
@@ -90,18 +90,18 @@ pub(crate) fn free_disk_space(ctx: &CacheContext, missing: impl Fn() -> Option<u
 
 /// Environments and images that nobody needs now, of folders that are meant, the least recently used first, with the time of that
 /// in UTC ms.
-fn idle(ctx: &CacheContext, is_meant: impl Fn(&Path) -> bool) -> Vec<(u64, Idle)> {
+fn idle(ctx: &CacheContext, is_meant: impl Fn(&Path) -> bool) -> Vec<(u64, EvictionCandidate)> {
     let mut all = Vec::new();
     if is_meant(ctx.stores.environments.folder()) {
         let idle = ctx.stores.environments.idle().into_iter();
-        all.extend(idle.map(|(used, key)| (ms(used), Idle::Environment(key))));
+        all.extend(idle.map(|(used, key)| (ms(used), EvictionCandidate::Environment(key))));
     }
     let engine = ctx.stores.containers.engine().ok();
     if engine.as_ref().and_then(|engine| engine.store()).is_some_and(is_meant) {
         let users = ctx.registry.image_users();
         let used = ctx.stores.images.fetched().into_iter();
         let idle = used.filter(|(image, _)| !users.contains_key(&image.to_string()));
-        all.extend(idle.map(|(image, used_ms)| (used_ms, Idle::Image(image))));
+        all.extend(idle.map(|(image, used_ms)| (used_ms, EvictionCandidate::Image(image))));
     }
     all.sort_by_key(|(used_ms, _)| *used_ms);
     all

@@ -10,14 +10,14 @@ use runyard_runtime::environment::CachedEnvironment;
 use runyard_types::{ByteSize, ImageRef};
 
 use super::CacheContext;
-use crate::client::Channels;
-use crate::containers::Used;
+use crate::client::AgentChannels;
+use crate::containers::ImageUsage;
 use crate::fault::chain;
 
 /// Answers the coordinator.
 pub(crate) async fn handle_cache_request(
     ctx: &Arc<CacheContext>,
-    channels: &Channels,
+    channels: &AgentChannels,
     request: CacheRequest,
 ) {
     let one = ctx.clone();
@@ -35,7 +35,7 @@ pub(crate) async fn handle_cache_request(
 
 /// What is to go.
 #[derive(Debug, Clone, Copy)]
-struct Rule {
+struct PruneRule {
     /// Only what was used before.
     before: SystemTime,
     /// So many bytes of a kind stay.
@@ -43,7 +43,7 @@ struct Rule {
     dry_run: bool,
 }
 
-impl Rule {
+impl PruneRule {
     /// Without one nothing is that old.
     fn of(prune: Option<CachePrune>) -> Self {
         let Some(prune) = prune else {
@@ -56,7 +56,7 @@ impl Rule {
 }
 
 fn list_and_prune(ctx: &CacheContext, prune: Option<CachePrune>) -> NodeCacheResponse {
-    let rule = Rule::of(prune);
+    let rule = PruneRule::of(prune);
     let mut items = vec![files(ctx, rule)];
     items.extend(environments(ctx, rule));
     items.extend(images(ctx, rule));
@@ -64,7 +64,7 @@ fn list_and_prune(ctx: &CacheContext, prune: Option<CachePrune>) -> NodeCacheRes
     NodeCacheResponse { items, limit_bytes: ctx.bytes_max }
 }
 
-fn files(ctx: &CacheContext, rule: Rule) -> CacheItem {
+fn files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {
     let (usage, pruned_bytes) = ctx.stores.files.prune(ms(rule.before), rule.keep, rule.dry_run);
     let held = ByteSize(usage.held_bytes);
     CacheItem {
@@ -81,7 +81,7 @@ fn files(ctx: &CacheContext, rule: Rule) -> CacheItem {
     }
 }
 
-fn environments(ctx: &CacheContext, rule: Rule) -> Vec<CacheItem> {
+fn environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     let users = ctx.registry.environment_users();
     let item = |one: CachedEnvironment| CacheItem {
         kind: "environment".to_owned(),
@@ -101,11 +101,11 @@ fn environments(ctx: &CacheContext, rule: Rule) -> Vec<CacheItem> {
 }
 
 /// Those that stages have used here. The engine keeps them, and whatever else it has.
-fn images(ctx: &CacheContext, rule: Rule) -> Vec<CacheItem> {
+fn images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     let Ok(engine) = ctx.stores.containers.engine() else { return Vec::new() };
     let users = ctx.registry.image_users();
     let (here, answers) = ctx.stores.images.all(&engine);
-    let item = |Used { image, used_ms, bytes }: Used| {
+    let item = |ImageUsage { image, used_ms, bytes }: ImageUsage| {
         let name = image.to_string();
         let held_by = match users.get(&name) {
             Some(workers) => workers.join(", "),
@@ -125,7 +125,7 @@ fn images(ctx: &CacheContext, rule: Rule) -> Vec<CacheItem> {
 /// can't be removed says why, and others go for it.
 fn pruned(
     mut items: Vec<CacheItem>,
-    rule: Rule,
+    rule: PruneRule,
     remove: impl Fn(&str) -> Result<bool, String>,
 ) -> Vec<CacheItem> {
     let mut left: u64 = items.iter().map(|item| item.bytes).sum();
@@ -164,7 +164,7 @@ mod tests {
             ..CacheItem::default()
         };
         let all = vec![item("bad", ""), item("held", "a-1/b.1:0"), item("c", ""), item("d", "")];
-        let rule = Rule { before: SystemTime::now(), keep: 30, dry_run: false };
+        let rule = PruneRule { before: SystemTime::now(), keep: 30, dry_run: false };
         let told = pruned(all, rule, |name| match name {
             "bad" => Err("the disk can only be read".into()),
             _ => Ok(true),

@@ -11,18 +11,18 @@ pub(crate) use disk_usage::largest_disk_users;
 pub(crate) use eviction::{enforce_limits, free_disk_space};
 pub(crate) use inventory::handle_cache_request;
 
-use crate::state_dir::Paths;
+use crate::state_dir::AgentPaths;
 use crate::stores::LocalStores;
 use crate::worker::WorkerRegistry;
 
 /// The stores, their limits, and the workers whose entries must not be evicted.
 #[derive(Debug)]
 pub(crate) struct CacheContext {
-    pub(crate) paths: Paths,
+    pub(crate) paths: AgentPaths,
     pub(crate) stores: Arc<LocalStores>,
     pub(crate) registry: Arc<WorkerRegistry>,
-    /// See [`crate::Config::cache_bytes`].
+    /// See [`crate::AgentConfig::cache_bytes`].
     pub(crate) bytes_max: u64,
-    /// See [`crate::Config::cache_age`].
+    /// See [`crate::AgentConfig::cache_age`].
     pub(crate) age_max: Option<Duration>,
 }

@@ -10,8 +10,8 @@ use tonic::transport::Channel;
 
 /// The channels of the agent's certificate.
 #[derive(Debug)]
-pub(crate) struct Channels {
-    open: Mutex<Open>,
+pub(crate) struct AgentChannels {
+    open: Mutex<OpenChannels>,
     /// Moves at each renewal.
     renewed: watch::Sender<u64>,
     /// What serves them.
@@ -19,24 +19,24 @@ pub(crate) struct Channels {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenChannels {
     unary: Channel,
     bulk: Channel,
     exec: Channel,
     tails: Channel,
 }
 
-impl Open {
+impl OpenChannels {
     fn new(target: &ClusterTarget) -> Self {
         let (unary, bulk) = (target.lazy(), target.lazy_for_long_messages());
         Self { unary, bulk, exec: target.lazy(), tails: target.lazy() }
     }
 }
 
-impl Channels {
+impl AgentChannels {
     /// Channels that connect at their first call, served by the runtime of the caller.
     pub(crate) fn new(target: &ClusterTarget) -> Self {
-        let (open, renewed) = (Mutex::new(Open::new(target)), watch::Sender::new(0));
+        let (open, renewed) = (Mutex::new(OpenChannels::new(target)), watch::Sender::new(0));
         Self { open, renewed, runtime: Handle::current() }
     }
 
@@ -63,7 +63,7 @@ impl Channels {
     /// Has the next calls connect anew, with what `target` shows now and to whoever has answered it last.
     pub(crate) fn reopen(&self, target: &ClusterTarget) {
         let _runtime = self.runtime.enter();
-        *self.lock() = Open::new(target);
+        *self.lock() = OpenChannels::new(target);
     }
 
     /// The same for a renewed certificate, of which whoever has a connection of its own is told.
@@ -77,7 +77,7 @@ impl Channels {
         self.renewed.subscribe()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Open> {
+    fn lock(&self) -> MutexGuard<'_, OpenChannels> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

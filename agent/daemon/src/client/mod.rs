@@ -9,14 +9,14 @@ use runyard_types::ProjectName;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-pub(crate) use channels::Channels;
-use transfers::Transfers;
+pub(crate) use channels::AgentChannels;
+use transfers::TransferPool;
 
 /// The gRPC channels to the coordinators, and the limits on concurrent blob transfers.
 #[derive(Debug)]
 pub(crate) struct CoordinatorClient {
-    pub(crate) channels: Channels,
-    pub(crate) transfers: Transfers,
+    pub(crate) channels: AgentChannels,
+    pub(crate) transfers: TransferPool,
     /// Whether a session is open. Only the session sets it.
     pub(crate) connected: watch::Sender<bool>,
 }
@@ -25,8 +25,8 @@ impl CoordinatorClient {
     /// Creates a client that connects on first use and is served by the caller's runtime.
     pub(crate) fn new(target: &ClusterTarget) -> Self {
         Self {
-            channels: Channels::new(target),
-            transfers: Transfers::new(Handle::current()),
+            channels: AgentChannels::new(target),
+            transfers: TransferPool::new(Handle::current()),
             connected: watch::Sender::new(false),
         }
     }

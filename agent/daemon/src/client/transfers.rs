@@ -21,13 +21,13 @@ const LOGS_MAX: usize = 32;
 
 /// The places for transfers.
 #[derive(Debug)]
-pub(crate) struct Transfers {
+pub(crate) struct TransferPool {
     runtime: Handle,
     data: Arc<Semaphore>,
     logs: Arc<Semaphore>,
 }
 
-impl Transfers {
+impl TransferPool {
     /// Transfers on the threads of `runtime`.
     pub(crate) fn new(runtime: Handle) -> Self {
         let places = |max| Arc::new(Semaphore::new(max));
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn more_transfers_than_threads_do_not_wait_for_each_other_for_ever() {
         let runtime = runtime();
-        let transfers = Arc::new(Transfers::new(runtime.handle().clone()));
+        let transfers = Arc::new(TransferPool::new(runtime.handle().clone()));
         let all = async {
             let mut all = JoinSet::new();
             for _ in 0..3 * (DATA_MAX + LOGS_MAX) {
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn a_log_does_not_wait_behind_data_and_who_waits_can_leave() {
         let runtime = runtime();
-        let transfers = Transfers::new(runtime.handle().clone());
+        let transfers = TransferPool::new(runtime.handle().clone());
         let all = async {
             let (stop, leave) = (CancellationToken::new(), CancellationToken::new());
             let held = (0..DATA_MAX).map(|_| transfers.data(&stop, std::future::pending::<()>));

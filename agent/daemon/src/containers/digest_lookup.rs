@@ -9,17 +9,17 @@ use runyard_proto::agent::{SurveyReport, SurveyRequest};
 use runyard_types::ImageRef;
 use tokio_util::sync::CancellationToken;
 
-use super::{Containers, fault};
-use crate::client::Channels;
-use crate::fault::{Fault, blocking};
+use super::{ContainerManager, fault};
+use crate::client::AgentChannels;
+use crate::fault::{WorkerFailure, blocking};
 
 /// How often the coordinator is told that a registry has not answered yet.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Tells the coordinator which image a name means now.
 pub(crate) async fn handle_digest_request(
-    containers: &Arc<Containers>,
-    channels: &Channels,
+    containers: &Arc<ContainerManager>,
+    channels: &AgentChannels,
     request: SurveyRequest,
 ) {
     let (containers, name) = (containers.clone(), request.image.clone());
@@ -27,7 +27,8 @@ pub(crate) async fn handle_digest_request(
     let over = CancellationToken::new();
     let _ends = over.clone().drop_guard();
     let looked = blocking(move || {
-        let image = ImageRef::parse(&name).map_err(|error| Fault::failure(error.to_string()))?;
+        let image =
+            ImageRef::parse(&name).map_err(|error| WorkerFailure::failure(error.to_string()))?;
         let log = |_: &str| match over.is_cancelled() {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),

@@ -14,7 +14,7 @@ use crate::state_dir::replace;
 
 /// Known across starts of the agent.
 #[derive(Debug)]
-pub(crate) struct Images {
+pub(crate) struct ImageTracker {
     file: PathBuf,
     /// With the time of their last use, UTC ms.
     used: Mutex<BTreeMap<ImageRef, u64>>,
@@ -24,13 +24,13 @@ pub(crate) struct Images {
 
 /// An image that stages have used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Used {
+pub(crate) struct ImageUsage {
     pub(crate) image: ImageRef,
     pub(crate) used_ms: u64,
     pub(crate) bytes: u64,
 }
 
-impl Images {
+impl ImageTracker {
     /// Those that were noted in a file. What can't be read is no loss: they are noted again when they are used.
     pub(crate) fn open(file: PathBuf) -> Self {
         let kept = std::fs::read(&file).ok();
@@ -79,7 +79,7 @@ impl Images {
 
     /// All that are here, the least recently used first; false with an engine that hangs. Of what it can't tell now, what it
     /// said last counts. Blocks.
-    pub(crate) fn all(&self, engine: &ContainerEngine) -> (Vec<Used>, bool) {
+    pub(crate) fn all(&self, engine: &ContainerEngine) -> (Vec<ImageUsage>, bool) {
         let (mut all, mut answers) = (Vec::new(), true);
         for (image, used_ms) in self.used() {
             let begun = Instant::now();
@@ -98,7 +98,7 @@ impl Images {
                 None => {}
             }
             let known = lock(&self.bytes).get(&image).copied();
-            all.extend(known.map(|bytes| Used { image, used_ms, bytes }));
+            all.extend(known.map(|bytes| ImageUsage { image, used_ms, bytes }));
         }
         all.sort_by_key(|one| one.used_ms);
         (all, answers)
@@ -137,7 +137,7 @@ esac
     #[test]
     fn what_was_built_on_this_host_does_not_go_by_itself() {
         let dir = tempfile::tempdir().expect("a folder");
-        let images = Images::open(dir.path().join("images.json"));
+        let images = ImageTracker::open(dir.path().join("images.json"));
         let [fetched, built] =
             ["python:3", "localhost/trainer"].map(|name| ImageRef::parse(name).expect("an image"));
         images.note(&fetched);
@@ -156,8 +156,8 @@ esac
         let says = |name: &str, what: &str| {
             fs_err::write(dir.path().join(name), what).expect("written");
         };
-        let images = Images::open(file.clone());
-        let all = |images: &Images| {
+        let images = ImageTracker::open(file.clone());
+        let all = |images: &ImageTracker| {
             let (all, answers) = images.all(&engine);
             let name = |image: &ImageRef| {
                 let name = image.to_string();
@@ -173,7 +173,7 @@ esac
         says("debian:12", "100");
         let both = BTreeMap::from([("python:3".to_owned(), 900), ("debian:12".to_owned(), 100)]);
         let one = BTreeMap::from([("debian:12".to_owned(), 100)]);
-        assert_eq!(all(&Images::open(file.clone())), (both.clone(), true));
+        assert_eq!(all(&ImageTracker::open(file.clone())), (both.clone(), true));
         assert_eq!(all(&images), (both.clone(), true));
         says("python:3", "trouble");
         assert_eq!(all(&images), (both.clone(), true));
@@ -183,6 +183,6 @@ esac
         says("debian:12", "100");
         assert_eq!(all(&images), (one.clone(), true));
         says("python:3", "900");
-        assert_eq!(all(&Images::open(file)), (one, true), "others are not ours");
+        assert_eq!(all(&ImageTracker::open(file)), (one, true), "others are not ours");
     }
 }

@@ -17,10 +17,10 @@ use runyard_types::ImageRef;
 use tokio::sync::watch;
 
 pub(crate) use digest_lookup::handle_digest_request;
-pub(crate) use image_usage::{Images, Used};
+pub(crate) use image_usage::{ImageTracker, ImageUsage};
 pub(crate) use pull::PullRequester;
 
-use crate::fault::{Fault, blocking, chain};
+use crate::fault::{WorkerFailure, blocking, chain};
 
 /// What the doctor calls its check.
 const NAME: &str = "containers";
@@ -31,28 +31,28 @@ pub(crate) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Says what a look has found.
-type Looking = mpsc::Receiver<Result<ContainerEngine, EngineUnavailable>>;
+type EngineProbe = mpsc::Receiver<Result<ContainerEngine, EngineUnavailable>>;
 
 /// The podman or docker of this node.
 #[derive(Debug)]
-pub(crate) struct Containers {
+pub(crate) struct ContainerManager {
     /// What was found last. Whoever watches it is told when there is an engine at last.
     engine: watch::Sender<Result<ContainerEngine, EngineUnavailable>>,
     /// The look that began with the agent, until it is done.
-    first: Mutex<Option<Looking>>,
+    first: Mutex<Option<EngineProbe>>,
     /// Images that stages have asked for; true: it was here then. Who gets one holds its lock.
     images: Mutex<BTreeMap<ImageRef, Arc<tokio::sync::Mutex<bool>>>>,
     /// What names mean here.
     names: LocalImageCache,
 }
 
-impl Containers {
+impl ContainerManager {
     /// Looks what there is. Blocks.
     pub(crate) fn find() -> Self {
         Self::of(ContainerEngine::find(), None)
     }
 
-    fn of(engine: Result<ContainerEngine, EngineUnavailable>, first: Option<Looking>) -> Self {
+    fn of(engine: Result<ContainerEngine, EngineUnavailable>, first: Option<EngineProbe>) -> Self {
         Self {
             engine: watch::Sender::new(engine),
             first: Mutex::new(first),
@@ -114,13 +114,13 @@ impl Containers {
         }
     }
 
-    pub(crate) fn engine(&self) -> Result<ContainerEngine, Fault> {
+    pub(crate) fn engine(&self) -> Result<ContainerEngine, WorkerFailure> {
         let engine = self.engine.borrow().clone();
-        engine.map_err(|error| Fault::error(format!("no containers here: {error}")))
+        engine.map_err(|error| WorkerFailure::error(format!("no containers here: {error}")))
     }
 
     /// The same for who can't do without: an agent that found workers has hardly waited for it. Blocks.
-    fn awaited(&self) -> Result<ContainerEngine, Fault> {
+    fn awaited(&self) -> Result<ContainerEngine, WorkerFailure> {
         self.wait_for_first_probe(PROBE_INTERVAL);
         self.engine()
     }
@@ -170,15 +170,15 @@ fn check_engine(engine: &ContainerEngine, has_gpus: bool, cdi_folders: &[&str]) 
     }
 }
 
-fn fault(error: &ImagePullError) -> Fault {
+fn fault(error: &ImagePullError) -> WorkerFailure {
     match error.is_users() {
-        true => Fault::failure(chain(error)),
-        false => Fault::caused(error),
+        true => WorkerFailure::failure(chain(error)),
+        false => WorkerFailure::caused(error),
     }
 }
 
 /// Looks again while nothing runs containers here: an engine may be installed, repaired, or slow.
-pub(crate) async fn poll_for_engine(containers: Arc<Containers>) {
+pub(crate) async fn poll_for_engine(containers: Arc<ContainerManager>) {
     let probing = containers.clone();
     // One that was too slow for the start may be here in a moment.
     let first = blocking(move || {
@@ -222,7 +222,7 @@ mod tests {
         let (tell, found) = mpsc::channel();
         let why = "it has not answered yet".to_owned();
         let unseen = EngineUnavailable::Broken { program: "podman".to_owned(), why };
-        let containers = Containers::of(Err(unseen), Some(found));
+        let containers = ContainerManager::of(Err(unseen), Some(found));
         let engine =
             ContainerEngine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
         containers.engine().expect_err("nobody has looked");
@@ -233,7 +233,7 @@ mod tests {
         });
         assert_eq!(containers.awaited(), Ok(engine));
         assert!(slow.join().expect("no panic"), "it was waited for");
-        let none = Containers::of(Err(EngineUnavailable::Absent), None);
+        let none = ContainerManager::of(Err(EngineUnavailable::Absent), None);
         none.awaited().expect_err("there is none, and nobody looks");
     }
 }

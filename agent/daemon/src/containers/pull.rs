@@ -9,9 +9,9 @@ use runyard_runtime::container::{ContainerEngine, ImageEntrypoint};
 use runyard_types::{ImageRef, WorkerKey};
 use tokio_util::sync::CancellationToken;
 
-use super::{Containers, Images, fault};
-use crate::fault::{Fault, blocking};
-use crate::outbox::Board;
+use super::{ContainerManager, ImageTracker, fault};
+use crate::fault::{WorkerFailure, blocking};
+use crate::outbox::ReportOutbox;
 
 /// A pull says so many times a second, at most, how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
@@ -21,7 +21,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 pub(crate) struct PullRequester {
     pub(crate) key: WorkerKey,
     pub(crate) cancel: CancellationToken,
-    pub(crate) outbox: Arc<Board>,
+    pub(crate) outbox: Arc<ReportOutbox>,
 }
 
 impl PullRequester {
@@ -33,14 +33,14 @@ impl PullRequester {
     }
 }
 
-impl Containers {
+impl ContainerManager {
     /// Sees to it that an image is here. Stages that want the same one wait for one pull.
     pub(crate) async fn ensure_image(
         self: &Arc<Self>,
-        usage: &Arc<Images>,
+        usage: &Arc<ImageTracker>,
         requester: &PullRequester,
         image: &ImageRef,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), WorkerFailure> {
         let engine = match self.engine() {
             Ok(engine) => engine,
             Err(_) => {
@@ -85,7 +85,7 @@ impl Containers {
         &self,
         requester: &PullRequester,
         image: &ImageRef,
-    ) -> Result<ImageEntrypoint, Fault> {
+    ) -> Result<ImageEntrypoint, WorkerFailure> {
         let engine = self.engine()?;
         let (requester, image) = (requester.clone(), image.clone());
         blocking(move || {
@@ -95,7 +95,7 @@ impl Containers {
             }
             let program = engine.program_of(&image).map_err(|error| fault(&error))?;
             match program.argv.is_empty() {
-                true => Err(Fault::failure(format!(
+                true => Err(WorkerFailure::failure(format!(
                     "the image {image} has no command of its own; say by `run:` how its server starts"
                 ))),
                 false => Ok(program),
@@ -109,7 +109,7 @@ fn pull(
     engine: &ContainerEngine,
     requester: &PullRequester,
     image: &ImageRef,
-) -> Result<(), Fault> {
+) -> Result<(), WorkerFailure> {
     let mut told: Option<Instant> = None;
     requester.report_progress(format!("getting the image {image}"));
     let pulled = engine.pull(image, |line| {

@@ -15,7 +15,7 @@ const PER_SECOND_MIN: u64 = 10_000_000;
 
 /// What was measured, in bytes a second.
 #[derive(Debug)]
-pub(crate) struct Speed {
+pub(crate) struct DiskThroughput {
     written: u64,
     /// From the disk itself, where the system gives its copy up.
     read: u64,
@@ -25,7 +25,7 @@ pub(crate) struct Speed {
 ///
 /// # Errors
 /// What went wrong, in words; a disk that is merely full is no error, and has no speed.
-pub(crate) fn measure(dir: &Path) -> Result<Option<Speed>, String> {
+pub(crate) fn measure(dir: &Path) -> Result<Option<DiskThroughput>, String> {
     let path = dir.join(format!("probe-{:x}.disk", rand::random::<u64>()));
     let done = on_disk(&path);
     let _ = std::fs::remove_file(&path);
@@ -36,7 +36,7 @@ pub(crate) fn measure(dir: &Path) -> Result<Option<Speed>, String> {
     }
 }
 
-fn on_disk(path: &Path) -> std::io::Result<Speed> {
+fn on_disk(path: &Path) -> std::io::Result<DiskThroughput> {
     let words = (0..BYTES as u32 / 4).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes());
     let written: Vec<u8> = words.collect();
     let begun = Instant::now();
@@ -54,7 +54,7 @@ fn on_disk(path: &Path) -> std::io::Result<Speed> {
         return Err(std::io::Error::other("what was written came back changed"));
     }
     let per_second = |time: Duration| (BYTES as f64 / time.as_secs_f64().max(1e-6)) as u64;
-    Ok(Speed { written: per_second(wrote), read: per_second(took) })
+    Ok(DiskThroughput { written: per_second(wrote), read: per_second(took) })
 }
 
 /// The same for people.
@@ -70,8 +70,8 @@ pub(super) fn check(dir: &Path) -> HostCheck {
     }
 }
 
-fn judge(speed: &Speed) -> HostCheck {
-    let Speed { written, read } = speed;
+fn judge(speed: &DiskThroughput) -> HostCheck {
+    let DiskThroughput { written, read } = speed;
     let found = format!("writes {}/s, reads {}/s", ByteSize(*written), ByteSize(*read));
     match written.min(read) < &PER_SECOND_MIN {
         true => HostCheck::warn(
@@ -97,6 +97,6 @@ mod tests {
         std::fs::remove_dir(&dir).expect("empty");
         let why = measure(&dir).expect_err("it is gone");
         assert!(why.contains(&dir.display().to_string()), "{why}");
-        assert_eq!(judge(&Speed { written: 9_000_000, read: 1 << 30 }).state, "warn");
+        assert_eq!(judge(&DiskThroughput { written: 9_000_000, read: 1 << 30 }).state, "warn");
     }
 }

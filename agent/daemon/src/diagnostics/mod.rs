@@ -20,20 +20,20 @@ use runyard_runtime::{Account, Isolation, Launcher, clock};
 pub use host::{first_line, open_files, python};
 
 use crate::client::CoordinatorClient;
-use crate::config::Config;
-use crate::containers::Containers;
+use crate::config::AgentConfig;
+use crate::containers::ContainerManager;
 use crate::fault::chain;
 use crate::stage_users::StageUsers;
-use crate::state_dir::{AGENT_FILE, DEVICES_FILE, Memory, Paths};
+use crate::state_dir::{AGENT_FILE, AgentPaths, DEVICES_FILE, PersistedAgentState};
 use crate::worker::ProcessHost;
 
 /// The parts of a running agent that the checks inspect.
 #[derive(Debug)]
 pub(crate) struct DiagnosticsContext {
-    pub(crate) config: Arc<Config>,
-    pub(crate) paths: Paths,
+    pub(crate) config: Arc<AgentConfig>,
+    pub(crate) paths: AgentPaths,
     pub(crate) host: Arc<ProcessHost>,
-    pub(crate) containers: Arc<Containers>,
+    pub(crate) containers: Arc<ContainerManager>,
     pub(crate) devices: Arc<DeviceManager>,
     pub(crate) client: Arc<CoordinatorClient>,
 }
@@ -66,9 +66,11 @@ pub async fn look(dir: &Path) -> Vec<HostCheck> {
         Err(error) => Err(failed("GPUs", &error)),
     };
     let known = devices.clone().ok();
-    checks.push(blocking("containers", move || Containers::find().check(known.as_deref())).await);
+    checks.push(
+        blocking("containers", move || ContainerManager::find().check(known.as_deref())).await,
+    );
     let memory = fs_err::read(dir.join(AGENT_FILE)).ok();
-    let memory = memory.and_then(|text| serde_json::from_slice::<Memory>(&text).ok());
+    let memory = memory.and_then(|text| serde_json::from_slice::<PersistedAgentState>(&text).ok());
     checks.extend(stage_users(memory.map(|memory| memory.stage_users).unwrap_or_default()).await);
     match devices {
         Ok(devices) => checks.extend(on_gpus(devices, true).await),

@@ -34,14 +34,14 @@ pub(super) async fn check(channel: Channel) -> HostCheck {
 }
 
 #[derive(Debug)]
-struct Way {
+struct LinkMeasurement {
     answer: Duration,
     /// Bytes a second.
     there: u64,
     back: u64,
 }
 
-async fn measure(mut client: AgentClient<Channel>) -> Result<Way, Status> {
+async fn measure(mut client: AgentClient<Channel>) -> Result<LinkMeasurement, Status> {
     let mut answer = Duration::MAX;
     for _ in 0..CALLS {
         answer = answer.min(took(&mut client, 0, 0).await?);
@@ -55,7 +55,7 @@ async fn measure(mut client: AgentClient<Channel>) -> Result<Way, Status> {
         let bytes = f64::from(BYTES) * f64::from(TIMES);
         (bytes / time.as_secs_f64().max(1e-6)) as u64
     };
-    Ok(Way { answer, there: per_second(there), back: per_second(back) })
+    Ok(LinkMeasurement { answer, there: per_second(there), back: per_second(back) })
 }
 
 async fn took(
@@ -69,7 +69,7 @@ async fn took(
     Ok(begun.elapsed())
 }
 
-fn judge(way: &Way) -> HostCheck {
+fn judge(way: &LinkMeasurement) -> HostCheck {
     let found = format!(
         "the coordinator answers in {:.1} ms, takes {}/s and gives {}/s",
         way.answer.as_secs_f64() * 1e3,
@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn a_slow_way_is_told_and_a_usual_one_is_well() {
-        let way = |ms, there, back| Way { answer: Duration::from_millis(ms), there, back };
+        let way =
+            |ms, there, back| LinkMeasurement { answer: Duration::from_millis(ms), there, back };
         let usual = judge(&way(20, 12 << 20, 90 << 20));
         assert_eq!(usual.state, "ok");
         assert!(usual.found.contains("answers in 20.0 ms"), "{}", usual.found);

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::client::Channels;
+use crate::client::AgentChannels;
 
 /// How long the other one may take to answer: its host is asked twice to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,7 +28,7 @@ const BYTES_MAX: u64 = 16 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Answers the coordinator: as the one that waits, at first where.
-pub(super) async fn handle_probe_request(channels: &Channels, ticket: &str, check: &WayCheck) {
+pub(super) async fn handle_probe_request(channels: &AgentChannels, ticket: &str, check: &WayCheck) {
     if check.port != 0 {
         return send_report(channels, ticket, probe(check).await).await;
     }
@@ -43,7 +43,7 @@ pub(super) async fn handle_probe_request(channels: &Channels, ticket: &str, chec
     }
 }
 
-async fn send_report(channels: &Channels, ticket: &str, way: WayReport) {
+async fn send_report(channels: &AgentChannels, ticket: &str, way: WayReport) {
     let report =
         CheckReport { ticket: ticket.to_owned(), way: Some(way), ..CheckReport::default() };
     let mut client = AgentClient::new(channels.unary());

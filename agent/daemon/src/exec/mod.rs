@@ -26,13 +26,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
-use process::{Control, Process};
+use process::{ExecControl, ExecProcess};
 
 use crate::client::CoordinatorClient;
-use crate::containers::Containers;
-use crate::fault::{Fault, blocking, chain};
-use crate::state_dir::Paths;
-use crate::worker::{Job, ProcessHost, WorkerRegistry};
+use crate::containers::ContainerManager;
+use crate::fault::{WorkerFailure, blocking, chain};
+use crate::state_dir::AgentPaths;
+use crate::worker::{ProcessHost, WorkerHandle, WorkerRegistry};
 
 /// Messages on their way to the coordinator.
 const OUTGOING_MAX: usize = 16;
@@ -43,9 +43,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct ExecContext {
     pub(crate) node: NodeName,
-    pub(crate) paths: Paths,
+    pub(crate) paths: AgentPaths,
     pub(crate) host: Arc<ProcessHost>,
-    pub(crate) containers: Arc<Containers>,
+    pub(crate) containers: Arc<ContainerManager>,
     pub(crate) registry: Arc<WorkerRegistry>,
     pub(crate) client: Arc<CoordinatorClient>,
 }
@@ -73,7 +73,7 @@ pub(crate) async fn handle_exec_request(ctx: &Arc<ExecContext>, request: EnterRe
 }
 
 /// Begins what is asked for, or says in words for the user why it can't be done.
-async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<Inside, String> {
+async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<ExecStreams, String> {
     let what = request.errand.as_ref().and_then(|errand| errand.what.clone());
     let Some(what) = what else {
         return Err("the agent does not know what is asked for; upgrade it".to_owned());
@@ -82,17 +82,17 @@ async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<Inside,
     let job = job.ok_or_else(|| format!("nothing of {} is here any more", request.worker))?;
     let (one, paths) = (job.clone(), ctx.paths.clone());
     let worker = blocking(move || {
-        let shim = one.shim(&paths).map_err(|error| Fault::caused(&error))?;
+        let shim = one.shim(&paths).map_err(|error| WorkerFailure::caused(&error))?;
         let running =
             shim.filter(|worker| worker.state().is_ok_and(|now| now == WorkerDirState::Running));
-        let worker =
-            running.ok_or_else(|| Fault::failure(format!("{} does not run now", one.key)))?;
+        let worker = running
+            .ok_or_else(|| WorkerFailure::failure(format!("{} does not run now", one.key)))?;
         // What has no room of its own by intent is the client of something that has one: beside it one would be on the bare
         // host. Into a container one gets by its engine.
-        let spec = worker.spec().map_err(|error| Fault::caused(&error))?;
+        let spec = worker.spec().map_err(|error| WorkerFailure::caused(&error))?;
         match spec.isolation {
             IsolationMode::None if one.spec().image.is_empty() => {
-                Err(Fault::failure(format!("{} has no room that can be entered", one.key)))
+                Err(WorkerFailure::failure(format!("{} has no room that can be entered", one.key)))
             }
             IsolationMode::None | IsolationMode::Auto | IsolationMode::User => {
                 Ok((worker, published(&spec.argv)))
@@ -107,7 +107,7 @@ async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<Inside,
             // Of a container, the stage's variables are looked for among all processes.
             let command = blocking(move || {
                 let command = process::command(&ctx, &job, &worker, &exec);
-                command.map(|command| (command, exec.terminal)).map_err(Fault::failure)
+                command.map(|command| (command, exec.terminal)).map_err(WorkerFailure::failure)
             });
             let (command, size) = command.await.map_err(|fault| fault.reason)?;
             process::start(command, size.as_ref())
@@ -115,13 +115,13 @@ async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<Inside,
     }
 }
 
-fn find(registry: &WorkerRegistry, request: &EnterRequest) -> Option<Arc<Job>> {
+fn find(registry: &WorkerRegistry, request: &EnterRequest) -> Option<Arc<WorkerHandle>> {
     let project = ProjectName::new(&request.project).ok()?;
     registry.get(&WorkerKey::parse(&project, &request.worker).ok()?)
 }
 
 /// A stage has the network of its host, and so its loopback address; but for a container of which one port is `published`.
-async fn connect(port: u32, published: Option<PublishedPort>) -> Result<Inside, String> {
+async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStreams, String> {
     let number = u16::try_from(port).ok().filter(|port| *port > 0);
     let number = match (number.ok_or_else(|| format!("{port} is no port"))?, published) {
         (number, None) => number,
@@ -147,30 +147,30 @@ async fn connect(port: u32, published: Option<PublishedPort>) -> Result<Inside, 
     // What is typed goes at once.
     let _ = stream.set_nodelay(true);
     let (output, input) = stream.into_split();
-    let outputs: Vec<Output> = vec![(worker_output::Part::Stdout, Box::new(output))];
-    Ok(Inside { input: Box::new(input), outputs, process: None })
+    let outputs: Vec<OutputSource> = vec![(worker_output::Part::Stdout, Box::new(output))];
+    Ok(ExecStreams { input: Box::new(input), outputs, process: None })
 }
 
 /// Where bytes come from, and what they are told as.
-type Output = (fn(Bytes) -> worker_output::Part, Box<dyn AsyncRead + Send + Unpin>);
+type OutputSource = (fn(Bytes) -> worker_output::Part, Box<dyn AsyncRead + Send + Unpin>);
 
 /// A command, or a connection, and the ways to it.
-struct Inside {
+struct ExecStreams {
     input: Box<dyn AsyncWrite + Send + Unpin>,
-    outputs: Vec<Output>,
+    outputs: Vec<OutputSource>,
     /// `None`: a connection.
-    process: Option<Process>,
+    process: Option<ExecProcess>,
 }
 
 fn say(part: worker_output::Part) -> EnterOutput {
     EnterOutput { output: Some(WorkerOutput { part: Some(part) }), ..EnterOutput::default() }
 }
 
-impl Inside {
+impl ExecStreams {
     /// Moves bytes both ways until it is over, or whoever asked for it has left.
     async fn serve(self, mut heard: Streaming<WorkerInput>, send: mpsc::Sender<EnterOutput>) {
         let Self { input, outputs, mut process } = self;
-        let control = process.as_ref().map(Process::control);
+        let control = process.as_ref().map(ExecProcess::control);
         let (window, over) = (FlowWindow::default(), CancellationToken::new());
         let (arriving, arrived) = duplex(WINDOW_BYTES);
         let taken = |bytes| say(worker_output::Part::Taken(bytes));
@@ -221,7 +221,7 @@ async fn listen(
     heard: &mut Streaming<WorkerInput>,
     arriving: DuplexStream,
     window: &FlowWindow,
-    control: Option<&Control>,
+    control: Option<&ExecControl>,
     over: &CancellationToken,
 ) {
     let mut arriving = Some(arriving);

@@ -10,9 +10,9 @@ use runyard_runtime::{PtyMaster, WorkerDir};
 use tokio::process::{Child, Command};
 
 use super::terminal::AsyncTerminal;
-use super::{ExecContext, Inside, Output};
+use super::{ExecContext, ExecStreams, OutputSource};
 use crate::fault::chain;
-use crate::worker::{Job, client_environment, engine_of, exec_env_dir};
+use crate::worker::{WorkerHandle, client_environment, engine_of, exec_env_dir};
 
 /// What users may send. Others would end what passes signals on, and not the command.
 const SIGNALS: [Signal; 5] =
@@ -20,7 +20,7 @@ const SIGNALS: [Signal; 5] =
 
 /// A command that was started.
 #[derive(Debug)]
-pub(super) struct Process {
+pub(super) struct ExecProcess {
     child: Child,
     /// In a container: the child is only the engine's client, which hands nothing on.
     visitors: Option<ExecProcesses>,
@@ -29,7 +29,7 @@ pub(super) struct Process {
 
 /// What can be done with it while it runs.
 #[derive(Debug)]
-pub(super) struct Control {
+pub(super) struct ExecControl {
     pid: Option<Pid>,
     visitors: Option<ExecProcesses>,
     terminal: Option<PtyMaster>,
@@ -38,7 +38,7 @@ pub(super) struct Control {
 /// What starts a command beside the processes of a worker, and who is then in its container, if it has one.
 pub(super) fn command(
     ctx: &ExecContext,
-    job: &Job,
+    job: &WorkerHandle,
     worker: &WorkerDir,
     exec: &Exec,
 ) -> Result<(Command, Option<ExecProcesses>), String> {
@@ -73,7 +73,7 @@ pub(super) fn command(
 pub(super) fn start(
     (mut command, visitors): (Command, Option<ExecProcesses>),
     size: Option<&TerminalSize>,
-) -> Result<Inside, String> {
+) -> Result<ExecStreams, String> {
     let failed = |error: std::io::Error| format!("the command can't be started: {error}");
     let Some(size) = size else {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -83,12 +83,12 @@ pub(super) fn start(
         else {
             return Err("the command has no pipes".to_owned());
         };
-        let outputs: Vec<Output> = vec![
+        let outputs: Vec<OutputSource> = vec![
             (worker_output::Part::Stdout, Box::new(stdout)),
             (worker_output::Part::Stderr, Box::new(stderr)),
         ];
-        let process = Process { child, visitors, terminal: None };
-        return Ok(Inside { input: Box::new(input), outputs, process: Some(process) });
+        let process = ExecProcess { child, visitors, terminal: None };
+        return Ok(ExecStreams { input: Box::new(input), outputs, process: Some(process) });
     };
     let (rows, columns) = dimensions(size);
     let (ours, theirs) = PtyMaster::open(rows, columns).map_err(failed)?;
@@ -97,9 +97,9 @@ pub(super) fn start(
     let child = command.spawn().map_err(failed)?;
     let shown = ours.try_clone().and_then(AsyncTerminal::new).map_err(failed)?;
     let typed = ours.try_clone().and_then(AsyncTerminal::new).map_err(failed)?;
-    let outputs: Vec<Output> = vec![(worker_output::Part::Stdout, Box::new(shown))];
-    let process = Process { child, visitors, terminal: Some(ours) };
-    Ok(Inside { input: Box::new(typed), outputs, process: Some(process) })
+    let outputs: Vec<OutputSource> = vec![(worker_output::Part::Stdout, Box::new(shown))];
+    let process = ExecProcess { child, visitors, terminal: Some(ours) };
+    Ok(ExecStreams { input: Box::new(typed), outputs, process: Some(process) })
 }
 
 fn dimensions(size: &TerminalSize) -> (u16, u16) {
@@ -107,7 +107,7 @@ fn dimensions(size: &TerminalSize) -> (u16, u16) {
     (fit(size.rows), fit(size.columns))
 }
 
-impl Process {
+impl ExecProcess {
     /// Its exit code, once it has ended.
     ///
     /// # Cancel safety
@@ -119,14 +119,14 @@ impl Process {
         code.cast_unsigned()
     }
 
-    pub(super) fn control(&self) -> Control {
+    pub(super) fn control(&self) -> ExecControl {
         let pid = self.child.id().map(|pid| Pid::from_raw(pid.cast_signed()));
         let terminal = self.terminal.as_ref().and_then(|terminal| terminal.try_clone().ok());
-        Control { pid, visitors: self.visitors.clone(), terminal }
+        ExecControl { pid, visitors: self.visitors.clone(), terminal }
     }
 }
 
-impl Drop for Process {
+impl Drop for ExecProcess {
     fn drop(&mut self) {
         // None that was waited for has a number any more.
         if let Some(pid) = self.child.id() {
@@ -146,7 +146,7 @@ fn aside(look: impl FnOnce() + Send + 'static) {
     }
 }
 
-impl Control {
+impl ExecControl {
     /// Sends a signal, if it is one for users. The command must not have been waited for.
     pub(super) fn signal(&self, number: u32) {
         let wanted = SIGNALS.into_iter().find(|signal| *signal as i32 == number.cast_signed());

@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What is known of the devices between two looks.
 #[derive(Debug, Default)]
-struct Seen {
+struct DeviceCheckState {
     free: BTreeMap<String, Instant>,
     /// Those that were withheld at the last look.
     unhealthy: BTreeSet<String>,
@@ -29,7 +29,7 @@ struct Seen {
 pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, every: Duration) {
     let mut tick = tokio::time::interval(POLL_INTERVAL.min(every / IDLE_DIVISOR));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut seen = Seen::default();
+    let mut seen = DeviceCheckState::default();
     loop {
         tick.tick().await;
         let checks = devices.checks();
@@ -46,7 +46,7 @@ pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, every: Durat
     }
 }
 
-impl Seen {
+impl DeviceCheckState {
     /// Whether a device is to be checked now; `since`: its last check, if there was one.
     fn is_due(
         &mut self,
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_device_is_checked_when_it_is_free_for_a_while_and_was_not_for_long() {
-        let mut seen = Seen::default();
+        let mut seen = DeviceCheckState::default();
         let well = device(HealthStatus::Ok);
         assert!(!seen.is_due(&well, false, None, HOUR), "it may be about to be used");
         let free =
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_device_that_was_withheld_is_checked_when_that_is_over_or_to_end_it() {
-        let mut seen = Seen::default();
+        let mut seen = DeviceCheckState::default();
         let faulty = device(HealthStatus::Faulty("it hangs".into()));
         assert!(!seen.is_due(&faulty, false, None, HOUR), "it would hang as well");
         assert!(seen.is_due(&device(HealthStatus::Ok), false, Some(HOUR / 2), HOUR));

@@ -8,20 +8,20 @@ use runyard_devices::health::WorkloadImpact;
 use runyard_proto::v1;
 use tokio::sync::watch;
 
-use super::idle_gpus::Idleness;
+use super::idle_gpus::IdleDetector;
 use crate::gpus;
-use crate::outbox::Board;
+use crate::outbox::ReportOutbox;
 use crate::worker::WorkerRegistry;
 
 /// Keeps the devices in `latest` as they are, and tells of workers whose device fails them.
 pub(crate) async fn watch_gpus(
     devices: Arc<DeviceManager>,
     registry: Arc<WorkerRegistry>,
-    outbox: Arc<Board>,
+    outbox: Arc<ReportOutbox>,
     latest: watch::Sender<Vec<v1::Device>>,
 ) {
     let mut seen = 0;
-    let mut idleness = Idleness::default();
+    let mut idleness = IdleDetector::default();
     loop {
         let waiting = devices.clone();
         // It waits for news on a thread that may block.
@@ -43,7 +43,7 @@ pub(crate) async fn watch_gpus(
 }
 
 /// Tells of workers that can't go on: the group stops them, and tries their tasks again elsewhere.
-fn report_device_faults(devices: &DeviceManager, registry: &WorkerRegistry, outbox: &Board) {
+fn report_device_faults(devices: &DeviceManager, registry: &WorkerRegistry, outbox: &ReportOutbox) {
     for key in registry.device_holders() {
         let Some((WorkloadImpact::Stopped, words)) = devices.work(&key) else { continue };
         let is_news = |report: &runyard_proto::agent::WorkerReport| report.struck != words;

@@ -7,22 +7,22 @@ use runyard_devices::{DeviceInfo, DeviceManager, DeviceSample, UtilizationWindow
 use runyard_proto::agent::{IdleRule, Phase};
 use runyard_types::{DurationMs, WorkerKey};
 
-use crate::outbox::Board;
+use crate::outbox::ReportOutbox;
 use crate::worker::{WorkerRegistry, duration};
 
 /// How busy the devices of workers were lately, by uuid.
 #[derive(Debug, Default)]
-pub(crate) struct Idleness {
+pub(crate) struct IdleDetector {
     of: BTreeMap<WorkerKey, BTreeMap<String, UtilizationWindow>>,
 }
 
-impl Idleness {
+impl IdleDetector {
     /// Takes in the newest readings, and tells of who has idle devices now, or no longer.
     pub(crate) fn update(
         &mut self,
         devices: &DeviceManager,
         registry: &WorkerRegistry,
-        outbox: &Board,
+        outbox: &ReportOutbox,
     ) {
         let holding = registry.device_holders();
         self.of.retain(|key, _| holding.contains(key));

@@ -25,7 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 
 use crate::error::AgentError;
-use crate::outbox::Board;
+use crate::outbox::ReportOutbox;
 use crate::tasks::TaskSpawner;
 use crate::{gpus, host};
 
@@ -46,7 +46,7 @@ pub(crate) struct MetricsContext {
     pub(crate) node: NodeName,
     pub(crate) state_dir: PathBuf,
     pub(crate) devices: Arc<DeviceManager>,
-    pub(crate) outbox: Arc<Board>,
+    pub(crate) outbox: Arc<ReportOutbox>,
     /// Whether a session is open.
     pub(crate) connected: watch::Receiver<bool>,
 }

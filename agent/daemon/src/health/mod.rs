@@ -8,4 +8,4 @@ mod pressure;
 
 pub(crate) use disk_check::watch_disk;
 pub(crate) use gpu_monitor::watch_gpus;
-pub(crate) use pressure::{Room, watch_pressure};
+pub(crate) use pressure::{NodePressure, watch_pressure};

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::cache::{self, CacheContext};
-use crate::host::Disk;
+use crate::host::DiskUsage;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// What is kept may make room within this, and nobody need know.
@@ -20,7 +20,7 @@ const EVICTION_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What keeps new work away.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct NodePressure {
     /// Why nothing new should run here; empty while there is room.
     pub(crate) trouble: String,
     /// Who has the most of a full disk; empty if that is not known yet.
@@ -33,13 +33,13 @@ pub(crate) async fn watch_pressure(
     cache: Arc<CacheContext>,
     devices: Arc<DeviceManager>,
     disk: watch::Receiver<String>,
-    latest: watch::Sender<Room>,
+    latest: watch::Sender<NodePressure>,
 ) {
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut short, mut largest) = (String::new(), String::new());
     let mut owners: Option<JoinHandle<String>> = None;
-    let mut eviction = Giving::default();
+    let mut eviction = EvictionTask::default();
     loop {
         tick.tick().await;
         if let Some(found) = owners.take_if(|owners| owners.is_finished())
@@ -66,7 +66,7 @@ pub(crate) async fn watch_pressure(
         let parts = [Some(short.clone()), Some(disk.borrow().clone()), devices.drains()];
         let parts: Vec<String> =
             parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
-        let room = Room { trouble: parts.join("; "), owners: largest.clone() };
+        let room = NodePressure { trouble: parts.join("; "), owners: largest.clone() };
         if room != *latest.borrow() {
             tracing::warn!(room.trouble, room.owners, "what keeps new work away changed");
             latest.send_replace(room);
@@ -76,9 +76,9 @@ pub(crate) async fn watch_pressure(
 
 /// What is kept, while it gives way to a full disk. That may take long, as with an engine that hangs.
 #[derive(Debug, Default)]
-struct Giving(Option<(Instant, JoinHandle<()>)>);
+struct EvictionTask(Option<(Instant, JoinHandle<()>)>);
 
-impl Giving {
+impl EvictionTask {
     /// Has it give way unless there is room; whether that may still help before anybody is told.
     fn may_help(&mut self, cache: &Arc<CacheContext>, has_room: bool, is_told: bool) -> bool {
         if has_room {
@@ -90,7 +90,7 @@ impl Giving {
         };
         if self.0.as_ref().is_none_or(is_over) {
             let one = cache.clone();
-            let missing = move || Disk::of(&one.paths.root)?.missing();
+            let missing = move || DiskUsage::of(&one.paths.root)?.missing();
             let one = cache.clone();
             let work = tokio::task::spawn_blocking(move || cache::free_disk_space(&one, missing));
             self.0 = Some((Instant::now(), work));
@@ -104,6 +104,6 @@ impl Giving {
 
 /// Why nothing new should run here, empty if there is room; `None` if the disk does not say.
 fn disk_full_reason(root: &Path, was_short: bool) -> Option<String> {
-    let Some(short) = Disk::of(root)?.shortage(was_short) else { return Some(String::new()) };
+    let Some(short) = DiskUsage::of(root)?.shortage(was_short) else { return Some(String::new()) };
     Some(format!("its disk is full: {short} in {}", root.display()))
 }

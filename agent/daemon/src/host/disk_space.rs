@@ -18,22 +18,22 @@ pub(crate) fn disk_of(dir: &Path) -> Option<u64> {
 
 /// Bytes that are taken on the disk of a folder.
 pub(crate) fn used_bytes(dir: &Path) -> Option<u64> {
-    Disk::of(dir).map(|disk| disk.bytes.0.saturating_sub(disk.bytes.1))
+    DiskUsage::of(dir).map(|disk| disk.bytes.0.saturating_sub(disk.bytes.1))
 }
 
 /// Bytes that are free on the disk of a folder.
 pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
-    Disk::of(dir).map(|disk| disk.bytes.1)
+    DiskUsage::of(dir).map(|disk| disk.bytes.1)
 }
 
 /// What a file system has of something, and has left.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Disk {
+pub(crate) struct DiskUsage {
     bytes: (u64, u64),
     inodes: (u64, u64),
 }
 
-impl Disk {
+impl DiskUsage {
     pub(crate) fn of(dir: &Path) -> Option<Self> {
         let disk = statvfs(dir).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn a_disk_is_short_of_bytes_or_inodes_and_must_have_more_to_open_again() {
-        let disk = |free, inodes| Disk { bytes: (1 << 40, free), inodes: (1_000_000, inodes) };
+        let disk = |free, inodes| DiskUsage { bytes: (1 << 40, free), inodes: (1_000_000, inodes) };
         assert_eq!(disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage(false), None);
         assert!(disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage(true).is_some(), "not at once");
         assert_eq!(disk(2 * FREE_BYTES_MIN, 2 * FREE_INODES_MIN).shortage(true), None);
@@ -94,8 +94,8 @@ mod tests {
         assert!(told.contains("needed") && !told.contains("inodes"), "{told}");
         let told = disk(FREE_BYTES_MIN, 7).shortage(false).expect("short");
         assert_eq!(told, "7 inodes free, 10000 needed");
-        let small = Disk { bytes: (64 << 20, 60 << 20), inodes: (0, 0) };
+        let small = DiskUsage { bytes: (64 << 20, 60 << 20), inodes: (0, 0) };
         assert_eq!(small.shortage(true), None, "a part of a small disk will do");
-        assert!(Disk { bytes: (64 << 20, 0), ..small }.shortage(false).is_some());
+        assert!(DiskUsage { bytes: (64 << 20, 0), ..small }.shortage(false).is_some());
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 
 /// What a sync is to write out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Extent {
+pub enum SyncScope {
     /// The file or folder that is given.
     One,
     /// All of its file system.
@@ -13,12 +13,12 @@ pub enum Extent {
 }
 
 /// Makes what was written durable. Blocks.
-pub type SyncFile = fn(&File, Extent) -> io::Result<()>;
+pub type SyncFile = fn(&File, SyncScope) -> io::Result<()>;
 
 /// As the kernel does it.
-pub(crate) fn sync(file: &File, extent: Extent) -> io::Result<()> {
+pub(crate) fn sync(file: &File, extent: SyncScope) -> io::Result<()> {
     match extent {
-        Extent::One => file.sync_all(),
-        Extent::All => Ok(nix::unistd::syncfs(file)?),
+        SyncScope::One => file.sync_all(),
+        SyncScope::All => Ok(nix::unistd::syncfs(file)?),
     }
 }

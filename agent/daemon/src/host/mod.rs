@@ -7,8 +7,8 @@ mod interfaces;
 mod memory;
 
 pub(crate) use async_fd::readable;
-pub(crate) use disk_space::{Disk, disk_of, free_bytes, used_bytes};
+pub(crate) use disk_space::{DiskUsage, disk_of, free_bytes, used_bytes};
 pub(crate) use fsync::sync;
-pub use fsync::{Extent, SyncFile};
+pub use fsync::{SyncFile, SyncScope};
 pub(crate) use interfaces::{interfaces, with_address};
 pub use memory::host_memory_bytes;

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::LogContext;
-use super::upload::{self, Draft, Part, Refused, SEGMENT_BYTES};
-use crate::fault::{Fault, blocking};
-use crate::worker::Job;
+use super::upload::{self, LogSegment, SEGMENT_BYTES, SegmentBuilder, SegmentSealError};
+use crate::fault::{WorkerFailure, blocking};
+use crate::worker::WorkerHandle;
 
 /// Bytes that are read from a spool at a time.
 pub(super) const READ_BYTES: usize = 256 << 10;
@@ -29,8 +29,8 @@ const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Seals a worker's log until all of it is in the store. False: it was never acknowledged as
 /// complete, because nobody knows the worker any more.
-pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<Job>) -> bool {
-    let mut log = Log {
+pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bool {
+    let mut log = LogShipper {
         ctx: ctx.clone(),
         job: job.clone(),
         spool: job.shim_path(&ctx.paths).join("spool"),
@@ -43,8 +43,8 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<Job>) -> bool {
     if job.is_adopted() {
         match upload::sealed_to(ctx, &job.key, Channel::Log).await {
             Ok(at) => log.move_to(at),
-            Err(Refused::Unknown) => return false,
-            Err(Refused::OffsetMismatch) => {}
+            Err(SegmentSealError::Unknown) => return false,
+            Err(SegmentSealError::OffsetMismatch) => {}
         }
     }
     loop {
@@ -53,8 +53,8 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<Job>) -> bool {
         match log.seal(over).await {
             Ok(true) => return true,
             Ok(false) => {}
-            Err(Refused::Unknown) => return false,
-            Err(Refused::OffsetMismatch) => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(SegmentSealError::Unknown) => return false,
+            Err(SegmentSealError::OffsetMismatch) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -64,19 +64,19 @@ pub(crate) async fn close(ctx: &Arc<LogContext>, key: &WorkerKey) {
     loop {
         let at = match upload::sealed_to(ctx, key, Channel::Log).await {
             Ok(at) => at,
-            Err(Refused::OffsetMismatch) => 0,
-            Err(Refused::Unknown) => return,
+            Err(SegmentSealError::OffsetMismatch) => 0,
+            Err(SegmentSealError::Unknown) => return,
         };
         match upload::close(ctx, key, Channel::Log, at).await {
-            Ok(_) | Err(Refused::Unknown) => return,
-            Err(Refused::OffsetMismatch) => tokio::time::sleep(POLL_INTERVAL).await,
+            Ok(_) | Err(SegmentSealError::Unknown) => return,
+            Err(SegmentSealError::OffsetMismatch) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-struct Log {
+struct LogShipper {
     ctx: Arc<LogContext>,
-    job: Arc<Job>,
+    job: Arc<WorkerHandle>,
     spool: PathBuf,
     /// Sealed up to here.
     at: u64,
@@ -89,7 +89,7 @@ struct Log {
     head: u64,
 }
 
-impl Log {
+impl LogShipper {
     fn move_to(&mut self, at: u64) {
         self.at = at;
         self.job.set_sealed_to(at);
@@ -145,7 +145,7 @@ impl Log {
     }
 
     /// Seals what is there; with `over`, all of it. True: complete and acknowledged.
-    async fn seal(&mut self, over: bool) -> Result<bool, Refused> {
+    async fn seal(&mut self, over: bool) -> Result<bool, SegmentSealError> {
         // Its shim has counted: there is no record to look for.
         if over && self.at == 0 && self.status_in_order().is_some_and(|status| status.log_end == 0)
         {
@@ -160,7 +160,7 @@ impl Log {
                     return Ok(false);
                 }
             };
-            let Round { part, ended } = round;
+            let ShipBatch { part, ended } = round;
             let sealed = match part {
                 Some(part) => {
                     upload::ship(&self.ctx, &self.job.key, Channel::Log, &part, ended).await
@@ -170,10 +170,10 @@ impl Log {
             };
             match sealed {
                 Ok(to) => self.advance(to).await,
-                Err(Refused::OffsetMismatch) => {
+                Err(SegmentSealError::OffsetMismatch) => {
                     let at = upload::sealed_to(&self.ctx, &self.job.key, Channel::Log).await?;
                     self.move_to(at);
-                    return Err(Refused::OffsetMismatch);
+                    return Err(SegmentSealError::OffsetMismatch);
                 }
                 Err(unknown) => return Err(unknown),
             }
@@ -188,7 +188,7 @@ impl Log {
 
     /// The end, with nothing behind what is sealed. A worker that ended in order with an empty log
     /// says so in its report; that spares a call.
-    async fn close(&mut self) -> Result<bool, Refused> {
+    async fn close(&mut self) -> Result<bool, SegmentSealError> {
         if self.at == 0 && self.status_in_order().is_some() {
             return Ok(true);
         }
@@ -201,14 +201,14 @@ impl Log {
         (status.reason == runyard_runtime::ExitReason::Exit).then_some(status)
     }
 
-    async fn read(&mut self, over: bool) -> Result<Round, Fault> {
+    async fn read(&mut self, over: bool) -> Result<ShipBatch, WorkerFailure> {
         let at = self.at;
         let kept = self.reader.take().filter(|reader| reader.offset() == at);
         let reader = kept.unwrap_or_else(|| SpoolReader::open(&self.spool).read_from(at));
         let status = match self.job.status(&self.ctx.paths) {
             Ok(status) => status,
             // How long the log is stands there: to end it without would cut it.
-            Err(error @ WorkerError::Io(_)) => return Err(Fault::caused(&error)),
+            Err(error @ WorkerError::Io(_)) => return Err(WorkerFailure::caused(&error)),
             // A damaged one stays so: the spool itself says how long it is.
             Err(_) => None,
         };
@@ -227,7 +227,7 @@ impl Log {
             .update_later(&self.job.key, |report| report.log_end = report.log_end.max(to));
         let spool = self.spool.clone();
         let pruned = blocking(move || {
-            SpoolReader::open(spool).prune(prune_to).map_err(|error| Fault::caused(&error))
+            SpoolReader::open(spool).prune(prune_to).map_err(|error| WorkerFailure::caused(&error))
         });
         if let Err(fault) = pruned.await {
             tracing::warn!(worker = %self.job.key, reason = fault.reason, "spool not pruned");
@@ -235,8 +235,8 @@ impl Log {
     }
 }
 
-struct Round {
-    part: Option<Part>,
+struct ShipBatch {
+    part: Option<LogSegment>,
     ended: bool,
 }
 
@@ -245,8 +245,8 @@ fn read(
     at: u64,
     over: bool,
     log_end: Option<u64>,
-) -> Result<(Round, SpoolReader), Fault> {
-    let (mut draft, mut bytes) = (Draft::new(at), 0);
+) -> Result<(ShipBatch, SpoolReader), WorkerFailure> {
+    let (mut draft, mut bytes) = (SegmentBuilder::new(at), 0);
     // A little at a time, which is compressed before more is read: a worker that writes much takes no more than its segment.
     while bytes < SEGMENT_BYTES && !reader.ended() {
         let room = READ_BYTES.min(SEGMENT_BYTES - bytes);
@@ -254,18 +254,18 @@ fn read(
             true => reader.poll_final(room, log_end),
             false => reader.poll_new(room),
         };
-        let records = records.map_err(|error| Fault::caused(&error))?;
+        let records = records.map_err(|error| WorkerFailure::caused(&error))?;
         if records.is_empty() {
             break;
         }
         for record in records.into_iter().map(record) {
             bytes += record.data.len();
-            draft.push(&record).map_err(|error| Fault::caused(&error))?;
+            draft.push(&record).map_err(|error| WorkerFailure::caused(&error))?;
         }
     }
-    let part = draft.finish().map_err(|error| Fault::caused(&error))?;
+    let part = draft.finish().map_err(|error| WorkerFailure::caused(&error))?;
     // Only a log whose writer is gone has an end that nothing can follow.
-    Ok((Round { part, ended: over && reader.ended() }, reader))
+    Ok((ShipBatch { part, ended: over && reader.ended() }, reader))
 }
 
 /// A record of the spool as one of a segment.

@@ -12,9 +12,9 @@ use runyard_runtime::clock;
 use tokio::time::Instant;
 
 use super::LogContext;
-use super::upload::{self, Draft, Refused, SEGMENT_BYTES};
-use crate::fault::{Fault, blocking};
-use crate::worker::{Job, Metrics, SERIES_BYTES_MAX, open_stage_file};
+use super::upload::{self, SEGMENT_BYTES, SegmentBuilder, SegmentSealError};
+use crate::fault::{WorkerFailure, blocking};
+use crate::worker::{MetricsTracker, SERIES_BYTES_MAX, WorkerHandle, open_stage_file};
 
 /// How often the file's size is looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,9 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SEAL_AFTER: Duration = Duration::from_secs(30);
 
 /// Follows a worker's metrics to their end.
-pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<Job>) {
+pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) {
     let file = job.workspace(&ctx.paths).metrics();
-    let mut series = Series::new(ctx, job);
+    let mut series = MetricsShipper::new(ctx, job);
     loop {
         let over = tokio::time::timeout(POLL_INTERVAL, job.ended()).await.is_ok();
         let size = file.symlink_metadata().map_or(0, |meta| meta.len());
@@ -37,10 +37,10 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<Job>) {
     }
 }
 
-struct Series {
+struct MetricsShipper {
     ctx: Arc<LogContext>,
-    job: Arc<Job>,
-    metrics: Metrics,
+    job: Arc<WorkerHandle>,
+    metrics: MetricsTracker,
     read_to: u64,
     /// Sealed up to here; `None`: not asked yet.
     sealed_to: Option<u64>,
@@ -50,12 +50,12 @@ struct Series {
     waiting_since: Option<Instant>,
 }
 
-impl Series {
-    fn new(ctx: &Arc<LogContext>, job: &Arc<Job>) -> Self {
+impl MetricsShipper {
+    fn new(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> Self {
         Self {
             ctx: ctx.clone(),
             job: job.clone(),
-            metrics: Metrics::default(),
+            metrics: MetricsTracker::default(),
             read_to: 0,
             sealed_to: None,
             waiting: Vec::new(),
@@ -127,7 +127,7 @@ impl Series {
         });
     }
 
-    async fn seal(&mut self, over: bool) -> Result<(), Refused> {
+    async fn seal(&mut self, over: bool) -> Result<(), SegmentSealError> {
         let due = self.waiting_since.is_some_and(|since| since.elapsed() >= SEAL_AFTER);
         if over && self.read_to > 0 || due {
             return self.seal_waiting(over).await;
@@ -135,19 +135,19 @@ impl Series {
         Ok(())
     }
 
-    async fn seal_waiting(&mut self, last: bool) -> Result<(), Refused> {
+    async fn seal_waiting(&mut self, last: bool) -> Result<(), SegmentSealError> {
         let (ctx, key) = (&self.ctx, &self.job.key);
         let records = std::mem::take(&mut self.waiting);
         (self.waiting_bytes, self.waiting_since) = (0, None);
         let end = self.read_to.min(SERIES_BYTES_MAX);
         let from = records.first().map_or(end, |record| record.offset);
-        let mut draft = Draft::new(from);
+        let mut draft = SegmentBuilder::new(from);
         let pushed = records.iter().try_for_each(|record| draft.push(record));
         let part = match pushed.and_then(|()| draft.finish()) {
             Ok(part) => part,
             Err(error) => {
                 tracing::warn!(worker = %key, %error, "metrics cannot be sealed");
-                return Err(Refused::OffsetMismatch);
+                return Err(SegmentSealError::OffsetMismatch);
             }
         };
         let sealed = match part {
@@ -161,13 +161,13 @@ impl Series {
 }
 
 /// What stands at `from`, up to 1 MiB. The stage owns the file: it may be gone, or something else.
-fn chunk(root: &Path, from: u64) -> Result<Bytes, Fault> {
-    let mut file = open_stage_file(root, "run/metrics.jsonl").map_err(Fault::failure)?;
+fn chunk(root: &Path, from: u64) -> Result<Bytes, WorkerFailure> {
+    let mut file = open_stage_file(root, "run/metrics.jsonl").map_err(WorkerFailure::failure)?;
     let read = |file: &mut std::fs::File| {
         file.seek(SeekFrom::Start(from))?;
         let mut bytes = Vec::new();
         file.take(1 << 20).read_to_end(&mut bytes)?;
         Ok::<_, std::io::Error>(bytes)
     };
-    read(&mut file).map(Bytes::from).map_err(|error| Fault::error(error.to_string()))
+    read(&mut file).map(Bytes::from).map_err(|error| WorkerFailure::error(error.to_string()))
 }

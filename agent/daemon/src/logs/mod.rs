@@ -14,14 +14,14 @@ pub(crate) use metric_series::follow as follow_metrics;
 pub(crate) use tail::{TailContext, tail};
 
 use crate::client::CoordinatorClient;
-use crate::outbox::Board;
-use crate::state_dir::Paths;
+use crate::outbox::ReportOutbox;
+use crate::state_dir::AgentPaths;
 
 /// What is needed to upload and seal segments.
 #[derive(Debug)]
 pub(crate) struct LogContext {
-    pub(crate) paths: Paths,
-    pub(crate) outbox: Arc<Board>,
+    pub(crate) paths: AgentPaths,
+    pub(crate) outbox: Arc<ReportOutbox>,
     pub(crate) client: Arc<CoordinatorClient>,
     /// Cancels uploads when the agent stops.
     pub(crate) stop: CancellationToken,

@@ -16,11 +16,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::follow::{READ_BYTES, changed, record};
-use crate::agent_log::OwnLog;
+use crate::agent_log::AgentLogBuffer;
 use crate::client::CoordinatorClient;
-use crate::fault::{Fault, blocking};
-use crate::state_dir::Paths;
-use crate::worker::{Job, WorkerRegistry};
+use crate::fault::{WorkerFailure, blocking};
+use crate::state_dir::AgentPaths;
+use crate::worker::{WorkerHandle, WorkerRegistry};
 
 /// A look at a spool whatever was heard: there may be no watch for it.
 const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,9 +36,9 @@ const RETRY_BACKOFF: Backoff = Backoff {
 /// The sources of live logs, and the connection to send them on.
 #[derive(Debug)]
 pub(crate) struct TailContext {
-    pub(crate) paths: Paths,
+    pub(crate) paths: AgentPaths,
     pub(crate) registry: Arc<WorkerRegistry>,
-    pub(crate) agent_log: OwnLog,
+    pub(crate) agent_log: AgentLogBuffer,
     pub(crate) client: Arc<CoordinatorClient>,
 }
 
@@ -67,7 +67,7 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<
         return feed_agent_log(&ctx.agent_log, request, send).await;
     }
     let Some(job) = find(&ctx.registry, request) else { return };
-    let mut tail = Tail { at: request.from, job, reader: None };
+    let mut tail = LogTailer { at: request.from, job, reader: None };
     let mut output = tail.job.events.output.subscribe();
     let mut state = tail.job.events.state.subscribe();
     loop {
@@ -80,11 +80,11 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<
             }
         }
         match round.next {
-            Next::More => {}
-            Next::End => return,
-            Next::Wait if !request.follow => return,
+            TailAction::More => {}
+            TailAction::End => return,
+            TailAction::Wait if !request.follow => return,
             // Cancel-safe: they observe counters and a clock.
-            Next::Wait => tokio::select! {
+            TailAction::Wait => tokio::select! {
                 () = changed(&mut output) => {}
                 () = changed(&mut state) => {}
                 () = tokio::time::sleep(FALLBACK_POLL_INTERVAL) => {}
@@ -95,7 +95,11 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<
 }
 
 /// Sends the agent's own log.
-async fn feed_agent_log(log: &OwnLog, request: &TailRequest, send: mpsc::Sender<TailChunk>) {
+async fn feed_agent_log(
+    log: &AgentLogBuffer,
+    request: &TailRequest,
+    send: mpsc::Sender<TailChunk>,
+) {
     let mut written = log.written();
     let mut at = request.from;
     loop {
@@ -118,7 +122,7 @@ async fn feed_agent_log(log: &OwnLog, request: &TailRequest, send: mpsc::Sender<
     }
 }
 
-fn find(registry: &WorkerRegistry, request: &TailRequest) -> Option<Arc<Job>> {
+fn find(registry: &WorkerRegistry, request: &TailRequest) -> Option<Arc<WorkerHandle>> {
     let project = ProjectName::new(&request.project).ok()?;
     registry.get(&WorkerKey::parse(&project, &request.worker).ok()?)
 }
@@ -133,19 +137,19 @@ fn part(record: SegmentRecord) -> LogPart {
     }
 }
 
-struct Tail {
-    job: Arc<Job>,
+struct LogTailer {
+    job: Arc<WorkerHandle>,
     at: u64,
     /// Stands at `at`: it goes on where it was, instead of through its segment again.
     reader: Option<SpoolReader>,
 }
 
-struct Round {
+struct TailBatch {
     records: Vec<SegmentRecord>,
-    next: Next,
+    next: TailAction,
 }
 
-enum Next {
+enum TailAction {
     /// There may be more at once.
     More,
     /// Nothing now.
@@ -154,11 +158,11 @@ enum Next {
     End,
 }
 
-impl Tail {
-    async fn read(&mut self, paths: &Paths) -> Result<Round, Fault> {
-        let shim = self.job.shim(paths).map_err(|error| Fault::caused(&error))?;
+impl LogTailer {
+    async fn read(&mut self, paths: &AgentPaths) -> Result<TailBatch, WorkerFailure> {
+        let shim = self.job.shim(paths).map_err(|error| WorkerFailure::caused(&error))?;
         let Some(worker) = shim else {
-            return Ok(Round { records: Vec::new(), next: Next::End });
+            return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
         };
         let spool = || SpoolReader::open(worker.path().join("spool")).read_from(self.at);
         let reader = self.reader.take().unwrap_or_else(spool);
@@ -167,41 +171,41 @@ impl Tail {
         // asks again for what follows.
         let sealed_to = self.job.sealed_to();
         if round.lost_at.is_some_and(|lost| lost < sealed_to) {
-            return Ok(Round { records: Vec::new(), next: Next::End });
+            return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
         }
         self.at = round.reader.offset();
         self.reader = Some(round.reader);
-        Ok(Round { records: round.records, next: round.next })
+        Ok(TailBatch { records: round.records, next: round.next })
     }
 }
 
-struct Read {
+struct TailRead {
     records: Vec<SegmentRecord>,
     reader: SpoolReader,
     lost_at: Option<u64>,
-    next: Next,
+    next: TailAction,
 }
 
-fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<Read, Fault> {
-    let mut records = reader.poll_new(READ_BYTES).map_err(|error| Fault::caused(&error))?;
+fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerFailure> {
+    let mut records = reader.poll_new(READ_BYTES).map_err(|error| WorkerFailure::caused(&error))?;
     if records.is_empty() && !reader.ended() {
         // Whether anything can follow is asked only now: it costs more than a look at the spool.
-        let state = worker.state().map_err(|error| Fault::caused(&error))?;
+        let state = worker.state().map_err(|error| WorkerFailure::caused(&error))?;
         if matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. }) {
             let end = worker.status().ok().flatten().map(|status| status.log_end);
             let last = reader.poll_final(READ_BYTES, end);
-            records = last.map_err(|error| Fault::caused(&error))?;
+            records = last.map_err(|error| WorkerFailure::caused(&error))?;
         }
     }
     let lost = |body: &RecordBody| matches!(body, RecordBody::Cut { reason: CutReason::Lost, .. });
     let lost_at = records.iter().find(|one| lost(&one.body)).map(|one| one.offset);
     let next = match (reader.ended(), records.is_empty()) {
-        (true, _) => Next::End,
-        (false, true) => Next::Wait,
-        (false, false) => Next::More,
+        (true, _) => TailAction::End,
+        (false, true) => TailAction::Wait,
+        (false, false) => TailAction::More,
     };
     let records = joined(records.into_iter().map(record));
-    Ok(Read { records, reader, lost_at, next })
+    Ok(TailRead { records, reader, lost_at, next })
 }
 
 /// Joins what follows each other and was read in the same millisecond from the same stream: a reader sees no

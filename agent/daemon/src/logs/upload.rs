@@ -26,7 +26,7 @@ const RETRY_BACKOFF: Backoff = Backoff {
 
 /// Why a part was not sealed.
 #[derive(Debug)]
-pub(super) enum Refused {
+pub(super) enum SegmentSealError {
     /// It does not follow what is sealed: ask how far that is.
     OffsetMismatch,
     /// Nobody knows the worker any more.
@@ -35,7 +35,7 @@ pub(super) enum Refused {
 
 /// A part of a log, ready to be sealed.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct LogSegment {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) lines: u64,
@@ -46,14 +46,14 @@ pub(super) struct Part {
 
 /// A part that is being built, record by record: so who reads them need not hold all.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct SegmentBuilder {
     from: u64,
     /// A compressor is dear to make, and most short workers say nothing.
     writer: Option<SegmentWriter>,
     cut_bytes: u64,
 }
 
-impl Draft {
+impl SegmentBuilder {
     /// One that begins at `from` of the worker's log.
     pub(super) fn new(from: u64) -> Self {
         Self { from, writer: None, cut_bytes: 0 }
@@ -70,13 +70,13 @@ impl Draft {
     }
 
     /// `None` if there is nothing in it.
-    pub(super) fn finish(self) -> Result<Option<Part>, SegmentError> {
+    pub(super) fn finish(self) -> Result<Option<LogSegment>, SegmentError> {
         let Self { from, writer, cut_bytes } = self;
         let Some(writer) = writer.filter(|writer| writer.end() > from) else {
             return Ok(None);
         };
         let (to, lines) = (writer.end(), writer.lines());
-        Ok(Some(Part { from, to, lines, cut_bytes, bytes: writer.finish()? }))
+        Ok(Some(LogSegment { from, to, lines, cut_bytes, bytes: writer.finish()? }))
     }
 }
 
@@ -85,9 +85,9 @@ pub(super) async fn ship(
     ctx: &LogContext,
     key: &WorkerKey,
     channel: Channel,
-    part: &Part,
+    part: &LogSegment,
     last: bool,
-) -> Result<u64, Refused> {
+) -> Result<u64, SegmentSealError> {
     let remote = ctx.client.remote(&key.attempt.task.project);
     let mut failed = 0;
     let digest = loop {
@@ -119,7 +119,7 @@ pub(super) async fn close(
     key: &WorkerKey,
     channel: Channel,
     at: u64,
-) -> Result<u64, Refused> {
+) -> Result<u64, SegmentSealError> {
     let request = SealRequest { from: at, to: at, last: true, ..empty(key, channel) };
     seal(ctx, key, request).await
 }
@@ -129,7 +129,7 @@ pub(super) async fn sealed_to(
     ctx: &LogContext,
     key: &WorkerKey,
     channel: Channel,
-) -> Result<u64, Refused> {
+) -> Result<u64, SegmentSealError> {
     // A seal of nothing at 0 is behind whatever is sealed, and is answered with how far that is.
     seal(ctx, key, empty(key, channel)).await
 }
@@ -143,7 +143,11 @@ fn empty(key: &WorkerKey, channel: Channel) -> SealRequest {
     }
 }
 
-async fn seal(ctx: &LogContext, key: &WorkerKey, request: SealRequest) -> Result<u64, Refused> {
+async fn seal(
+    ctx: &LogContext,
+    key: &WorkerKey,
+    request: SealRequest,
+) -> Result<u64, SegmentSealError> {
     let mut failed = 0;
     loop {
         let client = AgentClient::new(ctx.client.channels.unary());
@@ -156,10 +160,10 @@ async fn seal(ctx: &LogContext, key: &WorkerKey, request: SealRequest) -> Result
             Err(status) => status,
         };
         match status.code() {
-            Code::NotFound => return Err(Refused::Unknown),
+            Code::NotFound => return Err(SegmentSealError::Unknown),
             Code::FailedPrecondition | Code::AlreadyExists => {
                 tracing::debug!(worker = %key, %status, "a seal does not follow");
-                return Err(Refused::OffsetMismatch);
+                return Err(SegmentSealError::OffsetMismatch);
             }
             _ => pause(key, &mut failed, &status).await,
         }
@@ -193,7 +197,7 @@ mod tests {
             let data = Bytes::from_static(b"line\n");
             SegmentRecord { offset, at_ms: 1, stderr: false, data, cut_bytes }
         };
-        let mut draft = Draft::new(0);
+        let mut draft = SegmentBuilder::new(0);
         draft.push(&record(0, 7)).expect("a record");
         draft.push(&record(12, 0)).expect("the next");
         let part = draft.finish().expect("a segment").expect("there is something in it");

@@ -13,7 +13,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::lstat;
 
-use super::walk::{Seen, find};
+use super::walk::{WalkProgress, find};
 
 /// The operations of `linux/fuse.h` that are answered, and the one that wants no answer.
 const GETATTR: u32 = 3;
@@ -71,7 +71,7 @@ fn what_the_kernel_remembers_of_a_file_server_is_not_believed() {
             runyard_testkit::skip(format!("no file system can be mounted here: {error}"));
             return;
         }
-        let looked = || find(&root, false, &Seen::default(), &|| true).expect("it is read");
+        let looked = || find(&root, false, &WalkProgress::default(), &|| true).expect("it is read");
         let before = looked();
         assert_eq!(lstat(&root).expect("it is there").st_size, 1);
         size.store(2, Ordering::SeqCst);

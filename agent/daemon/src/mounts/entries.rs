@@ -13,7 +13,7 @@ const PART: usize = 32;
 
 /// What an entry is, as far as it counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct EntryMetadata {
     /// `S_IFDIR` and its like.
     pub(super) kind: u32,
     pub(super) device: (u32, u32),
@@ -22,7 +22,7 @@ pub(super) struct Entry {
     pub(super) written: (i64, u32),
 }
 
-impl Entry {
+impl EntryMetadata {
     /// What a path is, below an open folder if it does not begin at the root.
     pub(super) fn at(folder: impl AsFd, path: impl rustix::path::Arg) -> io::Result<Self> {
         let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;

@@ -21,11 +21,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use allowlist::real_path;
-pub(crate) use single_flight::{Answer, Mount};
-use single_flight::{Asked, Lines, Place};
-use walk::Seen;
+use single_flight::{ScanQueues, ScanResultSender, ScanTicket};
+pub(crate) use single_flight::{ScanResult, ScanTarget};
+use walk::WalkProgress;
 
-use crate::client::Channels;
+use crate::client::AgentChannels;
 use crate::fault::chain;
 use crate::stage_users::StageUsers;
 
@@ -38,16 +38,16 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Looks into mounts, each by a thread of its own: a file server that is dead holds up nothing else.
 #[derive(Debug)]
-pub(crate) struct Surveys {
-    lines: Lines,
+pub(crate) struct MountScanner {
+    lines: ScanQueues,
     /// The folders that mounts may lie in.
     allowed: Vec<PathBuf>,
 }
 
 /// A look at a mount that somebody waits for; it is given up once they are all gone.
 #[derive(Debug)]
-pub(crate) struct Survey {
-    place: Place,
+pub(crate) struct PendingScan {
+    place: ScanTicket,
     content: bool,
     /// When the look began.
     begun: Option<Instant>,
@@ -55,13 +55,13 @@ pub(crate) struct Survey {
     moved: (u64, Instant),
 }
 
-impl Surveys {
+impl MountScanner {
     pub(crate) fn new(allowed: Vec<PathBuf>) -> Self {
-        Self { lines: Lines::default(), allowed }
+        Self { lines: ScanQueues::default(), allowed }
     }
 
     /// Has a mount looked into, from now on.
-    pub(crate) fn begin(self: &Arc<Self>, mount: &Mount) -> Result<Survey, String> {
+    pub(crate) fn begin(self: &Arc<Self>, mount: &ScanTarget) -> Result<PendingScan, String> {
         let (place, asked) = self
             .lines
             .enter(mount)
@@ -78,11 +78,11 @@ impl Surveys {
             }
         }
         let moved = (0, Instant::now());
-        Ok(Survey { place, content: mount.content, begun: None, moved })
+        Ok(PendingScan { place, content: mount.content, begun: None, moved })
     }
 
     /// Looks for whoever has asked, and for those who do meanwhile.
-    fn scan(&self, mount: &Mount, seen: &Seen, asked: Asked) {
+    fn scan(&self, mount: &ScanTarget, seen: &WalkProgress, asked: ScanResultSender) {
         if let Some(Err(error)) = mount.user.as_ref().map(Account::read_from_now_on) {
             tracing::warn!(%error, "a mount is looked into as the agent's own user");
         }
@@ -100,12 +100,12 @@ impl Surveys {
     }
 }
 
-impl Survey {
+impl PendingScan {
     /// The answer; `None` when it still goes on after a while.
     ///
     /// # Cancel safety
     /// It observes a value and a clock.
-    pub(crate) async fn next(&mut self) -> Option<Answer> {
+    pub(crate) async fn next(&mut self) -> Option<ScanResult> {
         let answer = self.place.answer.wait_for(Option::is_some);
         match tokio::time::timeout(PROGRESS_INTERVAL, answer).await {
             Ok(Ok(answer)) => return answer.clone(),
@@ -139,13 +139,13 @@ impl Survey {
 
 /// Answers the coordinator, and tells it meanwhile that the look goes on.
 pub(crate) async fn handle_scan_request(
-    scanner: &Arc<Surveys>,
+    scanner: &Arc<MountScanner>,
     users: &StageUsers,
-    channels: &Channels,
+    channels: &AgentChannels,
     request: SurveyRequest,
 ) {
     let user = users.of(&request.project).cloned();
-    let mount = Mount { path: request.path.into(), content: request.content, user };
+    let mount = ScanTarget { path: request.path.into(), content: request.content, user };
     let mut client = AgentClient::new(channels.unary());
     let mut survey = scanner.begin(&mount);
     loop {
@@ -175,7 +175,7 @@ pub(crate) async fn handle_scan_request(
 
 /// What became of the mounts of a stage until its end.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct MountVerification {
     /// All hold what the group knew of them when it looked for equal work.
     pub(crate) all: bool,
     /// Inputs of which it is not known what was read: their mount held something else, or was not looked at again.
@@ -186,12 +186,12 @@ pub(crate) struct Held {
 
 /// Looks into the mounts of a stage that has ended, as its user, until `skip_optional`: then somebody waits for its room.
 pub(crate) async fn verify_unchanged(
-    scanner: &Arc<Surveys>,
+    scanner: &Arc<MountScanner>,
     user: Option<&Account>,
     inputs: &[Input],
     skip_optional: &CancellationToken,
-) -> Held {
-    let mut held = Held { all: true, ..Held::default() };
+) -> MountVerification {
+    let mut held = MountVerification { all: true, ..MountVerification::default() };
     for input in inputs.iter().filter(|input| !input.mount.is_empty()) {
         if input.mount_digest.is_empty() {
             held.all = false;
@@ -199,7 +199,7 @@ pub(crate) async fn verify_unchanged(
         }
         // One is enough: to look at the others would only keep the room.
         if held.why.is_empty() {
-            let mount = Mount {
+            let mount = ScanTarget {
                 path: input.mount.clone().into(),
                 content: input.mount_content,
                 user: user.cloned(),
@@ -228,7 +228,7 @@ pub(crate) async fn verify_unchanged(
     held
 }
 
-async fn scan(scanner: &Arc<Surveys>, mount: &Mount) -> Answer {
+async fn scan(scanner: &Arc<MountScanner>, mount: &ScanTarget) -> ScanResult {
     let mut survey = scanner.begin(mount)?;
     loop {
         if let Some(answer) = survey.next().await {

@@ -19,7 +19,7 @@ use nix::sys::stat::Mode;
 use runyard_types::Digest;
 use rustix::fs::CWD;
 
-use super::entries::Entry;
+use super::entries::EntryMetadata;
 use super::network_fs;
 
 /// Folders within each other; each is held open while the walk is below it.
@@ -44,7 +44,7 @@ const REGULAR: OFlag = OFlag::O_RDONLY
 
 /// What lies at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Finding {
+pub(crate) struct MountFingerprint {
     pub(crate) digest: Digest,
     /// All of it lies on file servers, where other hosts see the same.
     pub(crate) shared: bool,
@@ -52,7 +52,7 @@ pub(crate) struct Finding {
 
 /// How far a walk is.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct WalkProgress {
     /// Files, folders and links.
     pub(crate) files: AtomicU64,
     /// Read of files.
@@ -87,14 +87,16 @@ pub(super) enum WalkError {
 pub(super) fn find(
     root: &Path,
     content: bool,
-    seen: &Seen,
+    seen: &WalkProgress,
     wanted: &dyn Fn() -> bool,
-) -> Result<Finding, WalkError> {
+) -> Result<MountFingerprint, WalkError> {
     let buffer = vec![0; if content { READ_BYTES } else { 0 }];
     let hash = blake3::Hasher::new_derive_key(CONTEXT);
     let (shared, device) = (network_fs::has(root), (0, 0));
-    let mut walk = Walk { root, content, seen, wanted, hash, buffer, names: 0, shared, device };
-    let now = Entry::at(CWD, root).map_err(|error| walk.unreadable(Path::new(""), error))?;
+    let mut walk =
+        MountWalker { root, content, seen, wanted, hash, buffer, names: 0, shared, device };
+    let now =
+        EntryMetadata::at(CWD, root).map_err(|error| walk.unreadable(Path::new(""), error))?;
     walk.device = now.device;
     if now.kind == S_IFDIR {
         let top = Dir::open(root, FOLDER, Mode::empty());
@@ -109,13 +111,13 @@ pub(super) fn find(
         walk.entry(&folder, &name.unwrap_or_default(), Ok(now), Path::new(""))?;
     }
     let digest = Digest::from_bytes(*walk.hash.finalize().as_bytes());
-    Ok(Finding { digest, shared: walk.shared })
+    Ok(MountFingerprint { digest, shared: walk.shared })
 }
 
-struct Walk<'a> {
+struct MountWalker<'a> {
     root: &'a Path,
     content: bool,
-    seen: &'a Seen,
+    seen: &'a WalkProgress,
     wanted: &'a dyn Fn() -> bool,
     hash: blake3::Hasher,
     buffer: Vec<u8>,
@@ -128,27 +130,27 @@ struct Walk<'a> {
 }
 
 /// A folder that the walk is in, with what it has yet to look at.
-struct Folder {
+struct WalkFrame {
     dir: Dir,
     path: PathBuf,
     count: usize,
     names: std::vec::IntoIter<CString>,
     /// The next of them, with what they are.
-    next: std::vec::IntoIter<(CString, io::Result<Entry>)>,
+    next: std::vec::IntoIter<(CString, io::Result<EntryMetadata>)>,
 }
 
-impl Folder {
-    fn next(&mut self) -> Option<(CString, io::Result<Entry>)> {
+impl WalkFrame {
+    fn next(&mut self) -> Option<(CString, io::Result<EntryMetadata>)> {
         if self.next.len() == 0 {
             let names: Vec<_> = self.names.by_ref().take(TOGETHER).collect();
-            let entries = Entry::all(self.dir.as_fd(), &names);
+            let entries = EntryMetadata::all(self.dir.as_fd(), &names);
             self.next = names.into_iter().zip(entries).collect::<Vec<_>>().into_iter();
         }
         self.next.next()
     }
 }
 
-impl Walk<'_> {
+impl MountWalker<'_> {
     /// All below a folder; the stack is ours, not the thread's.
     fn all(&mut self, top: Dir) -> Result<(), WalkError> {
         let mut open = vec![self.list(top, PathBuf::new())?];
@@ -171,7 +173,7 @@ impl Walk<'_> {
     }
 
     /// The names in a folder, in their order.
-    fn list(&mut self, mut dir: Dir, path: PathBuf) -> Result<Folder, WalkError> {
+    fn list(&mut self, mut dir: Dir, path: PathBuf) -> Result<WalkFrame, WalkError> {
         let mut names = Vec::new();
         for entry in dir.iter() {
             let entry = entry.map_err(|errno| self.unreadable(&path, errno))?;
@@ -190,7 +192,7 @@ impl Walk<'_> {
         names.sort_unstable();
         self.names += names.len();
         let (count, next) = (names.len(), Vec::new().into_iter());
-        Ok(Folder { dir, path, count, names: names.into_iter(), next })
+        Ok(WalkFrame { dir, path, count, names: names.into_iter(), next })
     }
 
     /// Takes one entry in; a folder is returned open.
@@ -198,7 +200,7 @@ impl Walk<'_> {
         &mut self,
         dir: &Dir,
         name: &CString,
-        now: io::Result<Entry>,
+        now: io::Result<EntryMetadata>,
         path: &Path,
     ) -> Result<Option<Dir>, WalkError> {
         self.check()?;
@@ -239,7 +241,7 @@ impl Walk<'_> {
     fn bytes(&mut self, dir: &Dir, name: &CString, path: &Path) -> Result<(), WalkError> {
         let opened = openat(dir, name.as_c_str(), REGULAR, Mode::empty());
         let mut file = File::from(opened.map_err(|errno| self.unreadable(path, errno))?);
-        let before = Entry::of(&file).map_err(|error| self.unreadable(path, error))?;
+        let before = EntryMetadata::of(&file).map_err(|error| self.unreadable(path, error))?;
         let mut hash = blake3::Hasher::new();
         let mut size = 0_u64;
         loop {
@@ -256,7 +258,7 @@ impl Walk<'_> {
             size += got as u64;
             self.seen.bytes.fetch_add(got as u64, Ordering::Relaxed);
         }
-        let after = Entry::of(&file).map_err(|error| self.unreadable(path, error))?;
+        let after = EntryMetadata::of(&file).map_err(|error| self.unreadable(path, error))?;
         if before != after || after.size != size {
             return Err(WalkError::Changing { path: self.root.join(path) });
         }
@@ -328,7 +330,7 @@ mod tests {
 
     fn looked(root: &Path, content: bool) -> Result<Digest, WalkError> {
         let root = root.canonicalize().expect("it is there");
-        find(&root, content, &Seen::default(), &|| true).map(|found| found.digest)
+        find(&root, content, &WalkProgress::default(), &|| true).map(|found| found.digest)
     }
 
     /// By the listing, and by the content.
@@ -444,7 +446,7 @@ mod tests {
         let refused = looked.join().expect("no panic").expect_err("it is closed");
         mode(&dir.path().join("deep"), 0o755);
         assert!(refused.to_string().contains("deep` cannot be read"), "{refused}");
-        let unwanted = find(dir.path(), false, &Seen::default(), &|| false);
+        let unwanted = find(dir.path(), false, &WalkProgress::default(), &|| false);
         assert!(matches!(unwanted, Err(WalkError::Unwanted)), "{unwanted:?}");
     }
 

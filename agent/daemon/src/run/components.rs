@@ -8,38 +8,38 @@ use tokio::sync::{Notify, watch};
 
 use crate::cache::CacheContext;
 use crate::client::CoordinatorClient;
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::diagnostics::DiagnosticsContext;
 use crate::exec::ExecContext;
 use crate::health::metrics::MetricsContext;
 use crate::inbox::ReconcilerInbox;
 use crate::logs::{LogContext, TailContext};
-use crate::mounts::Surveys;
-use crate::outbox::Board;
+use crate::mounts::MountScanner;
+use crate::outbox::ReportOutbox;
 use crate::session::renewal::RenewalContext;
 use crate::session::{HeartbeatContext, RequestHandlers, SessionContext};
-use crate::state_dir::Paths;
+use crate::state_dir::AgentPaths;
 use crate::stores::LocalStores;
-use crate::tasks::{TaskSpawner, Turns};
+use crate::tasks::{LoopWatchdog, TaskSpawner};
 use crate::upgrade::{self, UpgradeContext};
 use crate::worker::{DeviceUsageRecorder, ProcessHost, WorkerContext, WorkerRegistry};
 
 /// The long-lived components of a running agent. Only startup and shutdown see all of them; each
 /// subsystem gets a context with the ones that it uses.
 pub(super) struct Components {
-    pub(super) config: Arc<Config>,
-    pub(super) paths: Paths,
+    pub(super) config: Arc<AgentConfig>,
+    pub(super) paths: AgentPaths,
     pub(super) host: Arc<ProcessHost>,
     pub(super) stores: Arc<LocalStores>,
     pub(super) devices: Arc<DeviceManager>,
     pub(super) gateway: Option<Arc<Gateway>>,
-    pub(super) mount_scanner: Arc<Surveys>,
+    pub(super) mount_scanner: Arc<MountScanner>,
     pub(super) registry: Arc<WorkerRegistry>,
-    pub(super) outbox: Arc<Board>,
+    pub(super) outbox: Arc<ReportOutbox>,
     pub(super) inbox: ReconcilerInbox,
     pub(super) client: Arc<CoordinatorClient>,
     pub(super) tasks: TaskSpawner,
-    pub(super) watchdog: Turns,
+    pub(super) watchdog: LoopWatchdog,
 }
 
 impl Components {

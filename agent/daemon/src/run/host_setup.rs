@@ -9,32 +9,32 @@ use runyard_runtime::cgroup::CgroupLayout;
 use runyard_runtime::environment::EnvironmentCache;
 use runyard_runtime::{Isolation, Launcher, WorkerDirPool};
 
-use crate::config::Config;
-use crate::containers::Containers;
+use crate::config::AgentConfig;
+use crate::containers::ContainerManager;
 use crate::error::AgentError;
-use crate::session::Inventory;
-use crate::state_dir::{Paths, open_to};
-use crate::worker::{ProcessHost, SpareSpaces};
+use crate::session::StaticInventory;
+use crate::state_dir::{AgentPaths, open_to};
+use crate::worker::{ProcessHost, WorkspacePool};
 
 /// What of the host is opened by calls that block.
-pub(super) struct Host {
+pub(super) struct HostServices {
     pub(super) processes: ProcessHost,
     pub(super) file_cache: Arc<BlobCache>,
     pub(super) environments: EnvironmentCache,
-    pub(super) containers: Containers,
+    pub(super) containers: ContainerManager,
     pub(super) devices: Arc<DeviceManager>,
-    pub(super) inventory: Inventory,
+    pub(super) inventory: StaticInventory,
 }
 
-impl Host {
-    pub(super) fn open(config: &Config, paths: &Paths) -> Result<Self, AgentError> {
+impl HostServices {
+    pub(super) fn open(config: &AgentConfig, paths: &AgentPaths) -> Result<Self, AgentError> {
         // Before anything is started that would have to move as well.
         let cgroups = match &config.workers_cgroup {
             Some(beside) => CgroupLayout::detect_beside(beside),
             None => CgroupLayout::detect(),
         };
         // Both are slow to answer; the rest is looked at meanwhile.
-        let containers = Containers::begin();
+        let containers = ContainerManager::begin();
         let mut devices = runyard_devices::DevicesConfig::from_environment(config.node.as_str());
         devices.simulated = config.simulated_devices;
         devices.records = Some(paths.devices());
@@ -79,7 +79,7 @@ impl Host {
                 launcher,
                 shim_pool: WorkerDirPool::open(&shims)
                     .map_err(AgentError::io("look into", &shims))?,
-                workspace_pool: SpareSpaces::open(&spaces, users.has_accounts())
+                workspace_pool: WorkspacePool::open(&spaces, users.has_accounts())
                     .map_err(AgentError::io("look into", &spaces))?,
                 isolation,
             },
@@ -87,13 +87,13 @@ impl Host {
             environments: environments(config, paths)?,
             containers,
             devices: Arc::new(devices),
-            inventory: Inventory::detect(config),
+            inventory: StaticInventory::detect(config),
         })
     }
 }
 
 /// The folder by its real path: a stage with a `/tmp` of its own sees no link that lies in the host's.
-fn environments(config: &Config, paths: &Paths) -> Result<EnvironmentCache, AgentError> {
+fn environments(config: &AgentConfig, paths: &AgentPaths) -> Result<EnvironmentCache, AgentError> {
     let dir = config.environments.clone().unwrap_or_else(|| paths.environments());
     fs_err::create_dir_all(&dir).map_err(AgentError::io("make the folder", &dir))?;
     let dir = dir.canonicalize().map_err(AgentError::io("open the folder", &dir))?;

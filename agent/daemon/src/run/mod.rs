@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use runyard_agent_core::{Core, Found, Input};
+use runyard_agent_core::{AgentCore, CoreInput, RecoveredWorker};
 use runyard_devices::{DeviceManager, FIRST_POLL_TIMEOUT};
 use runyard_gateway::{Gateway, GatewayOptions};
 use runyard_runtime::container::ExecProcesses;
@@ -16,25 +16,25 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use components::Components;
-use host_setup::Host;
+use host_setup::HostServices;
 
 use crate::cache::{self, CacheContext};
 use crate::client::CoordinatorClient;
-use crate::config::{Config, Phase};
-use crate::containers::{self, Containers, Images};
+use crate::config::{AgentConfig, AgentPhase};
+use crate::containers::{self, ContainerManager, ImageTracker};
 use crate::error::AgentError;
 use crate::gpus;
-use crate::health::{self, Room, metrics};
+use crate::health::{self, NodePressure, metrics};
 use crate::inbox::ReconcilerInbox;
-use crate::mounts::Surveys;
-use crate::outbox::Board;
+use crate::mounts::MountScanner;
+use crate::outbox::ReportOutbox;
 use crate::reconciler::{self, Reconciler};
-use crate::session::{self, Inventory, Joined, Session, drain, renewal};
-use crate::state_dir::{Memory, StateDir};
+use crate::session::{self, CoordinatorSession, JoinedIdentity, StaticInventory, drain, renewal};
+use crate::state_dir::{PersistedAgentState, StateDir};
 use crate::stores::LocalStores;
 use crate::tasks::TaskSpawner;
 use crate::upgrade::{self, UpgradeContext};
-use crate::worker::{self, Syncs, WorkerContext, WorkerRegistry};
+use crate::worker::{self, SyncBatcher, WorkerContext, WorkerRegistry};
 
 /// Time for what is under way to notice the stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,12 +53,12 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// # Errors
 /// Only what keeps it from starting: a folder that another agent uses, a refused token, a binary
 /// that can't be a shim. Once it runs, an unreachable group is waited for.
-pub async fn run(mut config: Config, stop: CancellationToken) -> Result<(), AgentError> {
+pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(), AgentError> {
     let dir = StateDir::open(&config.state_dir)?;
     let paths = dir.paths.clone();
-    let mut memory = Memory::load(&paths)?;
+    let mut memory = PersistedAgentState::load(&paths)?;
     memory.stage_users = config.stage_users.names();
-    let Joined { identity, addresses } = tokio::select! {
+    let JoinedIdentity { identity, addresses } = tokio::select! {
         // Cancel-safe: a token that was sent may be used up; the stop was asked for.
         joined = session::identity(&config, &paths, &mut memory) => joined?,
         () = stop.cancelled() => return Ok(()),
@@ -71,7 +71,7 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> Result<(), Agen
     let target = ClusterTarget::agent(&addresses, &identity)?;
     let host = blocking({
         let (config, paths) = (config.clone(), paths.clone());
-        move || Host::open(&config, &paths)
+        move || HostServices::open(&config, &paths)
     })
     .await?;
     let gateway = match config.gateway {
@@ -83,7 +83,7 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> Result<(), Agen
         None => None,
     };
     let (inbox, inputs) = ReconcilerInbox::channel();
-    let core = Core::new(paths.load_position());
+    let core = AgentCore::new(paths.load_position());
     let (tasks, watchdog) = TaskSpawner::start(stop.child_token())
         .map_err(AgentError::io("start the control thread of", &paths.root))?;
     let agent = Components {
@@ -93,11 +93,11 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> Result<(), Agen
             files: host.file_cache,
             environments: host.environments,
             containers: Arc::new(host.containers),
-            images: Arc::new(Images::open(paths.images())),
+            images: Arc::new(ImageTracker::open(paths.images())),
         }),
         devices: host.devices,
         gateway: gateway.map(Arc::new),
-        mount_scanner: Arc::new(Surveys::new(config.mounts.clone())),
+        mount_scanner: Arc::new(MountScanner::new(config.mounts.clone())),
         outbox: Arc::default(),
         inbox,
         client: Arc::new(CoordinatorClient::new(&target)),
@@ -137,7 +137,7 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> Result<(), Agen
     let reconciler = Reconciler {
         workers,
         logs: agent.log_context(),
-        sync_batcher: Arc::new(Syncs::new(config.sync, &paths.root)),
+        sync_batcher: Arc::new(SyncBatcher::new(config.sync, &paths.root)),
         cleanup_tx,
         heartbeat_now: heartbeat_now.clone(),
     };
@@ -156,7 +156,7 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> Result<(), Agen
 }
 
 /// Finds the workers that an earlier agent process left. Blocks.
-fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<Found>, AgentError> {
+fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<RecoveredWorker>, AgentError> {
     // Whoever was in a container has lost his connection with the agent before.
     // A process that is stuck in the kernel may hold up whoever looks at it: the workers don't wait for that.
     let (done, looked) = std::sync::mpsc::channel::<()>();
@@ -172,7 +172,7 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<Found>, AgentError> {
 
 /// Waits for what was begun to be looked at with the agent. It is slow to answer, or hangs.
 fn wait_for_probes(
-    containers: &Containers,
+    containers: &ContainerManager,
     devices: &DeviceManager,
     adopts: bool,
 ) -> Result<(), AgentError> {
@@ -189,8 +189,8 @@ fn start_session(
     upgrades: Arc<UpgradeContext>,
     heartbeat_now: Arc<Notify>,
     target: ClusterTarget,
-    memory: Memory,
-    inventory: Inventory,
+    memory: PersistedAgentState,
+    inventory: StaticInventory,
 ) -> Result<(), AgentError> {
     let Components { devices, outbox, tasks, .. } = agent;
     let session_rejected = Arc::new(Notify::new());
@@ -202,7 +202,7 @@ fn start_session(
         health::watch_gpus(devices.clone(), agent.registry.clone(), outbox.clone(), gpus_tx);
     tasks.spawn("telemetry", gpu_monitor);
     tasks.spawn("uses", agent.device_usage_recorder().run());
-    let (pressure_tx, pressure) = watch::channel(Room::default());
+    let (pressure_tx, pressure) = watch::channel(NodePressure::default());
     let (disk_tx, disk_rx) = watch::channel(String::new());
     let cache = agent.cache_context();
     tasks.spawn(
@@ -215,7 +215,7 @@ fn start_session(
     }
     tasks.spawn("expiry", expire(cache, outbox.clone(), agent.inbox.clone()));
     upgrade::resume(&upgrades);
-    let session = Session {
+    let session = CoordinatorSession {
         ctx: agent.session_context(),
         upgrade: upgrades.status.subscribe(),
         handlers: agent.request_handlers(upgrades),
@@ -259,9 +259,10 @@ async fn watch_workers(registry: Arc<WorkerRegistry>) {
     }
 }
 
-async fn publish_phase(mut connected: watch::Receiver<bool>, phase: watch::Sender<Phase>) {
+async fn publish_phase(mut connected: watch::Receiver<bool>, phase: watch::Sender<AgentPhase>) {
     loop {
-        let now = if *connected.borrow_and_update() { Phase::Connected } else { Phase::Alone };
+        let now =
+            if *connected.borrow_and_update() { AgentPhase::Connected } else { AgentPhase::Alone };
         phase.send_replace(now);
         if connected.changed().await.is_err() {
             return;
@@ -271,7 +272,7 @@ async fn publish_phase(mut connected: watch::Receiver<bool>, phase: watch::Sende
 
 /// Lets go of workers that ended more than a day ago and whose logs nobody takes, and of what is kept for longer, or takes more
 /// room, than it may.
-async fn expire(cache: Arc<CacheContext>, outbox: Arc<Board>, inbox: ReconcilerInbox) {
+async fn expire(cache: Arc<CacheContext>, outbox: Arc<ReportOutbox>, inbox: ReconcilerInbox) {
     let mut tick = tokio::time::interval(EXPIRY_INTERVAL);
     loop {
         tick.tick().await;
@@ -283,7 +284,7 @@ async fn expire(cache: Arc<CacheContext>, outbox: Arc<Board>, inbox: ReconcilerI
             let paths = cache.paths.clone();
             let old = task_blocking(move || worker::is_expired(&paths, &uid)).await;
             if old {
-                inbox.send_input(Input::Expired { key }).await;
+                inbox.send_input(CoreInput::Expired { key }).await;
             }
         }
     }

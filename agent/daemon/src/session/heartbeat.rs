@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_agent_core::Input;
+use runyard_agent_core::CoreInput;
 use runyard_proto::agent::HeartbeatRequest;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_runtime::clock;
@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 
 use crate::error::AgentError;
 use crate::inbox::ReconcilerInbox;
-use crate::tasks::Turns;
+use crate::tasks::LoopWatchdog;
 
 const RPC_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// An agent that has done nothing for the time of so many heartbeats, two minutes as a rule, is stuck.
@@ -31,7 +31,7 @@ const STUCK_AFTER: u32 = 60;
 
 /// What a heartbeat says, how often, and where.
 #[derive(Debug, Clone)]
-pub(crate) struct Beat {
+pub(crate) struct HeartbeatConfig {
     pub(crate) session: String,
     pub(crate) every: Duration,
     pub(crate) channel: Channel,
@@ -44,7 +44,7 @@ pub(crate) struct HeartbeatContext {
     /// Named in error messages.
     pub(crate) state_dir: PathBuf,
     /// Shows whether the control thread has stalled.
-    pub(crate) watchdog: Turns,
+    pub(crate) watchdog: LoopWatchdog,
     pub(crate) inbox: ReconcilerInbox,
     /// Notified by the reconciler when it wants a heartbeat ahead of schedule.
     pub(crate) heartbeat_now: Arc<Notify>,
@@ -56,7 +56,7 @@ pub(crate) struct HeartbeatContext {
 /// Starts the thread; it ends with the agent. Its runtime serves what is connected there.
 pub(crate) fn start(
     ctx: &Arc<HeartbeatContext>,
-    beats: watch::Receiver<Option<Beat>>,
+    beats: watch::Receiver<Option<HeartbeatConfig>>,
 ) -> Result<Handle, AgentError> {
     let failed = || AgentError::io("start the heartbeat of", &ctx.state_dir);
     let runtime =
@@ -75,7 +75,7 @@ pub(crate) fn start(
     thread.spawn(beating).map(|_| handle).map_err(failed())
 }
 
-async fn beat(ctx: &HeartbeatContext, mut beats: watch::Receiver<Option<Beat>>) {
+async fn beat(ctx: &HeartbeatContext, mut beats: watch::Receiver<Option<HeartbeatConfig>>) {
     let node = ctx.node.to_string();
     let (mut was_stuck, mut ahead_ms) = (false, 0);
     loop {
@@ -111,8 +111,8 @@ async fn beat(ctx: &HeartbeatContext, mut beats: watch::Receiver<Option<Beat>>) 
 async fn send(
     ctx: &HeartbeatContext,
     node: &str,
-    beat: Beat,
-    beats: &watch::Receiver<Option<Beat>>,
+    beat: HeartbeatConfig,
+    beats: &watch::Receiver<Option<HeartbeatConfig>>,
     ahead_ms: &mut i64,
 ) {
     let request = HeartbeatRequest {
@@ -138,7 +138,7 @@ async fn send(
         // A control thread that is so far behind gets the next.
         Ok(answer) => {
             let sent_ms = answer.get_ref().sent_boottime_ms;
-            ctx.inbox.try_send_input(Input::Heard { sent_ms });
+            ctx.inbox.try_send_input(CoreInput::Heard { sent_ms });
         }
         Err(status) => tracing::debug!(%status, "a heartbeat was not confirmed"),
     }

@@ -6,21 +6,21 @@ use runyard_proto::agent as wire;
 use runyard_runtime::environment::find_python;
 
 use super::SessionContext;
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::gpus;
 use crate::host::{host_memory_bytes, interfaces};
 
 /// What of the inventory never changes while the agent runs.
 #[derive(Debug, Clone)]
-pub(crate) struct Inventory {
+pub(crate) struct StaticInventory {
     cpu_milli: u64,
     memory_bytes: u64,
     platform: String,
 }
 
-impl Inventory {
+impl StaticInventory {
     /// Looks at the host; starts an interpreter to ask for its version, so it blocks for a while.
-    pub(crate) fn detect(config: &Config) -> Self {
+    pub(crate) fn detect(config: &AgentConfig) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
         let system = format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH);
         let platform = match find_python(None) {

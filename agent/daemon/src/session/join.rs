@@ -9,33 +9,33 @@ use runyard_transport::{AgentIdentity, AgentKey, ClusterTarget, TrustAnchor, fet
 use runyard_types::NodeName;
 use tonic::{Code, Status};
 
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::error::AgentError;
-use crate::state_dir::{Memory, Paths};
+use crate::state_dir::{AgentPaths, PersistedAgentState};
 
 /// The call may wait for a commit.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Who we are and whom to call.
 #[derive(Debug)]
-pub(crate) struct Joined {
+pub(crate) struct JoinedIdentity {
     pub(crate) identity: AgentIdentity,
     pub(crate) addresses: Vec<String>,
 }
 
 /// The identity that is kept, or a new one for the token.
 pub(crate) async fn identity(
-    config: &Config,
-    paths: &Paths,
-    memory: &mut Memory,
-) -> Result<Joined, AgentError> {
+    config: &AgentConfig,
+    paths: &AgentPaths,
+    memory: &mut PersistedAgentState,
+) -> Result<JoinedIdentity, AgentError> {
     let path = paths.identity();
     if path.exists() {
         let identity = AgentIdentity::load(&path)?;
         note_pins(memory, &identity);
         check(config, paths, memory, &identity)?;
         forget_key(paths);
-        return Ok(Joined { addresses: addresses(config, memory), identity });
+        return Ok(JoinedIdentity { addresses: addresses(config, memory), identity });
     }
     let identity = join(config, paths, memory).await?;
     note_pins(memory, &identity);
@@ -43,24 +43,24 @@ pub(crate) async fn identity(
     identity.save(&path)?;
     forget_key(paths);
     tracing::info!(node = %identity.node(), "joined");
-    Ok(Joined { addresses: addresses(config, memory), identity })
+    Ok(JoinedIdentity { addresses: addresses(config, memory), identity })
 }
 
 /// The key that the agent joined with is in its identity now. An agent that ended right before this has left it for
 /// the next start.
-fn forget_key(paths: &Paths) {
+fn forget_key(paths: &AgentPaths) {
     let _ = fs_err::remove_file(paths.joining());
 }
 
 /// It is kept with the next session.
-fn note_pins(memory: &mut Memory, identity: &AgentIdentity) {
+fn note_pins(memory: &mut PersistedAgentState, identity: &AgentIdentity) {
     memory.pins.extend(identity.pins().iter().map(ToString::to_string));
 }
 
 fn check(
-    config: &Config,
-    paths: &Paths,
-    memory: &Memory,
+    config: &AgentConfig,
+    paths: &AgentPaths,
+    memory: &PersistedAgentState,
     identity: &AgentIdentity,
 ) -> Result<(), AgentError> {
     if *identity.node() != config.node {
@@ -77,16 +77,16 @@ fn check(
 }
 
 /// Those that the agent was given first: whoever starts it knows best.
-fn addresses(config: &Config, memory: &Memory) -> Vec<String> {
+fn addresses(config: &AgentConfig, memory: &PersistedAgentState) -> Vec<String> {
     let mut all = config.addresses.clone();
     all.extend(memory.addresses.iter().filter(|one| !config.addresses.contains(one)).cloned());
     all
 }
 
 async fn join(
-    config: &Config,
-    paths: &Paths,
-    memory: &mut Memory,
+    config: &AgentConfig,
+    paths: &AgentPaths,
+    memory: &mut PersistedAgentState,
 ) -> Result<AgentIdentity, AgentError> {
     let token = config.join.as_ref().ok_or(AgentError::NotJoined)?;
     // The pin is checked in this handshake, and the CA in the next: the token goes to no other.
@@ -160,12 +160,12 @@ mod tests {
         let request = key.signing_request().expect("a request");
         let signed = new.sign_agent(&request, &node, SystemTime::now()).expect("signed");
         let identity = key.with_certificate(signed.certificate, old.certificate().clone());
-        let mut memory = Memory::load(&dir.paths).expect("a beginning");
+        let mut memory = PersistedAgentState::load(&dir.paths).expect("a beginning");
         let identity = identity.expect("it fits");
         note_pins(&mut memory, &identity);
         let identity = identity.trusting(vec![new.certificate().clone()]).expect("a certificate");
         note_pins(&mut memory, &identity);
-        let mut config = Config::new(folder.path().into(), Vec::new(), node);
+        let mut config = AgentConfig::new(folder.path().into(), Vec::new(), node);
         for (ca, is_known) in [(&old, true), (&new, true), (&other, false)] {
             config.join = Some(JoinToken::generate(ca.pin()));
             let checked = check(&config, &dir.paths, &memory, &identity);

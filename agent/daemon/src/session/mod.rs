@@ -15,32 +15,32 @@ use std::sync::Arc;
 use runyard_devices::DeviceManager;
 use runyard_gateway::Gateway;
 
-use heartbeat::Beat;
+use heartbeat::HeartbeatConfig;
 pub(crate) use heartbeat::{HeartbeatContext, start as start_heartbeat};
-pub(crate) use hello::{Inventory, own_address};
-pub(crate) use join::{Joined, identity};
+pub(crate) use hello::{StaticInventory, own_address};
+pub(crate) use join::{JoinedIdentity, identity};
 pub(crate) use requests::RequestHandlers;
-pub(crate) use stream::{Session, run};
+pub(crate) use stream::{CoordinatorSession, run};
 
 use crate::client::CoordinatorClient;
-use crate::config::Config;
-use crate::containers::Containers;
+use crate::config::AgentConfig;
+use crate::containers::ContainerManager;
 use crate::inbox::ReconcilerInbox;
-use crate::outbox::Board;
-use crate::state_dir::Paths;
+use crate::outbox::ReportOutbox;
+use crate::state_dir::AgentPaths;
 use crate::worker::{ProcessHost, WorkerRegistry};
 
 /// The node state that a session reports, and that desired sets update.
 #[derive(Debug)]
 pub(crate) struct SessionContext {
-    pub(crate) config: Arc<Config>,
-    pub(crate) paths: Paths,
+    pub(crate) config: Arc<AgentConfig>,
+    pub(crate) paths: AgentPaths,
     pub(crate) host: Arc<ProcessHost>,
-    pub(crate) containers: Arc<Containers>,
+    pub(crate) containers: Arc<ContainerManager>,
     pub(crate) devices: Arc<DeviceManager>,
     pub(crate) gateway: Option<Arc<Gateway>>,
     pub(crate) registry: Arc<WorkerRegistry>,
-    pub(crate) outbox: Arc<Board>,
+    pub(crate) outbox: Arc<ReportOutbox>,
     pub(crate) inbox: ReconcilerInbox,
     pub(crate) client: Arc<CoordinatorClient>,
 }

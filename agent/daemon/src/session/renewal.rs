@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use crate::client::CoordinatorClient;
 use crate::fault::chain;
-use crate::state_dir::Paths;
+use crate::state_dir::AgentPaths;
 use crate::tasks::TaskSpawner;
 
 /// One call.
@@ -34,7 +34,7 @@ const SPREAD: u64 = 60;
 
 /// Why there is no new certificate.
 #[derive(Debug)]
-enum Failed {
+enum RenewalError {
     /// The group said no, or gave something unusable: it won't be better soon.
     Refused(String),
     /// The group was not reached.
@@ -48,9 +48,9 @@ const REFUSED: &str = "the group refuses to renew this agent's certificate; when
 
 /// The refusal that was said last: the same one again is no news.
 #[derive(Debug, Default)]
-struct Said(Option<String>);
+struct LastRenewalError(Option<String>);
 
-impl Said {
+impl LastRenewalError {
     fn is_news(&mut self, reason: &str) -> bool {
         let news = self.0.as_deref() != Some(reason);
         self.0 = Some(reason.to_owned());
@@ -61,7 +61,7 @@ impl Said {
 /// What is needed to renew the certificate and to put the new one to use.
 #[derive(Debug)]
 pub(crate) struct RenewalContext {
-    pub(crate) paths: Paths,
+    pub(crate) paths: AgentPaths,
     pub(crate) client: Arc<CoordinatorClient>,
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn renew_periodically(
     target: ClusterTarget,
     mut identity: AgentIdentity,
 ) {
-    let (mut failed, mut last_error) = (0, Said::default());
+    let (mut failed, mut last_error) = (0, LastRenewalError::default());
     loop {
         // From before it is read on: one that the group asks for meanwhile is not missed.
         let mut renewals = ctx.client.channels.renewals();
@@ -93,15 +93,15 @@ pub(crate) async fn renew_periodically(
         let pause = match renew_once(&ctx, &target, &identity).await {
             Ok(renewed) => {
                 identity = renewed;
-                (failed, last_error) = (0, Said::default());
+                (failed, last_error) = (0, LastRenewalError::default());
                 DELAY_AFTER_SUCCESS
             }
-            Err(Failed::Unreached(status)) => {
+            Err(RenewalError::Unreached(status)) => {
                 tracing::info!(%status, hours_left = hours_left(validity), "certificate not renewed yet");
                 failed += 1;
                 RETRY_BACKOFF.delay(failed, rand::random())
             }
-            Err(Failed::Refused(reason)) => {
+            Err(RenewalError::Refused(reason)) => {
                 if last_error.is_news(&reason) {
                     tracing::error!(
                         node = %identity.node(), reason, hours_left = hours_left(validity), "{REFUSED}"
@@ -109,7 +109,7 @@ pub(crate) async fn renew_periodically(
                 }
                 DELAY_AFTER_REFUSAL
             }
-            Err(Failed::NotKept(error)) => {
+            Err(RenewalError::NotKept(error)) => {
                 tracing::error!(
                     error = chain(&error),
                     hours_left = hours_left(validity),
@@ -153,8 +153,8 @@ async fn renew_once(
     ctx: &Arc<RenewalContext>,
     target: &ClusterTarget,
     identity: &AgentIdentity,
-) -> Result<AgentIdentity, Failed> {
-    let unusable = |error: IdentityError| Failed::Refused(chain(&error));
+) -> Result<AgentIdentity, RenewalError> {
+    let unusable = |error: IdentityError| RenewalError::Refused(chain(&error));
     let csr_der = identity.signing_request().map_err(unusable)?.into();
     let request = retry::request(RenewRequest { csr_der }, RPC_TIMEOUT);
     let answer = AgentClient::new(target.lazy()).renew(request).await.map_err(classified)?;
@@ -168,31 +168,31 @@ async fn renew_once(
     // One that was made while a clock was ahead ends later than it should.
     let is_news = is_early(old) || renewed.authorities() != identity.authorities();
     if new.not_after_ms <= old.not_after_ms && !is_news {
-        return Err(Failed::Refused(
+        return Err(RenewalError::Refused(
             "the certificate that it gave ends no later than the one at hand; look at the coordinator's clock".into(),
         ));
     }
     let (kept, path) = (renewed.clone(), ctx.paths.identity());
     let saved = tokio::task::spawn_blocking(move || kept.save(&path)).await;
     match saved {
-        Ok(saved) => saved.map_err(Failed::NotKept)?,
-        Err(_) => return Err(Failed::Unreached(Status::cancelled("keeping it was cut off"))),
+        Ok(saved) => saved.map_err(RenewalError::NotKept)?,
+        Err(_) => return Err(RenewalError::Unreached(Status::cancelled("keeping it was cut off"))),
     }
-    target.show(&renewed).map_err(|error| Failed::Refused(chain(&error)))?;
+    target.show(&renewed).map_err(|error| RenewalError::Refused(chain(&error)))?;
     ctx.client.channels.renew(target);
     tracing::info!(node = %renewed.node(), hours = hours_left(new), "certificate renewed");
     Ok(renewed)
 }
 
-fn classified(status: Status) -> Failed {
+fn classified(status: Status) -> RenewalError {
     match status.code() {
         Code::PermissionDenied
         | Code::Unauthenticated
         | Code::NotFound
         | Code::InvalidArgument
         | Code::FailedPrecondition
-        | Code::Unimplemented => Failed::Refused(status.message().to_owned()),
-        _ => Failed::Unreached(status),
+        | Code::Unimplemented => RenewalError::Refused(status.message().to_owned()),
+        _ => RenewalError::Unreached(status),
     }
 }
 
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn a_refusal_is_said_once() {
-        let mut last_error = Said::default();
+        let mut last_error = LastRenewalError::default();
         let news =
             ["removed", "removed", "other key", "removed"].map(|one| last_error.is_news(one));
         assert_eq!(news, [true, false, true, true]);
@@ -251,11 +251,14 @@ mod tests {
     fn a_refusal_is_told_from_a_group_that_is_away() {
         for code in [Code::PermissionDenied, Code::Unauthenticated, Code::Unimplemented] {
             assert!(
-                matches!(classified(Status::new(code, "no")), Failed::Refused(no) if no == "no")
+                matches!(classified(Status::new(code, "no")), RenewalError::Refused(no) if no == "no")
             );
         }
         for code in [Code::Unavailable, Code::DeadlineExceeded, Code::ResourceExhausted] {
-            assert!(matches!(classified(Status::new(code, "")), Failed::Unreached(_)), "{code:?}");
+            assert!(
+                matches!(classified(Status::new(code, "")), RenewalError::Unreached(_)),
+                "{code:?}"
+            );
         }
     }
 }

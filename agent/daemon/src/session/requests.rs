@@ -11,11 +11,11 @@ use runyard_transport::ClusterTarget;
 use super::renewal::{self, RenewalContext};
 use crate::cache::{self, CacheContext};
 use crate::client::CoordinatorClient;
-use crate::containers::{self, Containers};
+use crate::containers::{self, ContainerManager};
 use crate::diagnostics::{self, DiagnosticsContext};
 use crate::exec::{self, ExecContext};
 use crate::logs::{self, TailContext};
-use crate::mounts::{self, Surveys};
+use crate::mounts::{self, MountScanner};
 use crate::stage_users::StageUsers;
 use crate::tasks::TaskSpawner;
 use crate::upgrade::{self, UpgradeContext};
@@ -31,8 +31,8 @@ pub(crate) struct RequestHandlers {
     pub(crate) exec: Arc<ExecContext>,
     pub(crate) upgrade: Arc<UpgradeContext>,
     pub(crate) renewal: Arc<RenewalContext>,
-    pub(crate) containers: Arc<Containers>,
-    pub(crate) mount_scanner: Arc<Surveys>,
+    pub(crate) containers: Arc<ContainerManager>,
+    pub(crate) mount_scanner: Arc<MountScanner>,
     /// The accounts that mounts are scanned as.
     pub(crate) stage_users: StageUsers,
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_agent_core::{Desired, Input, parse_desired_set};
+use runyard_agent_core::{CoreInput, DecodedDesiredSet, parse_desired_set};
 use runyard_devices::{DeviceInfo, HealthStatus};
 use runyard_proto::agent as wire;
 use runyard_proto::agent::agent_client::AgentClient;
@@ -19,11 +19,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::{Beat, Inventory, RequestHandlers, SessionContext, drain, routes};
+use super::{HeartbeatConfig, RequestHandlers, SessionContext, StaticInventory, drain, routes};
 use crate::fault::chain;
 use crate::gpus;
-use crate::health::Room;
-use crate::state_dir::Memory;
+use crate::health::NodePressure;
+use crate::state_dir::PersistedAgentState;
 
 /// Messages on their way to the coordinator.
 const OUTGOING_MAX: usize = 16;
@@ -40,26 +40,26 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(1);
 
 /// What a session needs.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct CoordinatorSession {
     pub(crate) ctx: SessionContext,
     pub(crate) handlers: RequestHandlers,
     /// Notified by the heartbeat thread when the coordinator no longer knows the session.
     pub(crate) session_rejected: Arc<Notify>,
     pub(crate) target: ClusterTarget,
-    pub(crate) memory: Memory,
-    pub(crate) inventory: Inventory,
-    pub(crate) beats: watch::Sender<Option<Beat>>,
+    pub(crate) memory: PersistedAgentState,
+    pub(crate) inventory: StaticInventory,
+    pub(crate) beats: watch::Sender<Option<HeartbeatConfig>>,
     /// Of the heartbeats' thread.
     pub(crate) heartbeat_runtime: Handle,
     pub(crate) devices: watch::Receiver<Vec<v1::Device>>,
-    pub(crate) pressure: watch::Receiver<Room>,
+    pub(crate) pressure: watch::Receiver<NodePressure>,
     /// What has become of the last order to go on as another program.
     pub(crate) upgrade: watch::Receiver<Option<wire::UpgradeReport>>,
     pub(crate) nonce: u64,
 }
 
 /// Keeps a session open until the agent stops.
-pub(crate) async fn run(mut session: Session) {
+pub(crate) async fn run(mut session: CoordinatorSession) {
     let mut failed = 0;
     loop {
         let mut opened = None;
@@ -81,7 +81,7 @@ fn in_a_row(failed: u32, open: Option<Duration>) -> u32 {
     if open.is_some_and(|open| open >= BACKOFF_RESET_AFTER) { 0 } else { failed }
 }
 
-impl Session {
+impl CoordinatorSession {
     /// Notes when its hello was answered, which a coordinator with too much to do takes long for.
     async fn once(&mut self, opened: &mut Option<Instant>) -> Result<&'static str, Status> {
         // From before the connection on: a renewal meanwhile is not missed.
@@ -104,7 +104,7 @@ impl Session {
         // The other connections may lead to a leader that was lost, and what this one asks for would be answered there.
         self.ctx.client.channels.reopen(&self.target);
         // Before the heartbeats of this session, and before its sets.
-        self.ctx.inbox.send_input(Input::Connected).await;
+        self.ctx.inbox.send_input(CoreInput::Connected).await;
         // Cancel-safe: the session ends with whichever ends first, and begins anew with a hello
         // that makes everything due again.
         tokio::select! {
@@ -193,12 +193,13 @@ impl Session {
         self.ctx.client.connected.send_replace(true);
         let every = Duration::from_millis(welcome.heartbeat_ms.clamp(100, 60_000));
         let (session, channel) = (welcome.session.clone(), channel.clone());
-        self.beats.send_replace(Some(Beat { session, every, channel }));
+        self.beats.send_replace(Some(HeartbeatConfig { session, every, channel }));
     }
 
     /// Notes where the group is now: after a restart, all that was known before may be gone.
     fn save_addresses(&self) {
-        let memory = Memory { addresses: self.target.addresses(), ..self.memory.clone() };
+        let memory =
+            PersistedAgentState { addresses: self.target.addresses(), ..self.memory.clone() };
         if memory.addresses != self.memory.addresses
             && let Err(error) = memory.save(&self.ctx.paths)
         {
@@ -209,7 +210,7 @@ impl Session {
     async fn desired(&self, mut set: wire::DesiredSet) {
         let ctx = &self.ctx;
         let routes = std::mem::take(&mut set.routes);
-        let Desired { set, specs, saves } = parse_desired_set(set);
+        let DecodedDesiredSet { set, specs, saves } = parse_desired_set(set);
         // The core decides the same by what it has in memory; specs and routes of a set that it
         // will not obey are not taken up either.
         if set.at < ctx.paths.load_position() {
@@ -227,7 +228,7 @@ impl Session {
         if let Some(gateway) = &ctx.gateway {
             gateway.set_routes(routes::routes(&routes));
         }
-        ctx.inbox.send_input(Input::Desired(set)).await;
+        ctx.inbox.send_input(CoreInput::Desired(set)).await;
     }
 
     /// Sends reports: what changed at once, what may wait and telemetry every second.
@@ -296,7 +297,7 @@ fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool
 /// How the host is.
 fn health(
     ctx: &SessionContext,
-    pressure: &mut watch::Receiver<Room>,
+    pressure: &mut watch::Receiver<NodePressure>,
     upgrade: &mut watch::Receiver<Option<wire::UpgradeReport>>,
 ) -> wire::NodeHealth {
     let (pressure, upgrade) =

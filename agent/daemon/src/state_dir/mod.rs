@@ -12,7 +12,7 @@ use std::sync::Arc;
 use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use nix::fcntl::{Flock, FlockArg};
-use runyard_agent_core::Position;
+use runyard_agent_core::DesiredSetVersion;
 use runyard_runtime::Account;
 use serde::{Deserialize, Serialize};
 
@@ -28,12 +28,12 @@ pub(crate) const DEVICES_FILE: &str = "devices.json";
 
 /// Where things lie.
 #[derive(Debug, Clone)]
-pub(crate) struct Paths {
+pub(crate) struct AgentPaths {
     pub(crate) root: PathBuf,
     position: Arc<PositionFile>,
 }
 
-impl Paths {
+impl AgentPaths {
     pub(crate) fn identity(&self) -> PathBuf {
         self.root.join("identity.pem")
     }
@@ -85,11 +85,11 @@ impl Paths {
         self.root.join(AGENT_FILE)
     }
     /// The highest position obeyed; the beginning if none is known.
-    pub(crate) fn load_position(&self) -> Position {
+    pub(crate) fn load_position(&self) -> DesiredSetVersion {
         self.position.get()
     }
     /// Notes the highest position obeyed.
-    pub(crate) fn save_position(&self, at: Position) -> std::io::Result<()> {
+    pub(crate) fn save_position(&self, at: DesiredSetVersion) -> std::io::Result<()> {
         self.position.set(at)
     }
 }
@@ -97,13 +97,13 @@ impl Paths {
 /// The folder, taken for as long as this lives.
 #[derive(Debug)]
 pub(crate) struct StateDir {
-    pub(crate) paths: Paths,
+    pub(crate) paths: AgentPaths,
     _lock: Flock<std::fs::File>,
 }
 
 /// What outlives the process, besides workers and identity.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Memory {
+pub(crate) struct PersistedAgentState {
     /// Makes the names of this agent's workers differ from those of any other on the host.
     pub(crate) agent: String,
     /// The group's addresses, as it last gave them.
@@ -120,7 +120,7 @@ pub(crate) struct Memory {
 
 /// By what a folder is told from a copy of it.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Place {
+struct DirIdentity {
     boot_id: String,
     inode: u64,
     path: String,
@@ -153,7 +153,7 @@ impl StateDir {
         check_place(&root)?;
         let path = root.join("position");
         let position = PositionFile::open(&path).map_err(AgentError::io("open", &path))?;
-        let paths = Paths { root, position: Arc::new(position) };
+        let paths = AgentPaths { root, position: Arc::new(position) };
         for folder in [paths.workers(), paths.spaces(), paths.cache()] {
             make(&folder)?;
         }
@@ -163,7 +163,7 @@ impl StateDir {
 
 /// Lets stages of other users get at what is theirs, below a folder that stays closed to them otherwise: they find there
 /// only what they know the name of.
-pub(crate) fn open_to(paths: &Paths, users: &StageUsers) -> std::io::Result<()> {
+pub(crate) fn open_to(paths: &AgentPaths, users: &StageUsers) -> std::io::Result<()> {
     let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     for account in users.accounts() {
         let (home, user) = (paths.home(account, users), &account.user);
@@ -189,13 +189,14 @@ pub(crate) fn open_to(paths: &Paths, users: &StageUsers) -> std::io::Result<()> 
 fn check_place(root: &Path) -> Result<(), AgentError> {
     use std::os::unix::fs::MetadataExt as _;
     let metadata = fs::metadata(root).map_err(AgentError::io("look at", root))?;
-    let now = Place {
+    let now = DirIdentity {
         boot_id: runyard_runtime::clock::boot_id(),
         inode: metadata.ino(),
         path: root.display().to_string(),
     };
     let mark = root.join("place");
-    let kept = fs::read(&mark).ok().and_then(|text| serde_json::from_slice::<Place>(&text).ok());
+    let kept =
+        fs::read(&mark).ok().and_then(|text| serde_json::from_slice::<DirIdentity>(&text).ok());
     match kept {
         Some(kept) if kept == now => return Ok(()),
         Some(kept) if kept.boot_id == now.boot_id && kept.inode != now.inode => {
@@ -208,13 +209,13 @@ fn check_place(root: &Path) -> Result<(), AgentError> {
     replace_durably(&mark, &text).map_err(AgentError::io("write", &mark))
 }
 
-impl Memory {
+impl PersistedAgentState {
     /// What was kept, or a beginning.
     ///
     /// # Errors
     /// It can't be read, and there are workers: by its agent's name they are known, and an agent of
     /// another name would take those that run for none.
-    pub(crate) fn load(paths: &Paths) -> Result<Self, AgentError> {
+    pub(crate) fn load(paths: &AgentPaths) -> Result<Self, AgentError> {
         let fresh = || Self {
             agent: ulid::Ulid::generate().to_string(),
             addresses: Vec::new(),
@@ -243,7 +244,7 @@ impl Memory {
         Ok(fresh())
     }
 
-    pub(crate) fn save(&self, paths: &Paths) -> Result<(), AgentError> {
+    pub(crate) fn save(&self, paths: &AgentPaths) -> Result<(), AgentError> {
         let path = paths.memory();
         let text = serde_json::to_vec_pretty(self).expect("names and numbers are JSON");
         replace_durably(&path, &text).map_err(AgentError::io("write", &path))
@@ -327,16 +328,16 @@ mod tests {
     fn what_is_kept_is_found_again_and_rubbish_is_a_beginning() {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = StateDir::open(folder.path()).expect("free");
-        assert_eq!(dir.paths.load_position(), Position::default());
-        let at = Position { generation: 2, index: 77 };
+        assert_eq!(dir.paths.load_position(), DesiredSetVersion::default());
+        let at = DesiredSetVersion { generation: 2, index: 77 };
         dir.paths.save_position(at).expect("written");
         drop(dir);
         let dir = StateDir::open(folder.path()).expect("free again");
         assert_eq!(dir.paths.load_position(), at);
-        let mut memory = Memory::load(&dir.paths).expect("a beginning");
+        let mut memory = PersistedAgentState::load(&dir.paths).expect("a beginning");
         memory.session_counter = 9;
         memory.save(&dir.paths).expect("written");
-        let again = Memory::load(&dir.paths).expect("kept");
+        let again = PersistedAgentState::load(&dir.paths).expect("kept");
         assert_eq!((again.session_counter, again.agent), (9, memory.agent));
     }
 
@@ -346,13 +347,13 @@ mod tests {
         let dir = StateDir::open(folder.path()).expect("free");
         fs::write(dir.paths.memory(), "{ torn").expect("written");
         fs::create_dir(dir.paths.spaces().join(".spare-1")).expect("a spare");
-        Memory::load(&dir.paths).expect("nobody is lost: begun anew");
+        PersistedAgentState::load(&dir.paths).expect("nobody is lost: begun anew");
         fs::create_dir(dir.paths.spaces().join("train-1")).expect("a worker");
-        let refused = Memory::load(&dir.paths).expect_err("torn").to_string();
+        let refused = PersistedAgentState::load(&dir.paths).expect_err("torn").to_string();
         assert!(refused.contains("agent.json") && refused.contains("spaces"), "{refused}");
         fs::remove_file(dir.paths.memory()).expect("removed");
-        Memory::load(&dir.paths).expect_err("gone");
+        PersistedAgentState::load(&dir.paths).expect_err("gone");
         fs::create_dir(dir.paths.memory()).expect("made");
-        Memory::load(&dir.paths).expect_err("not to be read");
+        PersistedAgentState::load(&dir.paths).expect_err("not to be read");
     }
 }

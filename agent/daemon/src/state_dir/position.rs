@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use runyard_agent_core::Position;
+use runyard_agent_core::DesiredSetVersion;
 
 /// Where the two records begin.
 const AT: [u64; 2] = [0, 512];
@@ -21,12 +21,12 @@ const RECORD_BYTES: usize = 20 + 1 + 20 + 1 + 8 + 1;
 #[derive(Debug)]
 pub(crate) struct PositionFile {
     file: File,
-    now: Mutex<Now>,
+    now: Mutex<StoredPosition>,
 }
 
 #[derive(Debug)]
-struct Now {
-    at: Position,
+struct StoredPosition {
+    at: DesiredSetVersion,
     /// Which record is written next: never the one that holds `at`.
     next: usize,
 }
@@ -48,25 +48,25 @@ impl PositionFile {
         let records = AT.map(|at| bytes.get(at as usize..).and_then(decode));
         let newest = usize::from(records[1] > records[0]);
         let now = match records[newest] {
-            Some(at) => Now { at, next: 1 - newest },
+            Some(at) => StoredPosition { at, next: 1 - newest },
             // As earlier versions wrote it, `GENERATION INDEX\n` and no more. Of anything longer
             // nothing is believed: a number too high would make the agent deaf.
             None => {
                 let plain = decode_plain(&bytes).filter(|_| len < RECORD_BYTES);
-                Now { at: plain.unwrap_or_default(), next: 1 }
+                StoredPosition { at: plain.unwrap_or_default(), next: 1 }
             }
         };
         Ok(Self { file, now: Mutex::new(now) })
     }
 
     /// The highest position that was set.
-    pub(crate) fn get(&self) -> Position {
+    pub(crate) fn get(&self) -> DesiredSetVersion {
         self.now.lock().unwrap_or_else(PoisonError::into_inner).at
     }
 
     /// Notes a position. Not synced: what a power cut may lose here only lets an older set through,
     /// and that can neither stop nor repeat anything.
-    pub(crate) fn set(&self, at: Position) -> io::Result<()> {
+    pub(crate) fn set(&self, at: DesiredSetVersion) -> io::Result<()> {
         let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
         if at <= now.at {
             return Ok(());
@@ -79,24 +79,24 @@ impl PositionFile {
     }
 }
 
-fn encode(at: Position) -> Vec<u8> {
+fn encode(at: DesiredSetVersion) -> Vec<u8> {
     let numbers = format!("{:020} {:020}", at.generation, at.index);
     let sum = crc32c::crc32c(numbers.as_bytes());
     format!("{numbers} {sum:08x}\n").into_bytes()
 }
 
-fn decode(bytes: &[u8]) -> Option<Position> {
+fn decode(bytes: &[u8]) -> Option<DesiredSetVersion> {
     let text = std::str::from_utf8(bytes.get(..RECORD_BYTES)?).ok()?;
     let (numbers, sum) = text.strip_suffix('\n')?.rsplit_once(' ')?;
     let sum = u32::from_str_radix(sum, 16).ok()?;
     (crc32c::crc32c(numbers.as_bytes()) == sum).then(|| decode_plain(numbers.as_bytes()))?
 }
 
-fn decode_plain(bytes: &[u8]) -> Option<Position> {
+fn decode_plain(bytes: &[u8]) -> Option<DesiredSetVersion> {
     let text = std::str::from_utf8(bytes).ok()?;
     let mut words = text.split_ascii_whitespace().map(str::parse::<u64>);
     match (words.next(), words.next()) {
-        (Some(Ok(generation)), Some(Ok(index))) => Some(Position { generation, index }),
+        (Some(Ok(generation)), Some(Ok(index))) => Some(DesiredSetVersion { generation, index }),
         _ => None,
     }
 }
@@ -105,8 +105,8 @@ fn decode_plain(bytes: &[u8]) -> Option<Position> {
 mod tests {
     use super::*;
 
-    fn at(generation: u64, index: u64) -> Position {
-        Position { generation, index }
+    fn at(generation: u64, index: u64) -> DesiredSetVersion {
+        DesiredSetVersion { generation, index }
     }
 
     #[test]
@@ -114,7 +114,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("position");
         let file = PositionFile::open(&path).expect("opened");
-        assert_eq!(file.get(), Position::default());
+        assert_eq!(file.get(), DesiredSetVersion::default());
         for index in 1..=9 {
             file.set(at(2, index)).expect("written");
             assert_eq!(PositionFile::open(&path).expect("opened").get(), at(2, index));
@@ -157,7 +157,7 @@ mod tests {
         for cut in [0, 10, RECORD_BYTES, 300, 520] {
             std::fs::write(&path, &whole[..cut]).expect("written");
             let got = PositionFile::open(&path).expect("opened").get();
-            assert!(got == Position::default() || got.generation == 7, "{got:?}");
+            assert!(got == DesiredSetVersion::default() || got.generation == 7, "{got:?}");
         }
     }
 
@@ -174,7 +174,10 @@ mod tests {
         assert_eq!(PositionFile::open(&path).expect("opened").get(), at(2, 79));
         for rubbish in [&b"torn"[..], b"\xff\xfe 1", b"1", b""] {
             std::fs::write(&path, rubbish).expect("written");
-            assert_eq!(PositionFile::open(&path).expect("opened").get(), Position::default());
+            assert_eq!(
+                PositionFile::open(&path).expect("opened").get(),
+                DesiredSetVersion::default()
+            );
         }
     }
 }

@@ -4,7 +4,7 @@
 //! threads of a pool, every one of them would wake a thread, which costs more than the step. What computes or
 //! moves many bytes is done elsewhere: by the threads that may block, by transfers, by the gateway.
 //!
-//! It does open small files of workers, so a disk that hangs holds it up. Its [`Turns`] show that.
+//! It does open small files of workers, so a disk that hangs holds it up. Its [`LoopWatchdog`] show that.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,9 +19,9 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When the thread last had time.
 #[derive(Debug, Clone)]
-pub(crate) struct Turns(Arc<Mutex<Instant>>);
+pub(crate) struct LoopWatchdog(Arc<Mutex<Instant>>);
 
-impl Turns {
+impl LoopWatchdog {
     fn new() -> Self {
         Self(Arc::new(Mutex::new(Instant::now())))
     }
@@ -40,11 +40,11 @@ impl Turns {
 pub(crate) fn start(
     stop: &CancellationToken,
     tracker: &TaskTracker,
-) -> io::Result<(Handle, Turns)> {
+) -> io::Result<(Handle, LoopWatchdog)> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     let (stop, tracker) = (stop.clone(), tracker.clone());
-    let watchdog = Turns::new();
+    let watchdog = LoopWatchdog::new();
     let own = watchdog.clone();
     std::thread::Builder::new().name("control".into()).spawn(move || {
         runtime.block_on(async {

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub(crate) use control_thread::Turns;
+pub(crate) use control_thread::LoopWatchdog;
 
 /// Spawns tasks that are cancelled when the agent stops.
 #[derive(Debug, Clone)]
@@ -27,7 +27,7 @@ pub(crate) struct TaskSpawner {
 
 impl TaskSpawner {
     /// Starts the control thread and returns its watchdog too. I/O tasks run on the caller's runtime.
-    pub(crate) fn start(stop: CancellationToken) -> io::Result<(Self, Turns)> {
+    pub(crate) fn start(stop: CancellationToken) -> io::Result<(Self, LoopWatchdog)> {
         let tracker = TaskTracker::new();
         let (control, watchdog) = control_thread::start(&stop, &tracker)?;
         Ok((Self { stop, tracker, io: Handle::current(), control }, watchdog))

@@ -3,21 +3,21 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use runyard_agent_core::{Found, FoundStep, outcome_from_wire};
+use runyard_agent_core::{RecoveredStep, RecoveredWorker, outcome_from_wire};
 use runyard_proto::agent as wire;
 use runyard_runtime::container::published;
 use runyard_runtime::workspace::remove_all;
 use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
 use runyard_types::{ProjectName, WorkerKey};
 
-use super::handle::{Adopted, shim_at, uid};
+use super::handle::{AdoptedWorker, shim_at, uid};
 use super::{WorkerContext, directory, publish};
 use crate::fault::chain;
-use crate::state_dir::{Paths, is_spare};
+use crate::state_dir::{AgentPaths, is_spare};
 
 /// Looks at all workers' folders, takes them up, and says where each stands. What was never
 /// started is removed: it is prepared anew when it is still wanted.
-pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<Found>> {
+pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>> {
     let mut found = Vec::new();
     for entry in fs_err::read_dir(ctx.paths.spaces())? {
         let path = entry?.path();
@@ -37,7 +37,7 @@ pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<Found>> {
             continue;
         };
         match step(ctx, &key, &path, wanted) {
-            Some(step) => found.push(Found { key, step }),
+            Some(step) => found.push(RecoveredWorker { key, step }),
             None => remove(&path),
         }
     }
@@ -52,7 +52,7 @@ fn remove(folder: &Path) {
 }
 
 /// Shims' folders without a worker of ours: made, and then the agent died.
-fn remove_strays(paths: &Paths) -> std::io::Result<()> {
+fn remove_strays(paths: &AgentPaths) -> std::io::Result<()> {
     let Ok(all) = WorkerDir::scan(&paths.workers()) else { return Ok(()) };
     for worker in all {
         // What can't be looked at may be there.
@@ -96,7 +96,7 @@ fn step(
     key: &WorkerKey,
     path: &Path,
     wanted: wire::DesiredWorker,
-) -> Option<FoundStep> {
+) -> Option<RecoveredStep> {
     let shim = shim_at(&ctx.paths.workers().join(uid(&ctx.registry.agent_id, key)));
     let (worker, state) =
         match shim.and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose()) {
@@ -121,7 +121,7 @@ fn step(
     let port = wanted.master_port;
     let job = ctx.registry.upsert_worker(key, Arc::new(wanted));
     let runs = matches!(state, WorkerDirState::Running);
-    job.set_adopted(Adopted { runs, uses: directory::load_device_usage(path) });
+    job.set_adopted(AdoptedWorker { runs, uses: directory::load_device_usage(path) });
     if let Some(worker) = &worker {
         ctx.registry.watcher.watch(worker);
     }
@@ -151,21 +151,21 @@ fn step(
     Some(match (state, kept) {
         // Outputs are kept only when all went well.
         (WorkerDirState::Released, Some(_)) => {
-            FoundStep::Finished(outcome_from_wire(&wire::Result {
+            RecoveredStep::Finished(outcome_from_wire(&wire::Result {
                 succeeded: true,
                 ..Default::default()
             }))
         }
-        (WorkerDirState::Released, None) if job.spec().image.is_empty() => FoundStep::Ended,
+        (WorkerDirState::Released, None) if job.spec().image.is_empty() => RecoveredStep::Ended,
         // Its container may be left, and has something to tell: whoever watches the worker asks.
-        (WorkerDirState::Released, None) => FoundStep::Running,
+        (WorkerDirState::Released, None) => RecoveredStep::Running,
         (
             WorkerDirState::Running
             | WorkerDirState::Finished
             | WorkerDirState::Lost { .. }
             | WorkerDirState::Prepared,
             _,
-        ) => FoundStep::Running,
+        ) => RecoveredStep::Running,
     })
 }
 
@@ -180,7 +180,7 @@ fn port_of(spec: &runyard_runtime::WorkerSpec) -> Option<u32> {
 }
 
 /// Workers that ended longer ago than this: nobody has asked for their logs.
-pub(crate) fn is_expired(paths: &Paths, uid: &str) -> bool {
+pub(crate) fn is_expired(paths: &AgentPaths, uid: &str) -> bool {
     const RETENTION: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
     let (folder, shim) = (paths.spaces().join(uid), paths.workers().join(uid));
     directory::unchanged_for(&folder, &shim).is_some_and(|age| age >= RETENTION)

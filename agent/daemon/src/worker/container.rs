@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
-use runyard_agent_core::Input;
+use runyard_agent_core::CoreInput;
 use runyard_proto::agent::WorkerSpec as Wanted;
 use runyard_runtime::container::{BindMount, ContainerEngine, ContainerSpec, NetworkMode};
 use runyard_runtime::{Account, CgroupLimits, ExitReason, ExitStatus, IsolationMode, WorkerSpec};
 use runyard_types::ImageRef;
 
 use super::env_vars::{listens_on, own_port};
-use super::prepare::Prepared;
+use super::prepare::PreparedWorker;
 use super::start::{PIDS_MAX, share};
-use super::{Job, WorkerContext, directory};
-use crate::containers::Containers;
-use crate::fault::{Fault, blocking};
+use super::{WorkerContext, WorkerHandle, directory};
+use crate::containers::ContainerManager;
+use crate::fault::{WorkerFailure, blocking};
 use crate::host::host_memory_bytes;
-use crate::state_dir::Paths;
+use crate::state_dir::AgentPaths;
 
 /// Exit statuses of the engine's client itself: it failed, or the image has no shell.
 const CLIENTS_OWN: std::ops::RangeInclusive<i32> = 125..=127;
@@ -33,33 +33,35 @@ const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const RESULT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The image that a worker runs in; `None`: it is a process of this host.
-pub(super) fn image(spec: &Wanted) -> Result<Option<ImageRef>, Fault> {
+pub(super) fn image(spec: &Wanted) -> Result<Option<ImageRef>, WorkerFailure> {
     match spec.image.as_str() {
         "" => Ok(None),
-        name => ImageRef::parse(name).map(Some).map_err(|error| Fault::failure(error.to_string())),
+        name => ImageRef::parse(name)
+            .map(Some)
+            .map_err(|error| WorkerFailure::failure(error.to_string())),
     }
 }
 
 /// What the shim runs in place of the stage, which has these variables and this command.
 pub(super) fn shim_spec(
     ctx: &WorkerContext,
-    job: &Job,
-    prepared: &Prepared,
+    job: &WorkerHandle,
+    prepared: &PreparedWorker,
     image: &ImageRef,
     (argv, mut inner): (Vec<OsString>, Vec<(OsString, OsString)>),
     limits: CgroupLimits,
-) -> Result<WorkerSpec, Fault> {
+) -> Result<WorkerSpec, WorkerFailure> {
     let engine = ctx.stores.containers.engine()?;
     let space = job.workspace(&ctx.paths);
     let other = other_user(ctx, job, prepared);
     if let Some(account) = other {
         tracing::info!(worker = %job.key, user = account.name, "a file server refuses root one of its mounts");
-        space.give_to(&account.user).map_err(|error| Fault::caused(&error))?;
+        space.give_to(&account.user).map_err(|error| WorkerFailure::caused(&error))?;
         introduce(&mut inner, &account.name);
     }
     let own = BindMount { path: job.folder(&ctx.paths).join(directory::SPACE), read_only: false };
     let doors = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
-    fs_err::create_dir_all(&doors.path).map_err(|error| Fault::caused(&error))?;
+    fs_err::create_dir_all(&doors.path).map_err(|error| WorkerFailure::caused(&error))?;
     let mounts = prepared.mounts.iter();
     // A link in the workspace leads to the host's own path, which is there as well.
     let mounts = mounts.map(|(host, _)| BindMount { path: host.clone(), read_only: true });
@@ -92,7 +94,7 @@ pub(super) fn shim_spec(
         shm_bytes: host_memory_bytes() / 2,
         cgroups: (&cgroups, &job.folder(&ctx.paths).join("hooks")),
     };
-    let argv = engine.command(&container).map_err(|error| Fault::caused(&error))?;
+    let argv = engine.command(&container).map_err(|error| WorkerFailure::caused(&error))?;
     Ok(WorkerSpec {
         argv,
         env: client_environment(),
@@ -107,7 +109,11 @@ pub(super) fn shim_spec(
 
 /// The user of the project's other stages, if a container has to be that one: root, who it is else, can install what it likes,
 /// but may be nobody to a file server.
-fn other_user<'a>(ctx: &'a WorkerContext, job: &Job, prepared: &Prepared) -> Option<&'a Account> {
+fn other_user<'a>(
+    ctx: &'a WorkerContext,
+    job: &WorkerHandle,
+    prepared: &PreparedWorker,
+) -> Option<&'a Account> {
     let mounts = || prepared.mounts.iter().map(|(host, _)| host);
     ctx.stage_user(job).filter(|_| mounts().any(|path| refuses_root(path)))
 }
@@ -129,7 +135,7 @@ fn introduce(variables: &mut Vec<(OsString, OsString)>, name: &str) {
 }
 
 /// The folder by which those who enter the worker's container get their variables.
-pub(crate) fn exec_env_dir(paths: &Paths, job: &Job) -> PathBuf {
+pub(crate) fn exec_env_dir(paths: &AgentPaths, job: &WorkerHandle) -> PathBuf {
     job.folder(paths).join(directory::EXEC_ENV)
 }
 
@@ -160,14 +166,14 @@ pub(crate) fn client_environment() -> Vec<(OsString, OsString)> {
 
 /// What an engine with a daemon has told of a container that is gone by now.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct ContainerExitInfo {
     /// A process in it was killed for want of memory.
     ran_out_of_memory: bool,
 }
 
 /// How a stage ended whose client ended so. A client can only exit, and says a signal as shells do. `told`: by an engine with a
 /// daemon, whose client may have lost what it waited for.
-pub(super) fn status(seen: ExitStatus, began: bool, told: Option<Told>) -> ExitStatus {
+pub(super) fn status(seen: ExitStatus, began: bool, told: Option<ContainerExitInfo>) -> ExitStatus {
     let seen = match told {
         // Its shim has seen the client only.
         Some(told) => ExitStatus {
@@ -197,12 +203,13 @@ pub(super) fn status(seen: ExitStatus, began: bool, told: Option<Told>) -> ExitS
 
 /// The engine that has the worker's container.
 pub(crate) fn engine_of(
-    paths: &Paths,
-    containers: &Containers,
-    job: &Job,
-) -> Result<ContainerEngine, Fault> {
-    let shim = job.shim(paths).map_err(|error| Fault::caused(&error))?;
-    let spec = shim.map(|shim| shim.spec()).transpose().map_err(|error| Fault::caused(&error))?;
+    paths: &AgentPaths,
+    containers: &ContainerManager,
+    job: &WorkerHandle,
+) -> Result<ContainerEngine, WorkerFailure> {
+    let shim = job.shim(paths).map_err(|error| WorkerFailure::caused(&error))?;
+    let spec =
+        shim.map(|shim| shim.spec()).transpose().map_err(|error| WorkerFailure::caused(&error))?;
     match spec.and_then(|spec| ContainerEngine::of_command(&spec.argv)) {
         Some(engine) => Ok(engine),
         None => containers.engine(),
@@ -210,14 +217,18 @@ pub(crate) fn engine_of(
 }
 
 /// What was told of a worker's container, if its engine has a daemon.
-pub(super) fn told(paths: &Paths, containers: &Containers, job: &Job) -> Option<Told> {
+pub(super) fn told(
+    paths: &AgentPaths,
+    containers: &ContainerManager,
+    job: &WorkerHandle,
+) -> Option<ContainerExitInfo> {
     let has_daemon = engine_of(paths, containers, job).is_ok_and(|engine| engine.has_daemon());
     let ran_out_of_memory = job.folder(paths).join(directory::OOM).exists();
-    has_daemon.then_some(Told { ran_out_of_memory })
+    has_daemon.then_some(ContainerExitInfo { ran_out_of_memory })
 }
 
 /// Removes a worker's container; what its engine has to tell of it is noted before.
-fn remove(ctx: &WorkerContext, job: &Job) -> Result<(), Fault> {
+fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> {
     let engine = engine_of(&ctx.paths, &ctx.stores.containers, job)?;
     // One that does not say it is gone, or its engine is away, and then it is not removed either.
     if engine.has_daemon() && engine.ran_out_of_memory(&job.uid).unwrap_or(false) {
@@ -226,11 +237,11 @@ fn remove(ctx: &WorkerContext, job: &Job) -> Result<(), Fault> {
             tracing::warn!(worker = %job.key, %error, "that memory had run out is not noted");
         }
     }
-    engine.remove(&job.uid).map_err(|error| Fault::caused(&error))
+    engine.remove(&job.uid).map_err(|error| WorkerFailure::caused(&error))
 }
 
 /// Sees to it that nothing of a worker's container is left, unless podman has ended by itself and so removed it.
-pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let status = job.status(&ctx.paths).ok().flatten();
     let is_clean = |status: &ExitStatus| {
         status.reason == ExitReason::Exit
@@ -250,7 +261,7 @@ pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
         if begun.elapsed() >= RESULT_DELAY_MAX {
             let text = format!("its container cannot be removed: {}", fault.reason);
             ctx.outbox.update_now(&job.key, |report| report.wedged = text);
-            ctx.inbox.send_input(Input::Wedged { key: job.key.clone() }).await;
+            ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
         }
         tokio::time::sleep(REMOVE_RETRY_INTERVAL).await;
     }
@@ -285,7 +296,7 @@ mod tests {
         assert_eq!(ended(125, false), (Some(125), None, ExitReason::NotStarted));
         assert_eq!(ended(127, false), (Some(127), None, ExitReason::NotStarted));
         let stopped = ExitStatus { reason: ExitReason::Stopped, ..exit(143) };
-        let told = Some(Told::default());
+        let told = Some(ContainerExitInfo::default());
         assert_eq!(status(stopped, true, told).signal, Some(15));
         assert_eq!(status(exit(1), true, told), exit(1));
         let lost = status(exit(125), true, told);
@@ -303,10 +314,11 @@ mod tests {
             cpu_ms: 40,
             ..ExitStatus::default()
         };
-        let seen = status(client.clone(), true, Some(Told { ran_out_of_memory: true }));
+        let seen =
+            status(client.clone(), true, Some(ContainerExitInfo { ran_out_of_memory: true }));
         assert!(seen.oom());
         assert_eq!((seen.signal, seen.peak_memory_bytes, seen.cpu_ms), (Some(9), 0, 0));
-        assert!(!status(client, true, Some(Told::default())).oom());
+        assert!(!status(client, true, Some(ContainerExitInfo::default())).oom());
     }
 
     #[test]

@@ -5,28 +5,28 @@ use std::sync::Arc;
 use runyard_devices::DeviceManager;
 use runyard_runtime::{Account, Isolation, Launcher, WorkerDirPool};
 
-use super::directory_pool::SpareSpaces;
-use super::{Job, WorkerRegistry};
+use super::directory_pool::WorkspacePool;
+use super::{WorkerHandle, WorkerRegistry};
 use crate::client::CoordinatorClient;
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::inbox::ReconcilerInbox;
-use crate::mounts::Surveys;
-use crate::outbox::Board;
-use crate::state_dir::Paths;
+use crate::mounts::MountScanner;
+use crate::outbox::ReportOutbox;
+use crate::state_dir::AgentPaths;
 use crate::stores::LocalStores;
 use crate::tasks::TaskSpawner;
 
 /// What is needed to prepare, start, supervise and publish a worker.
 #[derive(Debug)]
 pub(crate) struct WorkerContext {
-    pub(crate) config: Arc<Config>,
-    pub(crate) paths: Paths,
+    pub(crate) config: Arc<AgentConfig>,
+    pub(crate) paths: AgentPaths,
     pub(crate) host: Arc<ProcessHost>,
     pub(crate) stores: Arc<LocalStores>,
     pub(crate) devices: Arc<DeviceManager>,
-    pub(crate) mount_scanner: Arc<Surveys>,
+    pub(crate) mount_scanner: Arc<MountScanner>,
     pub(crate) registry: Arc<WorkerRegistry>,
-    pub(crate) outbox: Arc<Board>,
+    pub(crate) outbox: Arc<ReportOutbox>,
     pub(crate) inbox: ReconcilerInbox,
     pub(crate) client: Arc<CoordinatorClient>,
     pub(crate) tasks: TaskSpawner,
@@ -40,12 +40,12 @@ pub(crate) struct ProcessHost {
     /// Creates and recycles the directories of shims.
     pub(crate) shim_pool: WorkerDirPool,
     /// Creates and recycles the directories of workers.
-    pub(crate) workspace_pool: SpareSpaces,
+    pub(crate) workspace_pool: WorkspacePool,
 }
 
 impl WorkerContext {
     /// Returns the account that runs the worker's host processes; `None` for the agent's own user.
-    pub(super) fn stage_user(&self, job: &Job) -> Option<&Account> {
+    pub(super) fn stage_user(&self, job: &WorkerHandle) -> Option<&Account> {
         self.config.stage_users.of(job.key.attempt.task.project.as_str())
     }
 }

@@ -4,13 +4,13 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runyard_agent_core::Input;
+use runyard_agent_core::CoreInput;
 use runyard_devices::DeviceManager;
 use runyard_devices::health::WorkloadImpact;
 use runyard_runtime::kill_marked;
 
-use super::{Job, WorkerContext};
-use crate::fault::{Fault, blocking};
+use super::{WorkerContext, WorkerHandle};
+use crate::fault::{WorkerFailure, blocking};
 use crate::gpus;
 
 /// What is left so long after the end does not go by itself.
@@ -28,7 +28,7 @@ const ERROR_REPORT_DELAY: Duration = Duration::from_millis(300);
 /// Waits until the worker's devices are empty, or somebody else's, and kills what of its own is still there.
 ///
 /// No process of it is left that could be seen; the driver may know of more, and of memory that is nobody's.
-pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let uuids = job.spec().devices.clone();
     if uuids.iter().all(|uuid| ctx.devices.is_simulated(uuid)) {
         return;
@@ -49,7 +49,7 @@ pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
             break;
         }
         if begun.elapsed() >= RESULT_DELAY_MAX {
-            ctx.inbox.send_input(Input::Wedged { key: job.key.clone() }).await;
+            ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
         }
         if is_wedged {
             let text = left.join("; ");
@@ -74,7 +74,7 @@ pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
     let mut checked =
         std::pin::pin!(gpus::check_after_work(&ctx.devices, &spec.devices, began_ms, every));
     if tokio::time::timeout(CHECK_TIMEOUT, &mut checked).await.is_err() {
-        ctx.inbox.send_input(Input::Wedged { key: job.key.clone() }).await;
+        ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
         checked.await;
     }
 }
@@ -105,7 +105,7 @@ async fn refresh(devices: &Arc<DeviceManager>) {
     let devices = devices.clone();
     let looked = blocking(move || {
         devices.look();
-        Ok::<(), Fault>(())
+        Ok::<(), WorkerFailure>(())
     });
     // It can't fail but by a panic, which is logged.
     let _ = looked.await;

@@ -9,9 +9,9 @@ use runyard_devices::{DeviceManager, WorkerDeviceUsage};
 use runyard_proto::v1;
 use runyard_types::NodeName;
 
-use super::handle::Adopted;
-use super::{Job, WorkerRegistry, directory};
-use crate::state_dir::Paths;
+use super::handle::AdoptedWorker;
+use super::{WorkerHandle, WorkerRegistry, directory};
+use crate::state_dir::AgentPaths;
 
 /// Between two notes of what workers have made of their devices: a small file each.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// Saves the device usage of all workers to their directories.
 #[derive(Debug, Clone)]
 pub(crate) struct DeviceUsageRecorder {
-    pub(crate) paths: Paths,
+    pub(crate) paths: AgentPaths,
     pub(crate) devices: Arc<DeviceManager>,
     pub(crate) registry: Arc<WorkerRegistry>,
 }
@@ -54,16 +54,20 @@ impl DeviceUsageRecorder {
     }
 }
 
-fn uses(devices: &DeviceManager, job: &Job) -> WorkerDeviceUsage {
+fn uses(devices: &DeviceManager, job: &WorkerHandle) -> WorkerDeviceUsage {
     match job.adopted() {
         // What its devices have done since an end that no agent saw is not its own.
-        Some(Adopted { runs: false, uses }) => uses,
+        Some(AdoptedWorker { runs: false, uses }) => uses,
         _ => devices.uses(&job.key),
     }
 }
 
 /// What a worker has made of its devices.
-pub(super) fn to_wire(devices: &DeviceManager, node: &NodeName, job: &Job) -> Vec<v1::DeviceUse> {
+pub(super) fn to_wire(
+    devices: &DeviceManager,
+    node: &NodeName,
+    job: &WorkerHandle,
+) -> Vec<v1::DeviceUse> {
     let told = uses(devices, job).sums().into_iter().map(|one| v1::DeviceUse {
         worker: job.key.to_string(),
         node: node.to_string(),

@@ -16,8 +16,8 @@ use runyard_runtime::{WorkerDir, WorkerError};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::directory_pool::own_file;
-use super::{Job, SpareSpaces, WorkerContext};
-use crate::fault::{Fault, chain};
+use super::{WorkerContext, WorkerHandle, WorkspacePool};
+use crate::fault::{WorkerFailure, chain};
 use crate::state_dir::replace;
 
 pub(super) const WORKER: &str = "worker";
@@ -33,7 +33,7 @@ const USES: &str = "uses";
 /// used. `None`: there is none, or something is in its place. It costs a write and a rename, less
 /// than handing it to another thread.
 pub(super) fn take_spare(
-    spares: &SpareSpaces,
+    spares: &WorkspacePool,
     folder: &Path,
     wanted: &DesiredWorker,
 ) -> Option<(Workspace, WorkspaceFingerprint)> {
@@ -42,8 +42,9 @@ pub(super) fn take_spare(
 }
 
 /// Makes the worker's folder; what an earlier, unstarted preparation left is removed first.
-pub(super) fn make(folder: &Path, wanted: &DesiredWorker) -> Result<Workspace, Fault> {
-    let failed = |error: std::io::Error| Fault::error(format!("cannot make its folder: {error}"));
+pub(super) fn make(folder: &Path, wanted: &DesiredWorker) -> Result<Workspace, WorkerFailure> {
+    let failed =
+        |error: std::io::Error| WorkerFailure::error(format!("cannot make its folder: {error}"));
     match fs::create_dir(folder) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             remove_all(folder).map_err(failed)?;
@@ -53,7 +54,7 @@ pub(super) fn make(folder: &Path, wanted: &DesiredWorker) -> Result<Workspace, F
     }
     // Not synced: a worker that never ran is prepared anew, one that ran is not restarted.
     own_file(&folder.join(WORKER), &wanted.encode_to_vec()).map_err(failed)?;
-    Workspace::create(&folder.join(SPACE)).map_err(|error| Fault::caused(&error))
+    Workspace::create(&folder.join(SPACE)).map_err(|error| WorkerFailure::caused(&error))
 }
 
 /// What was wanted of the worker whose folder this is; `None`: it is no worker's.
@@ -103,7 +104,7 @@ const CLEANUP_BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Removes what is left of workers that are gone, those of some moments at a time.
 pub(crate) async fn clean_up_directories(
     ctx: Arc<WorkerContext>,
-    mut cleanup_rx: UnboundedReceiver<Arc<Job>>,
+    mut cleanup_rx: UnboundedReceiver<Arc<WorkerHandle>>,
 ) {
     while let Some(first) = cleanup_rx.recv().await {
         tokio::time::sleep(CLEANUP_BATCH_DELAY).await;
@@ -124,7 +125,7 @@ pub(crate) async fn clean_up_directories(
 
 /// Removes all that is left of a worker, or keeps its folders for another where that is safe.
 /// Blocks.
-fn remove(ctx: &WorkerContext, job: &Job) {
+fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let (shim, folder) = (job.shim(&ctx.paths), job.folder(&ctx.paths));
     let uid = &job.uid;
     // Only what the kernel itself cleared: no process of the worker can hold anything of it. And a

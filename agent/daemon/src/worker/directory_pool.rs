@@ -25,16 +25,16 @@ const SPARES_MAX: usize = 256;
 
 /// The spare folders of one agent.
 #[derive(Debug)]
-pub(crate) struct SpareSpaces {
+pub(crate) struct WorkspacePool {
     root: PathBuf,
     /// Stages are of users of their own: what one has had is not given to another.
     once: bool,
-    inner: Mutex<Inner>,
+    inner: Mutex<WorkspacePoolState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
-    free: Vec<Spare>,
+struct WorkspacePoolState {
+    free: Vec<PooledWorkspace>,
     /// How many there are, with those that workers have.
     made: usize,
     /// How many there should be: it grows whenever none was free.
@@ -43,12 +43,12 @@ struct Inner {
 }
 
 #[derive(Debug)]
-struct Spare {
+struct PooledWorkspace {
     path: PathBuf,
     marks: WorkspaceFingerprint,
 }
 
-impl SpareSpaces {
+impl WorkspacePool {
     /// Spares below `root`, the folder of all workers' folders. What an earlier agent kept or left
     /// half done there is removed.
     pub(crate) fn open(root: &Path, once: bool) -> io::Result<Self> {
@@ -58,7 +58,7 @@ impl SpareSpaces {
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
-        let inner = Inner { wanted: SPARES_MIN, ..Inner::default() };
+        let inner = WorkspacePoolState { wanted: SPARES_MIN, ..WorkspacePoolState::default() };
         let this = Self { root: root.to_path_buf(), once, inner: Mutex::new(inner) };
         this.fill();
         Ok(this)
@@ -123,7 +123,7 @@ impl SpareSpaces {
         if fs::rename(folder, &path).is_err() {
             return false;
         }
-        self.lock().free.push(Spare { path, marks });
+        self.lock().free.push(PooledWorkspace { path, marks });
         true
     }
 
@@ -140,7 +140,7 @@ impl SpareSpaces {
                 self.name(&mut inner)
             };
             match make(&path) {
-                Ok(marks) => self.lock().free.push(Spare { path, marks }),
+                Ok(marks) => self.lock().free.push(PooledWorkspace { path, marks }),
                 Err(_) => {
                     let _ = fs::remove_dir_all(&path);
                     self.lost();
@@ -151,12 +151,12 @@ impl SpareSpaces {
     }
 
     /// A name for one more, which no stage can guess.
-    fn name(&self, inner: &mut Inner) -> PathBuf {
+    fn name(&self, inner: &mut WorkspacePoolState) -> PathBuf {
         inner.named += 1;
         self.root.join(format!(".spare-{}-{:032x}", inner.named, rand::random::<u128>()))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, WorkspacePoolState> {
         // Nothing panics while it is held.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -198,8 +198,8 @@ mod tests {
 
     use super::*;
 
-    fn settled(root: &Path) -> SpareSpaces {
-        let spares = SpareSpaces::open(root, false).expect("opened");
+    fn settled(root: &Path) -> WorkspacePool {
+        let spares = WorkspacePool::open(root, false).expect("opened");
         std::thread::sleep(Duration::from_millis(25));
         spares
     }

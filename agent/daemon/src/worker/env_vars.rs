@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use runyard_proto::agent::{Serve, WorkerSpec};
 use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment};
 
-use super::prepare::Prepared;
-use crate::fault::Fault;
+use super::prepare::PreparedWorker;
+use crate::fault::WorkerFailure;
 use crate::host;
 
 /// What the coordinator sets by these names is the contract's, not the stage's own.
@@ -17,7 +17,7 @@ const GIVEN: [&str; 2] = ["RUNYARD_PARAM_", "RUNYARD_MATRIX_"];
 
 /// What of the node the variables depend on.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Here<'a> {
+pub(super) struct NodeEnvContext<'a> {
     pub(super) private_tmp: bool,
     /// The stage has the programs and folders of an image, not the host's.
     pub(super) container: bool,
@@ -35,9 +35,9 @@ pub(super) struct Here<'a> {
 pub(super) fn variables(
     spec: &WorkerSpec,
     space: &Workspace,
-    prepared: &Prepared,
-    here: &Here<'_>,
-) -> Result<Vec<(OsString, OsString)>, Fault> {
+    prepared: &PreparedWorker,
+    here: &NodeEnvContext<'_>,
+) -> Result<Vec<(OsString, OsString)>, WorkerFailure> {
     let is_given = |name: &str| GIVEN.iter().any(|prefix| name.starts_with(prefix));
     let (given, own): (Vec<_>, Vec<_>) =
         spec.env.iter().map(|(k, v)| (k.clone(), v.clone())).partition(|(k, _)| is_given(k));
@@ -63,7 +63,8 @@ pub(super) fn variables(
         checkpoint: spec.checkpoints.as_ref().map(|rule| space.work().join(&rule.path)),
         ..StageEnv::default()
     };
-    let mut env = space.stage_env(&from).map_err(|error| Fault::failure(error.to_string()))?;
+    let mut env =
+        space.stage_env(&from).map_err(|error| WorkerFailure::failure(error.to_string()))?;
     let has = |env: &[(OsString, OsString)], name: &str| env.iter().any(|(k, _)| k == name);
     let mut add = |name: &str, value: OsString| env.push((name.into(), value));
     for (name, value) in given {
@@ -118,7 +119,7 @@ fn network_environment() -> Vec<(OsString, OsString)> {
 fn with_sources(
     mut own: Vec<(String, String)>,
     sources: &[PathBuf],
-) -> Result<Vec<(String, String)>, Fault> {
+) -> Result<Vec<(String, String)>, WorkerFailure> {
     const PYTHONPATH: &str = "PYTHONPATH";
     if sources.is_empty() {
         return Ok(own);
@@ -126,13 +127,14 @@ fn with_sources(
     let at = own.iter().position(|(name, _)| name == PYTHONPATH);
     let named = at.map(|at| own.swap_remove(at).1).filter(|text| !text.is_empty());
     let all = sources.iter().cloned().chain(named.iter().flat_map(std::env::split_paths));
-    let joined = std::env::join_paths(all)
-        .map_err(|error| Fault::error(format!("the agent's folder can't be in a path: {error}")))?;
+    let joined = std::env::join_paths(all).map_err(|error| {
+        WorkerFailure::error(format!("the agent's folder can't be in a path: {error}"))
+    })?;
     own.push((PYTHONPATH.to_owned(), joined.to_string_lossy().into_owned()));
     Ok(own)
 }
 
-fn gang(spec: &WorkerSpec, prepared: &Prepared, here: &Here<'_>) -> GangEnv {
+fn gang(spec: &WorkerSpec, prepared: &PreparedWorker, here: &NodeEnvContext<'_>) -> GangEnv {
     let alone = spec.nnodes <= 1;
     GangEnv {
         node_rank: spec.rank,
@@ -168,7 +170,7 @@ fn replica(
     serve: &Serve,
     model: Option<&Path>,
     (own_port, port): (Option<u16>, u16),
-    here: &Here<'_>,
+    here: &NodeEnvContext<'_>,
 ) -> Vec<(&'static str, OsString)> {
     let (host, port) = match own_port {
         Some(own) => (Ipv4Addr::UNSPECIFIED, own),
@@ -280,13 +282,13 @@ mod tests {
     #[test]
     fn the_contract_with_a_stage_is_kept() {
         let space = Workspace::open(Path::new("/s"));
-        let prepared = Prepared {
+        let prepared = PreparedWorker {
             inputs: vec![("train-set".into(), "/s/work/inputs/train-set".into())],
             venv: Some("/cache/envs/k".into()),
             port: 4711,
-            ..Prepared::default()
+            ..PreparedWorker::default()
         };
-        let env = variables(&spec(), &space, &prepared, &Here::default()).expect("fine");
+        let env = variables(&spec(), &space, &prepared, &NodeEnvContext::default()).expect("fine");
         for (name, value) in [
             ("RUNYARD_RUN", "digits-42"),
             ("RUNYARD_STAGE", "train"),
@@ -326,8 +328,9 @@ mod tests {
         let mut gang = spec();
         (gang.nnodes, gang.rank) = (2, 1);
         let (master_addr, own_addr) = ("10.0.0.7", "127.0.0.1");
-        let here = Here { own_addr, master_addr, master_port: 99, ..Here::default() };
-        let env = variables(&gang, &space, &Prepared::default(), &here).expect("fine");
+        let here =
+            NodeEnvContext { own_addr, master_addr, master_port: 99, ..NodeEnvContext::default() };
+        let env = variables(&gang, &space, &PreparedWorker::default(), &here).expect("fine");
         assert_eq!(text(&env, "MASTER_ADDR").as_deref(), Some("10.0.0.7"));
         assert_eq!(text(&env, "MASTER_PORT").as_deref(), Some("99"));
         assert_eq!(text(&env, "NODE_RANK").as_deref(), Some("1"));
@@ -346,10 +349,13 @@ mod tests {
             model_root: "ab".into(),
             port: 0,
         });
-        let prepared =
-            Prepared { port: 8123, model: Some("/s/model".into()), ..Prepared::default() };
+        let prepared = PreparedWorker {
+            port: 8123,
+            model: Some("/s/model".into()),
+            ..PreparedWorker::default()
+        };
         for (address, host) in [("127.0.0.1", "127.0.0.1"), ("10.0.0.8", "0.0.0.0")] {
-            let here = Here { address, ..Here::default() };
+            let here = NodeEnvContext { address, ..NodeEnvContext::default() };
             let env = variables(&served, &space, &prepared, &here).expect("fine");
             assert_eq!(text(&env, "HOST").as_deref(), Some(host));
             assert_eq!(text(&env, "PORT").as_deref(), Some("8123"));
@@ -362,7 +368,8 @@ mod tests {
         if let Some(serve) = &mut served.serve {
             serve.port = 8000;
         }
-        let here = Here { address: "127.0.0.1", container: true, ..Here::default() };
+        let here =
+            NodeEnvContext { address: "127.0.0.1", container: true, ..NodeEnvContext::default() };
         let env = variables(&served, &space, &prepared, &here).expect("fine");
         let told = ["HOST", "PORT"].map(|name| text(&env, name));
         assert_eq!(told, [Some("0.0.0.0".into()), Some("8000".into())], "a network of its own");
@@ -372,9 +379,9 @@ mod tests {
     fn packages_of_the_code_are_found_before_the_stages_own_path() {
         let space = Workspace::open(Path::new("/s"));
         let sources = vec!["/s/work/src".into(), "/s/work".into()];
-        let prepared = Prepared { sources, ..Prepared::default() };
+        let prepared = PreparedWorker { sources, ..PreparedWorker::default() };
         let path = |spec: &WorkerSpec| {
-            let env = variables(spec, &space, &prepared, &Here::default()).expect("fine");
+            let env = variables(spec, &space, &prepared, &NodeEnvContext::default()).expect("fine");
             text(&env, "PYTHONPATH")
         };
         let mut spec = spec();
@@ -388,7 +395,7 @@ mod tests {
         let mut bad = spec();
         bad.env.insert("RUNYARD_RUN".into(), "x".into());
         let space = Workspace::open(Path::new("/s"));
-        let fault = variables(&bad, &space, &Prepared::default(), &Here::default());
+        let fault = variables(&bad, &space, &PreparedWorker::default(), &NodeEnvContext::default());
         let fault = fault.expect_err("refused");
         assert!(fault.reason.contains("RUNYARD_RUN"), "{}", fault.reason);
     }

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-use runyard_agent_core::Status;
+use runyard_agent_core::WorkerStatus;
 use runyard_devices::WorkerDeviceUsage;
 use runyard_proto::agent as wire;
 use runyard_runtime::environment::EnvironmentPin;
@@ -14,44 +14,44 @@ use runyard_types::{Digest, WorkerKey};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::checkpoints::Shelf;
-use super::prepare::Prepared;
-use super::watcher::Heard;
-use crate::state_dir::Paths;
+use super::checkpoints::CheckpointDir;
+use super::prepare::PreparedWorker;
+use super::watcher::WorkerEvents;
+use crate::state_dir::AgentPaths;
 
 /// One worker, while it is of interest.
 #[derive(Debug)]
-pub(crate) struct Job {
+pub(crate) struct WorkerHandle {
     pub(crate) key: WorkerKey,
     pub(crate) uid: String,
     /// What keeps the preparation going.
     pub(crate) cancel: CancellationToken,
     /// It has ended and is asked to stop: its result is taken without what may take long and is not part of it.
     pub(crate) skip_optional: CancellationToken,
-    pub(crate) events: Arc<Heard>,
+    pub(crate) events: Arc<WorkerEvents>,
     /// Nothing more will be written by it.
     finished: watch::Sender<bool>,
     /// Of an exclusive worker: it may run until this time of the boot-time clock. 0: nothing was said yet.
     until_ms: watch::Sender<u64>,
     /// Its checkpoints. Whoever saves them holds it.
-    pub(crate) checkpoint_dir: tokio::sync::Mutex<Option<Shelf>>,
-    inner: Mutex<Inner>,
+    pub(crate) checkpoint_dir: tokio::sync::Mutex<Option<CheckpointDir>>,
+    inner: Mutex<WorkerHandleState>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct WorkerHandleState {
     wanted: Arc<wire::DesiredWorker>,
-    prepared: Option<Prepared>,
+    prepared: Option<PreparedWorker>,
     /// Its shim died without a status: why.
     lost: Option<String>,
     /// How it ended, once that was read.
     status: Option<ExitStatus>,
     /// What it left, and whether a power cut may still take it.
-    durability: Left,
+    durability: OutputDurability,
     sealed_to: u64,
     /// Of the grace that it has to stop: so much to save a checkpoint and leave.
     save_ms: u64,
-    adopted: Option<Adopted>,
+    adopted: Option<AdoptedWorker>,
     /// Its Python environment, by its key, and what keeps that from eviction.
     environment: Option<(String, EnvironmentPin)>,
     /// Of its workspace, when it was a spare one.
@@ -60,7 +60,7 @@ struct Inner {
 
 /// A worker that was here before this agent began.
 #[derive(Debug, Clone)]
-pub(crate) struct Adopted {
+pub(crate) struct AdoptedWorker {
     /// It ran then.
     pub(crate) runs: bool,
     /// What it had made of its devices by then.
@@ -69,21 +69,21 @@ pub(crate) struct Adopted {
 
 /// What an ended worker left on the disk and nowhere else.
 #[derive(Debug, Default)]
-enum Left {
+enum OutputDurability {
     /// Nothing, or it is durable.
     #[default]
     Safe,
     /// Output that may be in the page cache only.
     Unsynced,
     /// It is being made durable; then this is to be told.
-    Syncing(Status),
+    Syncing(WorkerStatus),
 }
 
 /// What is to be done with the news of a worker's end.
 #[derive(Debug)]
-pub(crate) enum End {
+pub(crate) enum CompletionAction {
     /// Told.
-    Report(Status),
+    Report(WorkerStatus),
     /// Kept, and told by who made what the worker left durable: the caller.
     Sync,
     /// Kept; somebody is at it.
@@ -92,9 +92,9 @@ pub(crate) enum End {
 
 /// What a worker runs, shared with what is wanted of it.
 #[derive(Debug, Clone)]
-pub(crate) struct Spec(Arc<wire::DesiredWorker>);
+pub(crate) struct SharedWorkerSpec(Arc<wire::DesiredWorker>);
 
-impl std::ops::Deref for Spec {
+impl std::ops::Deref for SharedWorkerSpec {
     type Target = wire::WorkerSpec;
 
     fn deref(&self) -> &wire::WorkerSpec {
@@ -103,12 +103,12 @@ impl std::ops::Deref for Spec {
     }
 }
 
-impl Job {
+impl WorkerHandle {
     pub(super) fn new(
         key: WorkerKey,
         uid: String,
         wanted: Arc<wire::DesiredWorker>,
-        events: Arc<Heard>,
+        events: Arc<WorkerEvents>,
         cancel: CancellationToken,
     ) -> Self {
         Self {
@@ -121,12 +121,12 @@ impl Job {
             finished: watch::Sender::new(false),
             until_ms: watch::Sender::new(0),
             checkpoint_dir: tokio::sync::Mutex::default(),
-            inner: Mutex::new(Inner {
+            inner: Mutex::new(WorkerHandleState {
                 wanted,
                 prepared: None,
                 lost: None,
                 status: None,
-                durability: Left::Safe,
+                durability: OutputDurability::Safe,
                 sealed_to: 0,
                 save_ms: 0,
                 adopted: None,
@@ -135,7 +135,7 @@ impl Job {
             }),
         }
     }
-    fn with<T>(&self, f: impl FnOnce(&mut Inner) -> T) -> T {
+    fn with<T>(&self, f: impl FnOnce(&mut WorkerHandleState) -> T) -> T {
         f(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
     pub(crate) fn wanted(&self) -> Arc<wire::DesiredWorker> {
@@ -147,14 +147,14 @@ impl Job {
     /// Returns the key of the worker's Python environment, if it has one.
     pub(super) fn environment_key(&self) -> Option<String> {
         self.with(|inner| {
-            let prepared = inner.prepared.as_ref().and_then(Prepared::environment);
+            let prepared = inner.prepared.as_ref().and_then(PreparedWorker::environment);
             let own = inner.environment.as_ref().map(|(key, _)| key);
             prepared.map(|built| &built.key).or(own).cloned()
         })
     }
     /// What the worker runs.
-    pub(crate) fn spec(&self) -> Spec {
-        Spec(self.wanted())
+    pub(crate) fn spec(&self) -> SharedWorkerSpec {
+        SharedWorkerSpec(self.wanted())
     }
     /// Notes until when it may run.
     pub(crate) fn set_lease_deadline(&self, until_ms: u64) {
@@ -164,10 +164,10 @@ impl Job {
     pub(crate) fn lease_deadline(&self) -> watch::Receiver<u64> {
         self.until_ms.subscribe()
     }
-    pub(crate) fn set_prepared(&self, prepared: Prepared) {
+    pub(crate) fn set_prepared(&self, prepared: PreparedWorker) {
         self.with(|inner| inner.prepared = Some(prepared));
     }
-    pub(crate) fn take_prepared(&self) -> Option<Prepared> {
+    pub(crate) fn take_prepared(&self) -> Option<PreparedWorker> {
         self.with(|inner| inner.prepared.take())
     }
     pub(crate) fn keep_environment(&self, environment: Option<(String, EnvironmentPin)>) {
@@ -179,13 +179,13 @@ impl Job {
     pub(crate) fn take_marks(&self) -> Option<WorkspaceFingerprint> {
         self.with(|inner| inner.marks.take())
     }
-    pub(crate) fn set_adopted(&self, adopted: Adopted) {
+    pub(crate) fn set_adopted(&self, adopted: AdoptedWorker) {
         self.with(|inner| inner.adopted = Some(adopted));
     }
     pub(crate) fn is_adopted(&self) -> bool {
         self.with(|inner| inner.adopted.is_some())
     }
-    pub(crate) fn adopted(&self) -> Option<Adopted> {
+    pub(crate) fn adopted(&self) -> Option<AdoptedWorker> {
         self.with(|inner| inner.adopted.clone())
     }
     pub(crate) fn set_lost(&self, why: String) {
@@ -207,12 +207,12 @@ impl Job {
         self.with(|inner| inner.sealed_to)
     }
     /// The shim's folder.
-    pub(crate) fn shim_path(&self, paths: &Paths) -> PathBuf {
+    pub(crate) fn shim_path(&self, paths: &AgentPaths) -> PathBuf {
         paths.workers().join(&self.uid)
     }
     /// The shim's folder; `None` only when there is certainly none. What can't be looked at now
     /// (no descriptor left, a disk that stumbles) may hold a shim that lives.
-    pub(crate) fn shim(&self, paths: &Paths) -> Result<Option<WorkerDir>, WorkerError> {
+    pub(crate) fn shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {
         shim_at(&self.shim_path(paths))
     }
     /// Nothing more will be written by it, and that is certain: said by who supervises it.
@@ -232,7 +232,7 @@ impl Job {
         let _ = self.finished.subscribe().wait_for(|finished| *finished).await;
     }
     /// How it ended, by its shim's word; `None` while it has not, or when its shim left no word.
-    pub(crate) fn status(&self, paths: &Paths) -> Result<Option<ExitStatus>, WorkerError> {
+    pub(crate) fn status(&self, paths: &AgentPaths) -> Result<Option<ExitStatus>, WorkerError> {
         if let Some(known) = self.with(|inner| inner.status.clone()) {
             return Ok(Some(known));
         }
@@ -243,34 +243,34 @@ impl Job {
     }
     /// It left output that only its folder holds.
     pub(crate) fn set_unsynced(&self) {
-        self.with(|inner| inner.durability = Left::Unsynced);
+        self.with(|inner| inner.durability = OutputDurability::Unsynced);
     }
     /// What to do with the news of its end: nobody is told before what it left is durable.
-    pub(crate) fn end(&self, status: Status) -> End {
+    pub(crate) fn end(&self, status: WorkerStatus) -> CompletionAction {
         self.with(|inner| match &mut inner.durability {
-            Left::Safe => End::Report(status),
-            Left::Syncing(latest) => {
+            OutputDurability::Safe => CompletionAction::Report(status),
+            OutputDurability::Syncing(latest) => {
                 *latest = status;
-                End::Wait
+                CompletionAction::Wait
             }
-            Left::Unsynced => {
-                inner.durability = Left::Syncing(status);
-                End::Sync
+            OutputDurability::Unsynced => {
+                inner.durability = OutputDurability::Syncing(status);
+                CompletionAction::Sync
             }
         })
     }
     /// What it left is durable; the news that waited for it.
-    pub(crate) fn set_synced(&self) -> Option<Status> {
+    pub(crate) fn set_synced(&self) -> Option<WorkerStatus> {
         match self.with(|inner| std::mem::take(&mut inner.durability)) {
-            Left::Syncing(status) => Some(status),
-            Left::Safe | Left::Unsynced => None,
+            OutputDurability::Syncing(status) => Some(status),
+            OutputDurability::Safe | OutputDurability::Unsynced => None,
         }
     }
     /// What the agent keeps of the worker.
-    pub(crate) fn folder(&self, paths: &Paths) -> PathBuf {
+    pub(crate) fn folder(&self, paths: &AgentPaths) -> PathBuf {
         paths.spaces().join(&self.uid)
     }
-    pub(crate) fn workspace(&self, paths: &Paths) -> Workspace {
+    pub(crate) fn workspace(&self, paths: &AgentPaths) -> Workspace {
         Workspace::open(&self.folder(paths).join("space"))
     }
 }

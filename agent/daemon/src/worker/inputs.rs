@@ -7,13 +7,13 @@ use runyard_proto::agent::{Input, OutputSpec, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 
 use super::prepare::{digest, downloader, refused};
-use super::{Job, WorkerContext};
-use crate::fault::{Fault, blocking};
+use super::{WorkerContext, WorkerHandle};
+use crate::fault::{WorkerFailure, blocking};
 use crate::mounts::real_path;
 
 /// What was placed.
 #[derive(Debug, Default)]
-pub(super) struct Placed {
+pub(super) struct PlacedInputs {
     /// Each input's name and absolute path.
     pub(super) inputs: Vec<(String, PathBuf)>,
     /// What of the host is only to be read: its path, and where the stage finds it.
@@ -23,11 +23,11 @@ pub(super) struct Placed {
 /// Places all inputs.
 pub(super) async fn place(
     ctx: &WorkerContext,
-    job: &Job,
+    job: &WorkerHandle,
     spec: &WorkerSpec,
     space: &Workspace,
-) -> Result<Placed, Fault> {
-    let mut placed = Placed::default();
+) -> Result<PlacedInputs, WorkerFailure> {
+    let mut placed = PlacedInputs::default();
     for input in &spec.inputs {
         let path = if input.mount.is_empty() {
             tree(ctx, job, input, space).await?
@@ -43,7 +43,7 @@ pub(super) async fn place(
             folder => space.work().join(
                 RelPath::parse(folder)
                     .map_err(|error| {
-                        Fault::failure(format!("input `{}`: `at`: {error}", input.name))
+                        WorkerFailure::failure(format!("input `{}`: `at`: {error}", input.name))
                     })?
                     .as_str(),
             ),
@@ -58,10 +58,10 @@ pub(super) async fn place(
 
 async fn tree(
     ctx: &WorkerContext,
-    job: &Job,
+    job: &WorkerHandle,
     input: &Input,
     space: &Workspace,
-) -> Result<PathBuf, Fault> {
+) -> Result<PathBuf, WorkerFailure> {
     let what = format!("input `{}`", input.name);
     let downloader = downloader(ctx, job, &what);
     let tree = downloader
@@ -81,7 +81,7 @@ async fn tree(
         if here != path {
             let to = path.clone();
             blocking(move || {
-                fs_err::rename(&here, &to).map_err(|error| Fault::error(error.to_string()))
+                fs_err::rename(&here, &to).map_err(|error| WorkerFailure::error(error.to_string()))
             })
             .await?;
         }
@@ -108,11 +108,11 @@ fn target(tree: &Tree, at: &RelPath, written: &str, work: &Path) -> (PathBuf, Pa
     (path.clone(), path)
 }
 
-fn at(input: &Input) -> Result<RelPath, Fault> {
+fn at(input: &Input) -> Result<RelPath, WorkerFailure> {
     let default = format!("inputs/{}", input.name);
     let written = if input.at.is_empty() { &default } else { &input.at };
     RelPath::parse(written)
-        .map_err(|error| Fault::failure(format!("input `{}`: `at`: {error}", input.name)))
+        .map_err(|error| WorkerFailure::failure(format!("input `{}`: `at`: {error}", input.name)))
 }
 
 /// A folder or file of the host, below one that this node allows. It is given as it is: its bytes
@@ -120,10 +120,10 @@ fn at(input: &Input) -> Result<RelPath, Fault> {
 /// shim mounts it read-only where it can.
 async fn mount(
     ctx: &WorkerContext,
-    job: &Job,
+    job: &WorkerHandle,
     input: &Input,
     space: &Workspace,
-) -> Result<(PathBuf, PathBuf), Fault> {
+) -> Result<(PathBuf, PathBuf), WorkerFailure> {
     let (name, wanted) = (input.name.clone(), PathBuf::from(&input.mount));
     let (allowed, user) = (ctx.config.mounts.clone(), ctx.stage_user(job).cloned());
     let link = match input.at.is_empty() {
@@ -143,12 +143,13 @@ async fn mount(
         // A file server may let the stage's user in where it refuses root.
         let real = match &user {
             Some(user) => {
-                user.reading(check).map_err(|error| Fault::error(error.to_string()))??
+                user.reading(check).map_err(|error| WorkerFailure::error(error.to_string()))??
             }
             None => check()?,
         };
         let Some(link) = link else { return Ok((real.clone(), real)) };
-        let failed = |error: std::io::Error| Fault::error(format!("input `{name}`: {error}"));
+        let failed =
+            |error: std::io::Error| WorkerFailure::error(format!("input `{name}`: {error}"));
         if let Some(parent) = link.parent() {
             fs_err::create_dir_all(parent).map_err(failed)?;
         }
@@ -160,7 +161,7 @@ async fn mount(
 
 /// Refuses an output that a mount would hold: nothing can be written there, and what the host has
 /// there is not the stage's.
-fn no_output_in(input: &Input, outputs: &[OutputSpec]) -> Result<(), Fault> {
+fn no_output_in(input: &Input, outputs: &[OutputSpec]) -> Result<(), WorkerFailure> {
     if input.at.is_empty() {
         return Ok(());
     }
@@ -169,7 +170,7 @@ fn no_output_in(input: &Input, outputs: &[OutputSpec]) -> Result<(), Fault> {
         let path = RelPath::parse(&output.path);
         // One that is no path is refused when it is taken.
         if path.is_ok_and(|path| Path::new(path.as_str()).starts_with(place.as_str())) {
-            return Err(Fault::failure(format!(
+            return Err(WorkerFailure::failure(format!(
                 "output `{}`: `{}` lies in `{}`, where the input `{}` shows `mount:{}` read-only; \
                  give one of them another path",
                 output.name,
@@ -185,13 +186,13 @@ fn no_output_in(input: &Input, outputs: &[OutputSpec]) -> Result<(), Fault> {
 
 /// Refuses an `at` that leads through a link, or is one: what is placed there would be written to
 /// where the link leads, which for a mount is a folder of the host.
-pub(super) fn through_no_link(name: &str, at: &RelPath, work: &Path) -> Result<(), Fault> {
+pub(super) fn through_no_link(name: &str, at: &RelPath, work: &Path) -> Result<(), WorkerFailure> {
     let mut path = work.to_path_buf();
     for part in at.as_str().split('/') {
         path.push(part);
         if path.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
             let link = path.strip_prefix(work).unwrap_or(&path).display();
-            return Err(Fault::failure(format!(
+            return Err(WorkerFailure::failure(format!(
                 "input `{name}`: `at: {}`: `{link}` is a link or a `mount:` input, and nothing is \
                  placed in one; give it another `at`",
                 at.as_str()
@@ -201,8 +202,8 @@ pub(super) fn through_no_link(name: &str, at: &RelPath, work: &Path) -> Result<(
     Ok(())
 }
 
-fn check_mount(name: &str, wanted: &Path, allowed: &[PathBuf]) -> Result<PathBuf, Fault> {
-    real_path(wanted, allowed).map_err(|why| Fault::error(format!("input `{name}`: {why}")))
+fn check_mount(name: &str, wanted: &Path, allowed: &[PathBuf]) -> Result<PathBuf, WorkerFailure> {
+    real_path(wanted, allowed).map_err(|why| WorkerFailure::error(format!("input `{name}`: {why}")))
 }
 
 #[cfg(test)]

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::Job;
-use crate::fault::{Fault, blocking, chain};
-use crate::state_dir::Paths;
+use super::WorkerHandle;
+use crate::fault::{WorkerFailure, blocking, chain};
+use crate::state_dir::AgentPaths;
 
 /// Passes on each deadline, the latest first, until the worker has ended. What the shim does not hear of keeps its
 /// deadline: it stops by itself then.
-pub(crate) async fn renew_lease(paths: &Paths, job: &Arc<Job>) {
+pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
     let mut until = job.lease_deadline();
     loop {
         // Cancel-safe: both observe values.
@@ -28,7 +28,7 @@ pub(crate) async fn renew_lease(paths: &Paths, job: &Arc<Job>) {
         let tell = move || match shim.deadline(at) {
             // It has ended, and who supervises it will say so.
             Err(_) if !shim.is_alive().unwrap_or(true) => Ok(()),
-            told => told.map_err(|error| Fault::caused(&error)),
+            told => told.map_err(|error| WorkerFailure::caused(&error)),
         };
         if let Err(fault) = blocking(tell).await {
             tracing::warn!(worker = %job.key, reason = fault.reason, "its lease is not renewed");

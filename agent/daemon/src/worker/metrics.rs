@@ -9,19 +9,19 @@ pub(crate) const SERIES_BYTES_MAX: u64 = 256 << 20;
 
 /// The last value of each metric, from lines that come in pieces.
 #[derive(Debug, Default)]
-pub(crate) struct Metrics {
+pub(crate) struct MetricsTracker {
     lines: Lines,
-    last: Last,
+    last: LatestMetrics,
 }
 
 #[derive(Debug, Default)]
-struct Last {
+struct LatestMetrics {
     values: BTreeMap<String, f64>,
     refused: u64,
     first_refused: Option<String>,
 }
 
-impl Metrics {
+impl MetricsTracker {
     /// Takes in what was written next.
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.lines.push(bytes, |line| self.last.take(line));
@@ -49,7 +49,7 @@ impl Metrics {
     }
 }
 
-impl Last {
+impl LatestMetrics {
     fn take(&mut self, line: Line) {
         let mut refused = line.refused;
         for (name, value) in line.values {
@@ -70,8 +70,8 @@ impl Last {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Metrics {
-        let mut metrics = Metrics::default();
+    fn read(text: &str) -> MetricsTracker {
+        let mut metrics = MetricsTracker::default();
         metrics.push(text.as_bytes());
         metrics.finish();
         metrics

@@ -5,8 +5,8 @@ use runyard_proto::agent::{Exit, WorkerSpec};
 use runyard_runtime::{ExitReason, ExitStatus};
 use runyard_types::{Cause, Outcome};
 
-use super::checkpoints::Asked;
-use crate::fault::Fault;
+use super::checkpoints::SaveReason;
+use crate::fault::WorkerFailure;
 
 /// The exit as it is reported.
 pub(super) fn exit(status: &ExitStatus) -> Exit {
@@ -83,13 +83,13 @@ pub(super) fn blamed(outcome: Outcome, shown: Option<(WorkloadImpact, String)>) 
 
 /// The same of a stage that was asked to save a checkpoint and leave. One that did so for its place is not done, and goes on
 /// elsewhere; one that had to leave by its time limit has had all its time.
-pub(super) fn as_asked(outcome: Outcome, asked: Option<Asked>, spec: &WorkerSpec) -> Outcome {
+pub(super) fn as_asked(outcome: Outcome, asked: Option<SaveReason>, spec: &WorkerSpec) -> Outcome {
     match (asked, outcome) {
-        (Some(Asked::ForItsPlace), _) => Outcome::Ended {
+        (Some(SaveReason::ForItsPlace), _) => Outcome::Ended {
             cause: Cause::Cancelled,
             reason: "it was asked to save a checkpoint and leave".into(),
         },
-        (Some(Asked::ByItsLimit), Outcome::Ended { cause: Cause::Failure, reason }) => {
+        (Some(SaveReason::ByItsLimit), Outcome::Ended { cause: Cause::Failure, reason }) => {
             let limit = duration(spec.timeout_ms);
             let reason = format!(
                 "its time limit of {limit} was near, and it was asked to save a checkpoint and leave ({reason})"
@@ -100,54 +100,63 @@ pub(super) fn as_asked(outcome: Outcome, asked: Option<Asked>, spec: &WorkerSpec
     }
 }
 
-fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<Fault> {
+fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFailure> {
     match status.reason {
         ExitReason::Timeout => {
             let limit = duration(spec.timeout_ms);
-            return Some(Fault::failure(format!("it ran longer than its time limit of {limit}")));
+            return Some(WorkerFailure::failure(format!(
+                "it ran longer than its time limit of {limit}"
+            )));
         }
         // What serves is wanted until the group says otherwise, and then the group knows: else it was stopped on
         // this host, as by the end of `runyard dev` or of a Slurm job, and another takes its place.
         ExitReason::Stopped if !asked || spec.serve.is_some() => {
-            return Some(Fault::error("it was stopped on its host"));
+            return Some(WorkerFailure::error("it was stopped on its host"));
         }
         ExitReason::Stopped => {
-            return Some(Fault { cause: Cause::Cancelled, reason: "it was asked to stop".into() });
+            return Some(WorkerFailure {
+                cause: Cause::Cancelled,
+                reason: "it was asked to stop".into(),
+            });
         }
         ExitReason::Deadline => {
             let text = "its lease ran out: the node could not reach the group in time";
-            return Some(Fault::error(text));
+            return Some(WorkerFailure::error(text));
         }
         ExitReason::NotStarted => return Some(not_started(status, spec)),
         ExitReason::Exit => {}
     }
     if let Some(error) = &status.error {
-        return Some(Fault::error(format!("its shim failed: {error}")));
+        return Some(WorkerFailure::error(format!("its shim failed: {error}")));
     }
     if status.oom() {
-        return Some(Fault::failure(out_of_memory(status, spec)));
+        return Some(WorkerFailure::failure(out_of_memory(status, spec)));
     }
     match (status.code, status.signal) {
         (Some(0), _) => None,
-        (Some(code), _) => Some(Fault::failure(exited(code))),
-        (None, Some(signal)) => Some(Fault::failure(format!("killed by {}", signal_name(signal)))),
-        (None, None) => Some(Fault::error("its shim saw neither an exit status nor a signal")),
+        (Some(code), _) => Some(WorkerFailure::failure(exited(code))),
+        (None, Some(signal)) => {
+            Some(WorkerFailure::failure(format!("killed by {}", signal_name(signal))))
+        }
+        (None, None) => {
+            Some(WorkerFailure::error("its shim saw neither an exit status nor a signal"))
+        }
     }
 }
 
 /// Whose doing it is that nothing of a stage has run.
-fn not_started(status: &ExitStatus, spec: &WorkerSpec) -> Fault {
+fn not_started(status: &ExitStatus, spec: &WorkerSpec) -> WorkerFailure {
     let why = status.error.clone().unwrap_or_else(|| "no reason was given".into());
     let text = format!("it could not be started: {why}");
     let is_shell = spec.per_gpu || spec.argv.first().is_none_or(|program| program == SHELL);
     // With a code there was a process for it, which could not become the program.
     match (spec.image.is_empty(), status.code) {
-        (true, Some(_)) if is_shell => Fault::error(format!(
+        (true, Some(_)) if is_shell => WorkerFailure::error(format!(
             "{text}. That is its host's doing, not the command's: `sudo runyard doctor` there looks at what stages need"
         )),
         // A program that the user named, or an image without a shell that can be run.
-        (true, Some(_)) | (false, Some(126 | 127)) => Fault::failure(text),
-        _ => Fault::error(text),
+        (true, Some(_)) | (false, Some(126 | 127)) => WorkerFailure::failure(text),
+        _ => WorkerFailure::error(text),
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use runyard_agent_core::Input;
+use runyard_agent_core::CoreInput;
 use runyard_blobs::client::ProgressCallback;
 use runyard_blobs::{Downloader, TransferProgress};
 use runyard_proto::agent as wire;
@@ -13,13 +13,13 @@ use runyard_runtime::environment::BuiltEnvironment;
 use runyard_runtime::workspace::Workspace;
 use runyard_types::{Digest, Outcome};
 
-use super::{Job, WorkerContext, checkpoints, container, directory, inputs, python};
+use super::{WorkerContext, WorkerHandle, checkpoints, container, directory, inputs, python};
 use crate::containers::PullRequester;
-use crate::fault::{Fault, blocking, chain};
+use crate::fault::{WorkerFailure, blocking, chain};
 
 /// What a worker is started with.
 #[derive(Debug, Default)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedWorker {
     /// Inputs: name, absolute path.
     pub(super) inputs: Vec<(String, PathBuf)>,
     /// What of the host is only to be read: its path, and where the stage finds it.
@@ -38,7 +38,7 @@ pub(crate) struct Prepared {
     pub(super) holds_port: Option<TcpListener>,
 }
 
-impl Prepared {
+impl PreparedWorker {
     /// Its Python environment.
     pub(crate) fn environment(&self) -> Option<&BuiltEnvironment> {
         self.built.as_ref()
@@ -47,7 +47,7 @@ impl Prepared {
 
 /// Prepares a worker that needs nothing but a folder, if there is a spare one: a write and a rename.
 /// `None`: it needs more, and nothing was done.
-pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &Job) -> Option<Input> {
+pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Option<CoreInput> {
     let spec = job.spec();
     let needs_more = spec.python.is_some() || !spec.image.is_empty();
     if needs_fetching(&spec) || needs_more || job.cancel.is_cancelled() {
@@ -58,21 +58,24 @@ pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &Job) -> Option<Input
     let folder = job.folder(&ctx.paths);
     let (_, marks) = directory::take_spare(&ctx.host.workspace_pool, &folder, &job.wanted())?;
     job.set_marks(Some(marks));
-    Some(is_prepared(job, Prepared { port, holds_port: listener, ..Prepared::default() }))
+    Some(is_prepared(
+        job,
+        PreparedWorker { port, holds_port: listener, ..PreparedWorker::default() },
+    ))
 }
 
-fn is_prepared(job: &Job, prepared: Prepared) -> Input {
+fn is_prepared(job: &WorkerHandle, prepared: PreparedWorker) -> CoreInput {
     let spec = job.spec();
     let told = spec.serve.is_some() || spec.nnodes > 1;
     let port = if told { prepared.port } else { 0 };
     job.set_prepared(prepared);
-    Input::Prepared { key: job.key.clone(), port }
+    CoreInput::Prepared { key: job.key.clone(), port }
 }
 
 /// Prepares a worker and says how it went.
-pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let key = job.key.clone();
-    let stop = Fault { cause: runyard_types::Cause::Cancelled, reason: "stopped".into() };
+    let stop = WorkerFailure { cause: runyard_types::Cause::Cancelled, reason: "stopped".into() };
     // Cancel-safe: what a dropped preparation leaves is removed with the worker's folder. Only the
     // build of an environment can't be dropped; it looks at the token itself.
     let prepared = tokio::select! {
@@ -86,15 +89,18 @@ pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
         Err(fault) => {
             tracing::info!(worker = %key, reason = fault.reason, "not prepared");
             let outcome: Outcome = fault.outcome();
-            ctx.inbox.send_input(Input::NotStarted { key, outcome }).await;
+            ctx.inbox.send_input(CoreInput::NotStarted { key, outcome }).await;
         }
     }
 }
 
-async fn materialise(ctx: &Arc<WorkerContext>, job: &Arc<Job>) -> Result<Prepared, Fault> {
+async fn materialise(
+    ctx: &Arc<WorkerContext>,
+    job: &Arc<WorkerHandle>,
+) -> Result<PreparedWorker, WorkerFailure> {
     let spec = job.spec();
     let (folder, wanted) = (job.folder(&ctx.paths), job.wanted());
-    let old_shim = job.shim(&ctx.paths).map_err(|error| Fault::caused(&error))?;
+    let old_shim = job.shim(&ctx.paths).map_err(|error| WorkerFailure::caused(&error))?;
     let quick = match old_shim {
         None => directory::take_spare(&ctx.host.workspace_pool, &folder, &wanted),
         Some(_) => None,
@@ -105,7 +111,7 @@ async fn materialise(ctx: &Arc<WorkerContext>, job: &Arc<Job>) -> Result<Prepare
             blocking(move || {
                 // A shim's folder without a shim: an agent died between making and starting it.
                 if let Some(shim) = old_shim {
-                    shim.remove().map_err(|error| Fault::caused(&error))?;
+                    shim.remove().map_err(|error| WorkerFailure::caused(&error))?;
                 }
                 directory::make(&folder, &wanted).map(|space| (space, None))
             })
@@ -117,10 +123,10 @@ async fn materialise(ctx: &Arc<WorkerContext>, job: &Arc<Job>) -> Result<Prepare
         true => {
             let (agent, one, own) = (ctx.clone(), job.clone(), space.clone());
             let fetched = move || async move { fetch_all(&agent, &one, &own).await };
-            let cut = || Fault::error("fetching its code and inputs was cut off");
+            let cut = || WorkerFailure::error("fetching its code and inputs was cut off");
             ctx.client.transfers.data(&job.cancel, fetched).await.ok_or_else(cut)??
         }
-        false => Prepared::default(),
+        false => PreparedWorker::default(),
     };
     if let Some(python) = &spec.python {
         let environment = python::environment(ctx, job, python, &space).await?;
@@ -149,9 +155,13 @@ fn needs_fetching(spec: &wire::WorkerSpec) -> bool {
 }
 
 /// Code, inputs, model and checkpoint into the workspace.
-async fn fetch_all(ctx: &WorkerContext, job: &Job, space: &Workspace) -> Result<Prepared, Fault> {
+async fn fetch_all(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    space: &Workspace,
+) -> Result<PreparedWorker, WorkerFailure> {
     let spec = job.spec();
-    let mut prepared = Prepared::default();
+    let mut prepared = PreparedWorker::default();
     if !spec.code_root.is_empty() {
         fetch(ctx, job, "code", &spec.code_root, &space.work()).await?;
     }
@@ -172,11 +182,11 @@ async fn fetch_all(ctx: &WorkerContext, job: &Job, space: &Workspace) -> Result<
 /// Fetches a tree into a folder, with its progress as the worker's detail.
 pub(super) async fn fetch(
     ctx: &WorkerContext,
-    job: &Job,
+    job: &WorkerHandle,
     what: &str,
     root: &str,
     dest: &std::path::Path,
-) -> Result<(), Fault> {
+) -> Result<(), WorkerFailure> {
     let downloader = downloader(ctx, job, what);
     let root = digest(what, root)?;
     let fetched = downloader.fetch(root, dest).await;
@@ -184,7 +194,7 @@ pub(super) async fn fetch(
 }
 
 /// What fetches for a worker.
-pub(super) fn downloader(ctx: &WorkerContext, job: &Job, what: &str) -> Downloader {
+pub(super) fn downloader(ctx: &WorkerContext, job: &WorkerHandle, what: &str) -> Downloader {
     let project = &job.key.attempt.task.project;
     Downloader::new(ctx.client.remote(project))
         .with_cache(ctx.stores.files.clone())
@@ -194,7 +204,7 @@ pub(super) fn downloader(ctx: &WorkerContext, job: &Job, what: &str) -> Download
 /// Rare enough that nobody is flooded.
 const PROGRESS_INTERVAL_BYTES: u64 = 16 << 20;
 
-fn progress(job: &Job, what: &str) -> ProgressCallback {
+fn progress(job: &WorkerHandle, what: &str) -> ProgressCallback {
     let told = std::sync::atomic::AtomicU64::new(0);
     let (key, what) = (job.key.clone(), what.to_owned());
     Arc::new(move |now: TransferProgress| {
@@ -206,17 +216,17 @@ fn progress(job: &Job, what: &str) -> ProgressCallback {
     })
 }
 
-pub(super) fn digest(what: &str, root: &str) -> Result<Digest, Fault> {
-    Digest::parse(root).map_err(|error| Fault::error(format!("{what}: `{root}`: {error}")))
+pub(super) fn digest(what: &str, root: &str) -> Result<Digest, WorkerFailure> {
+    Digest::parse(root).map_err(|error| WorkerFailure::error(format!("{what}: `{root}`: {error}")))
 }
 
-pub(super) fn refused(what: &str, error: &dyn std::error::Error) -> Fault {
-    Fault::error(format!("cannot fetch {what}: {}", chain(error)))
+pub(super) fn refused(what: &str, error: &dyn std::error::Error) -> WorkerFailure {
+    WorkerFailure::error(format!("cannot fetch {what}: {}", chain(error)))
 }
 
 /// A free port, held so that nobody else on this host is given it meanwhile. A gang's first worker
 /// that was prepared before keeps the port that its group knows.
-fn port(spec: &wire::WorkerSpec, known: u32) -> Result<(u16, Option<TcpListener>), Fault> {
+fn port(spec: &wire::WorkerSpec, known: u32) -> Result<(u16, Option<TcpListener>), WorkerFailure> {
     if spec.serve.is_none() && spec.rank != 0 {
         return Ok((0, None));
     }
@@ -224,8 +234,9 @@ fn port(spec: &wire::WorkerSpec, known: u32) -> Result<(u16, Option<TcpListener>
         return Ok((port, None));
     }
     let listener = TcpListener::bind(("0.0.0.0", 0))
-        .map_err(|error| Fault::error(format!("cannot find a free port: {error}")))?;
+        .map_err(|error| WorkerFailure::error(format!("cannot find a free port: {error}")))?;
     let port = listener.local_addr().map(|addr| addr.port());
-    let port = port.map_err(|error| Fault::error(format!("cannot find a free port: {error}")))?;
+    let port =
+        port.map_err(|error| WorkerFailure::error(format!("cannot find a free port: {error}")))?;
     Ok((port, Some(listener)))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runyard_agent_core::Input;
+use runyard_agent_core::CoreInput;
 use runyard_blobs::client::TransferError;
 use runyard_blobs::files::FileError;
 use runyard_blobs::{PublishedTree, RelPath, Uploader};
@@ -14,12 +14,12 @@ use runyard_runtime::workspace::Workspace;
 use runyard_types::{ByteSize, Cause, Outcome};
 
 use super::{
-    Job, Metrics, SERIES_BYTES_MAX, WorkerContext, checkpoints, container, device_usage, directory,
-    outcome, output_values, result_files, stage_files,
+    MetricsTracker, SERIES_BYTES_MAX, WorkerContext, WorkerHandle, checkpoints, container,
+    device_usage, directory, outcome, output_values, result_files, stage_files,
 };
-use crate::fault::{Fault, blocking, chain};
+use crate::fault::{WorkerFailure, blocking, chain};
 use crate::mounts;
-use crate::state_dir::Paths;
+use crate::state_dir::AgentPaths;
 
 /// The name under which results files are published.
 const RESULTS: &str = "results";
@@ -32,7 +32,11 @@ const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Takes the result of a worker that left nothing but its exit status, which is that of most small
 /// ones, in four small looks at the disk. `None`: there is more to take, or it can't be known so.
-pub(crate) fn try_publish_inline(ctx: &WorkerContext, job: &Job, stopped: bool) -> Option<Input> {
+pub(crate) fn try_publish_inline(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    stopped: bool,
+) -> Option<CoreInput> {
     let (spec, mut report) = (job.spec(), WorkerReport::default());
     if spec.checkpoints.is_some() {
         return None;
@@ -48,11 +52,11 @@ pub(crate) fn try_publish_inline(ctx: &WorkerContext, job: &Job, stopped: bool) 
     }
     note_left(job, &report);
     ctx.outbox.update_later(&job.key, |board| merge(board, report));
-    Some(Input::Published { key: job.key.clone(), outcome })
+    Some(CoreInput::Published { key: job.key.clone(), outcome })
 }
 
 /// Notes whether the worker left output that is not in the store yet: then its end is told when that is durable.
-pub(super) fn note_left(job: &Job, report: &WorkerReport) {
+pub(super) fn note_left(job: &WorkerHandle, report: &WorkerReport) {
     let all_sealed = report.exit.is_some() && report.log_end <= job.sealed_to();
     if !all_sealed || report.metrics_end > 0 {
         job.set_unsynced();
@@ -60,7 +64,7 @@ pub(super) fn note_left(job: &Job, report: &WorkerReport) {
 }
 
 /// Takes a worker's result and says it.
-pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<Job>, stopped: bool) {
+pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, stopped: bool) {
     // Nobody goes on from what was cancelled.
     let mut complaint = None;
     if !stopped || job.save_ms() > 0 {
@@ -87,7 +91,7 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<Job>, stopped: b
     }
     note_left(job, &report);
     ctx.outbox.update_later(&job.key, |board| merge(board, report));
-    ctx.inbox.send_input(Input::Published { key: job.key.clone(), outcome }).await;
+    ctx.inbox.send_input(CoreInput::Published { key: job.key.clone(), outcome }).await;
 }
 
 /// What was found out at the end, into what was known before.
@@ -114,16 +118,16 @@ pub(super) fn merge(board: &mut WorkerReport, found: WorkerReport) {
 
 async fn take(
     ctx: &Arc<WorkerContext>,
-    job: &Arc<Job>,
+    job: &Arc<WorkerHandle>,
     stopped: bool,
     report: &mut WorkerReport,
-) -> Result<(), Fault> {
+) -> Result<(), WorkerFailure> {
     let spec = job.spec();
     let ended = ended(ctx, job, &spec, stopped, report)?;
     // Metrics, values and summary help to see why something failed.
     let told = read_stage_files(&ctx.paths, job, report).await;
     if let Outcome::Ended { cause, reason } = ended {
-        return Err(Fault { cause, reason });
+        return Err(WorkerFailure { cause, reason });
     }
     told?;
     if spec.serve.is_some() {
@@ -131,7 +135,7 @@ async fn take(
     }
     if stopped && has_outputs(&ctx.paths, job, &spec) {
         let reason = "it was asked to stop as it ended, and its outputs were not taken";
-        return Err(Fault { cause: Cause::Cancelled, reason: reason.into() });
+        return Err(WorkerFailure { cause: Cause::Cancelled, reason: reason.into() });
     }
     if stopped {
         return Ok(());
@@ -160,19 +164,19 @@ fn warn(report: &mut WorkerReport, words: String) {
 /// How the stage ended, by its shim's word.
 fn ended(
     ctx: &WorkerContext,
-    job: &Job,
+    job: &WorkerHandle,
     spec: &WorkerSpec,
     stopped: bool,
     report: &mut WorkerReport,
-) -> Result<Outcome, Fault> {
+) -> Result<Outcome, WorkerFailure> {
     // Also of one that was lost.
     report.used = device_usage::to_wire(&ctx.devices, &ctx.config.node, job);
     if let Some(why) = job.lost() {
-        return Err(Fault::error(format!("shim lost: {why}")));
+        return Err(WorkerFailure::error(format!("shim lost: {why}")));
     }
     // One small file: not worth another thread.
-    let status = job.status(&ctx.paths).map_err(|error| Fault::caused(&error))?;
-    let status = status.ok_or_else(|| Fault::error("shim lost: it left no status"))?;
+    let status = job.status(&ctx.paths).map_err(|error| WorkerFailure::caused(&error))?;
+    let status = status.ok_or_else(|| WorkerFailure::error("shim lost: it left no status"))?;
     let status = match spec.image.is_empty() {
         true => status,
         false => {
@@ -204,10 +208,10 @@ fn ended(
 
 /// Metrics, values and summary.
 async fn read_stage_files(
-    paths: &Paths,
-    job: &Arc<Job>,
+    paths: &AgentPaths,
+    job: &Arc<WorkerHandle>,
     report: &mut WorkerReport,
-) -> Result<(), Fault> {
+) -> Result<(), WorkerFailure> {
     let space = job.workspace(paths);
     let root = job.folder(paths).join("space");
     let told = blocking(move || {
@@ -255,7 +259,7 @@ async fn read_stage_files(
     report.values = told.values;
     report.summary = told.summary;
     report.detail = told.detail;
-    refused.map_or(Ok(()), |why| Err(Fault::failure(why)))
+    refused.map_or(Ok(()), |why| Err(WorkerFailure::failure(why)))
 }
 
 /// How much stands in its metrics, its summary and its values: most stages tell nothing.
@@ -264,10 +268,10 @@ fn stage_file_sizes(space: &Workspace) -> [u64; 3] {
     [size(space.metrics()), size(space.summary()), size(space.output())]
 }
 
-fn all_metrics(root: &std::path::Path) -> Result<(Metrics, u64), String> {
+fn all_metrics(root: &std::path::Path) -> Result<(MetricsTracker, u64), String> {
     use std::io::Read as _;
     let mut file = stage_files::open_stage_file(root, "run/metrics.jsonl")?;
-    let (mut metrics, mut bytes) = (Metrics::default(), 0);
+    let (mut metrics, mut bytes) = (MetricsTracker::default(), 0);
     let mut buffer = vec![0; 256 << 10];
     loop {
         let got = file.read(&mut buffer).map_err(|error| error.to_string())?;
@@ -293,7 +297,7 @@ fn summary(root: &std::path::Path) -> Result<String, String> {
     Ok(text)
 }
 
-fn has_outputs(paths: &Paths, job: &Job, spec: &WorkerSpec) -> bool {
+fn has_outputs(paths: &AgentPaths, job: &WorkerHandle, spec: &WorkerSpec) -> bool {
     let declared = !spec.outputs.is_empty() && spec.collect_outputs;
     let results = !spec.results.is_empty() && spec.collect_results;
     declared || results || wrote_results(spec, &job.workspace(paths))
@@ -306,13 +310,17 @@ fn wrote_results(spec: &WorkerSpec, space: &Workspace) -> bool {
 }
 
 /// Publishes declared outputs and results.
-async fn outputs(ctx: &WorkerContext, job: &Job, spec: &WorkerSpec) -> Result<Vec<Output>, Fault> {
+async fn outputs(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    spec: &WorkerSpec,
+) -> Result<Vec<Output>, WorkerFailure> {
     let mut published = Vec::new();
     let space = job.workspace(&ctx.paths);
     for output in spec.outputs.iter().filter(|_| spec.collect_outputs) {
         let what = format!("output `{}`", output.name);
         let path = RelPath::parse(&output.path)
-            .map_err(|error| Fault::failure(format!("{what}: `path`: {error}")))?;
+            .map_err(|error| WorkerFailure::failure(format!("{what}: `path`: {error}")))?;
         let work = space.work();
         let publish = async move |to: Uploader| to.publish_dir(&work, &path).await;
         let tree = until_stored(ctx, job, &what, publish).await?;
@@ -326,10 +334,10 @@ async fn outputs(ctx: &WorkerContext, job: &Job, spec: &WorkerSpec) -> Result<Ve
 
 async fn results_of(
     ctx: &WorkerContext,
-    job: &Job,
+    job: &WorkerHandle,
     spec: &WorkerSpec,
     space: &Workspace,
-) -> Result<Option<PublishedTree>, Fault> {
+) -> Result<Option<PublishedTree>, WorkerFailure> {
     if spec.results.is_empty() {
         if !wrote_results(spec, space) {
             return Ok(None);
@@ -342,7 +350,8 @@ async fn results_of(
         return Ok(None);
     }
     let (work, patterns) = (space.work(), spec.results.clone());
-    let found = blocking(move || result_files::matching(&work, &patterns).map_err(Fault::failure));
+    let found =
+        blocking(move || result_files::matching(&work, &patterns).map_err(WorkerFailure::failure));
     let found = found.await?;
     if found.is_empty() && spec.rank > 0 {
         // Those of its gang's first worker may be all.
@@ -350,7 +359,7 @@ async fn results_of(
     }
     if found.is_empty() {
         let patterns = spec.results.join("`, `");
-        return Err(Fault::failure(format!(
+        return Err(WorkerFailure::failure(format!(
             "no results: the stage left no file that `{patterns}` names in its working directory"
         )));
     }
@@ -363,10 +372,10 @@ async fn results_of(
 /// fails though the group is there, for ten minutes. Each try has a place among the node's transfers, and the pauses none.
 pub(super) async fn until_stored<W>(
     ctx: &WorkerContext,
-    job: &Job,
+    job: &WorkerHandle,
     what: &str,
     publish: W,
-) -> Result<PublishedTree, Fault>
+) -> Result<PublishedTree, WorkerFailure>
 where
     W: AsyncFnOnce(Uploader) -> Result<PublishedTree, TransferError> + Clone + Send + 'static,
 {
@@ -379,7 +388,9 @@ where
             Some(Ok(published)) => return Ok(published),
             Some(Err(error)) => error,
             None => {
-                return Err(Fault::error(format!("{what} could not be stored: it was cut off")));
+                return Err(WorkerFailure::error(format!(
+                    "{what} could not be stored: it was cut off"
+                )));
             }
         };
         if let Some(fault) = users(what, &error) {
@@ -390,7 +401,10 @@ where
         if !connected {
             failing_since = None;
         } else if since.elapsed() >= STORE_TIMEOUT || !is_remote(&error) {
-            return Err(Fault::error(format!("{what} could not be stored: {}", chain(&error))));
+            return Err(WorkerFailure::error(format!(
+                "{what} could not be stored: {}",
+                chain(&error)
+            )));
         }
         tracing::warn!(what, error = chain(&error), "not stored yet; trying again");
         tokio::time::sleep(STORE_RETRY_INTERVAL).await;
@@ -402,7 +416,7 @@ fn is_remote(error: &TransferError) -> bool {
 }
 
 /// What the stage left is no output: its own failure, by name.
-fn users(what: &str, error: &TransferError) -> Option<Fault> {
+fn users(what: &str, error: &TransferError) -> Option<WorkerFailure> {
     let text = match error {
         TransferError::File(FileError::Missing(path, _)) => format!(
             "{what} is missing: the stage left nothing at `{path}` in its working directory"
@@ -412,7 +426,7 @@ fn users(what: &str, error: &TransferError) -> Option<Fault> {
         TransferError::Growing(_) | TransferError::Tree(_) => format!("{what} is refused: {error}"),
         _ => return None,
     };
-    Some(Fault::failure(text))
+    Some(WorkerFailure::failure(text))
 }
 
 fn wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
@@ -426,10 +440,11 @@ fn wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
 }
 
 /// Keeps what would cost something to find out again, before it is told.
-async fn keep(paths: &Paths, job: &Job, report: &WorkerReport) {
+async fn keep(paths: &AgentPaths, job: &WorkerHandle, report: &WorkerReport) {
     let (folder, report) = (job.folder(paths), report.clone());
     let kept = blocking(move || {
-        directory::save_report(&folder, &report).map_err(|error| Fault::error(error.to_string()))
+        directory::save_report(&folder, &report)
+            .map_err(|error| WorkerFailure::error(error.to_string()))
     });
     if let Err(fault) = kept.await {
         tracing::warn!(worker = %job.key, reason = fault.reason, "its result is not kept");

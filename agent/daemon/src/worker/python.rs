@@ -12,15 +12,15 @@ use runyard_runtime::environment::{
 use runyard_runtime::workspace::Workspace;
 
 use super::requirements::{self, Requirements};
-use super::{Job, WorkerContext};
-use crate::fault::{Fault, blocking, chain};
+use super::{WorkerContext, WorkerHandle};
+use crate::fault::{WorkerFailure, blocking, chain};
 
 /// A build says so many times a second, at most, how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 
 /// An environment to run in.
 #[derive(Debug)]
-pub(super) struct Environment {
+pub(super) struct ResolvedPythonEnv {
     pub(super) path: PathBuf,
     pub(super) built: Option<BuiltEnvironment>,
     /// Folders of the code that hold packages, by their absolute paths.
@@ -30,10 +30,10 @@ pub(super) struct Environment {
 /// The environment that a stage asks for.
 pub(super) async fn environment(
     ctx: &Arc<WorkerContext>,
-    job: &Arc<Job>,
+    job: &Arc<WorkerHandle>,
     python: &Python,
     space: &Workspace,
-) -> Result<Environment, Fault> {
+) -> Result<ResolvedPythonEnv, WorkerFailure> {
     let (ctx, job) = (ctx.clone(), job.clone());
     let (python, work) = (python.clone(), space.work());
     blocking(move || {
@@ -79,25 +79,25 @@ pub(super) async fn environment(
         // `.` would stay in the paths that Python shows.
         let folder = |source: String| if source == "." { work.clone() } else { work.join(source) };
         let sources = sources.into_iter().map(folder).collect();
-        Ok(Environment { path: built.path.clone(), built: Some(built), sources })
+        Ok(ResolvedPythonEnv { path: built.path.clone(), built: Some(built), sources })
     })
     .await
 }
 
 /// What the user's list asks for can't be installed: theirs. No interpreter, no disk: the node's.
-fn fault(error: &EnvironmentError) -> Fault {
+fn fault(error: &EnvironmentError) -> WorkerFailure {
     match error {
-        EnvironmentError::Step { .. } => Fault::failure(chain(error)),
-        _ => Fault::caused(error),
+        EnvironmentError::Step { .. } => WorkerFailure::failure(chain(error)),
+        _ => WorkerFailure::caused(error),
     }
 }
 
-fn of_host(venv: &str, work: &Path) -> Result<Environment, Fault> {
+fn of_host(venv: &str, work: &Path) -> Result<ResolvedPythonEnv, WorkerFailure> {
     let path = work.join(venv);
     if path.join("bin/python").exists() {
-        return Ok(Environment { path, built: None, sources: Vec::new() });
+        return Ok(ResolvedPythonEnv { path, built: None, sources: Vec::new() });
     }
-    Err(Fault::error(format!(
+    Err(WorkerFailure::error(format!(
         "`python: venv: {venv}`: there is no `{}` on this node",
         path.join("bin/python").display()
     )))
@@ -108,22 +108,22 @@ fn requirements(
     environments: &EnvironmentCache,
     python: &Python,
     work: &Path,
-) -> Result<Requirements, Fault> {
+) -> Result<Requirements, WorkerFailure> {
     let path = &python.requirements_path;
     if path.is_empty() {
         return requirements::of_text(work, &python.requirements)
-            .map_err(|why| Fault::failure(format!("the Python environment: {why}")));
+            .map_err(|why| WorkerFailure::failure(format!("the Python environment: {why}")));
     }
     let read = match path.rsplit('/').next() {
         Some("uv.lock") => {
             // The file's own folder, through no link out of the snapshot.
             super::stage_files::open_stage_file(work, path)
-                .map_err(|why| Fault::failure(format!("`python: {path}`: {why}")))?;
+                .map_err(|why| WorkerFailure::failure(format!("`python: {path}`: {why}")))?;
             let folder = work.join(path).parent().map_or_else(|| work.into(), Path::to_path_buf);
             let exported = environments.export_uv_lock(&folder).map_err(|error| fault(&error))?;
             requirements::of_lock(work, path, &exported)
         }
         _ => requirements::read(work, path),
     };
-    read.map_err(|why| Fault::failure(format!("`python: {path}`: {why}")))
+    read.map_err(|why| WorkerFailure::failure(format!("`python: {path}`: {why}")))
 }

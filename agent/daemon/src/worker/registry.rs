@@ -8,22 +8,22 @@ use runyard_proto::agent as wire;
 use runyard_types::WorkerKey;
 use tokio_util::sync::CancellationToken;
 
-use super::Job;
+use super::WorkerHandle;
 use super::handle::uid;
-use super::watcher::Signals;
+use super::watcher::WorkerWatcher;
 use crate::error::AgentError;
-use crate::outbox::Board;
-use crate::state_dir::Paths;
+use crate::outbox::ReportOutbox;
+use crate::state_dir::AgentPaths;
 
 /// The workers on this node.
 #[derive(Debug)]
 pub(crate) struct WorkerRegistry {
-    /// Makes worker uids unique among the agents of a host; see [`crate::state_dir::Memory`].
+    /// Makes worker uids unique among the agents of a host; see [`crate::state_dir::PersistedAgentState`].
     pub(crate) agent_id: String,
-    pub(crate) watcher: Signals,
+    pub(crate) watcher: WorkerWatcher,
     /// The agent's stop token, and the parent of each worker's `cancel` token.
     stop: CancellationToken,
-    jobs: Mutex<BTreeMap<WorkerKey, Arc<Job>>>,
+    jobs: Mutex<BTreeMap<WorkerKey, Arc<WorkerHandle>>>,
     /// The worker that holds each device, by device UUID.
     holders: Mutex<BTreeMap<String, WorkerKey>>,
 }
@@ -32,15 +32,15 @@ impl WorkerRegistry {
     /// Creates an empty registry that watches the shim directories in `paths`.
     pub(crate) fn new(
         agent_id: String,
-        paths: &Paths,
+        paths: &AgentPaths,
         stop: CancellationToken,
     ) -> Result<Self, AgentError> {
-        let watcher = Signals::new(&paths.workers())?;
+        let watcher = WorkerWatcher::new(&paths.workers())?;
         Ok(Self { agent_id, watcher, stop, jobs: Mutex::default(), holders: Mutex::default() })
     }
 
     /// The job of a worker; `None` once it was removed.
-    pub(crate) fn get(&self, key: &WorkerKey) -> Option<Arc<Job>> {
+    pub(crate) fn get(&self, key: &WorkerKey) -> Option<Arc<WorkerHandle>> {
         self.lock().get(key).cloned()
     }
 
@@ -49,7 +49,7 @@ impl WorkerRegistry {
         &self,
         key: &WorkerKey,
         wanted: Arc<wire::DesiredWorker>,
-    ) -> Arc<Job> {
+    ) -> Arc<WorkerHandle> {
         let mut jobs = self.lock();
         if let Some(job) = jobs.get(key) {
             job.set_wanted(wanted);
@@ -57,7 +57,8 @@ impl WorkerRegistry {
         }
         let uid = uid(&self.agent_id, key);
         let events = self.watcher.subscribe(&uid);
-        let job = Arc::new(Job::new(key.clone(), uid, wanted, events, self.stop.child_token()));
+        let job =
+            Arc::new(WorkerHandle::new(key.clone(), uid, wanted, events, self.stop.child_token()));
         jobs.insert(key.clone(), job.clone());
         job
     }
@@ -73,9 +74,9 @@ impl WorkerRegistry {
     }
 
     /// The folders of each worker that is here.
-    pub(crate) fn directories(&self, paths: &Paths) -> Vec<(String, [PathBuf; 2])> {
+    pub(crate) fn directories(&self, paths: &AgentPaths) -> Vec<(String, [PathBuf; 2])> {
         let jobs = self.lock();
-        let folders = |job: &Arc<Job>| [job.folder(paths), job.shim_path(paths)];
+        let folders = |job: &Arc<WorkerHandle>| [job.folder(paths), job.shim_path(paths)];
         jobs.iter().map(|(key, job)| (key.to_string(), folders(job))).collect()
     }
 
@@ -103,7 +104,7 @@ impl WorkerRegistry {
     }
 
     /// The workers of which nothing runs any more, with their names on this host.
-    pub(crate) fn released(&self, outbox: &Board) -> Vec<(WorkerKey, String)> {
+    pub(crate) fn released(&self, outbox: &ReportOutbox) -> Vec<(WorkerKey, String)> {
         let released = wire::Phase::Released as i32;
         let jobs = self.lock();
         let all = jobs.iter().map(|(key, job)| (key.clone(), job.uid.clone()));
@@ -120,7 +121,7 @@ impl WorkerRegistry {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<WorkerKey, Arc<Job>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<WorkerKey, Arc<WorkerHandle>>> {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -29,40 +29,40 @@ pub(super) struct Requirements {
 /// Reads the list at `path` of the snapshot `work`, or the dependencies of the project there.
 /// An error is a sentence that names the file.
 pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
-    let mut reader = Reader::new(work);
+    let mut reader = RequirementsReader::new(work);
     match path.rsplit('/').next() {
         Some("pyproject.toml") => reader.project(folder_of(path), &[])?,
-        _ => reader.file(path, Kind::Requirements)?,
+        _ => reader.file(path, RequirementsKind::Requirements)?,
     }
     Ok(reader.found)
 }
 
 /// The same of a list that was sent with the stage; what it includes is of the snapshot.
 pub(super) fn of_text(work: &Path, text: &str) -> Result<Requirements, String> {
-    let mut reader = Reader::new(work);
-    reader.lines(text, ".", Kind::Requirements)?;
+    let mut reader = RequirementsReader::new(work);
+    reader.lines(text, ".", RequirementsKind::Requirements)?;
     Ok(reader.found)
 }
 
 /// The same of a list that was exported from the lock file at `path`.
 pub(super) fn of_lock(work: &Path, path: &str, text: &str) -> Result<Requirements, String> {
     let base = folder_of(path);
-    let mut reader = Reader { base, is_locked: true, ..Reader::new(work) };
-    reader.lines(text, base, Kind::Requirements)?;
+    let mut reader = RequirementsReader { base, is_locked: true, ..RequirementsReader::new(work) };
+    reader.lines(text, base, RequirementsKind::Requirements)?;
     Ok(reader.found)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum RequirementsKind {
     Requirements,
     Constraints,
 }
 
-struct Reader<'a> {
+struct RequirementsReader<'a> {
     work: &'a Path,
     found: Requirements,
     /// What was read already: lists may include one another in circles.
-    seen: BTreeSet<(Kind, String)>,
+    seen: BTreeSet<(RequirementsKind, String)>,
     bytes_left: u64,
     /// Where the places of projects begin.
     base: &'a str,
@@ -70,13 +70,13 @@ struct Reader<'a> {
     is_locked: bool,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> RequirementsReader<'a> {
     fn new(work: &'a Path) -> Self {
         let (found, seen) = (Requirements::default(), BTreeSet::new());
         Self { work, found, seen, bytes_left: LISTS_BYTES_MAX, base: ".", is_locked: false }
     }
 
-    fn file(&mut self, path: &str, kind: Kind) -> Result<(), String> {
+    fn file(&mut self, path: &str, kind: RequirementsKind) -> Result<(), String> {
         if !self.seen.insert((kind, path.to_owned())) {
             return Ok(());
         }
@@ -93,11 +93,12 @@ impl<'a> Reader<'a> {
 
     /// The lines of a list whose own folder is `folder`. What a list includes is relative to it;
     /// a project's folder is relative to the snapshot, as it is for pip to where it is started.
-    fn lines(&mut self, text: &str, folder: &str, kind: Kind) -> Result<(), String> {
+    fn lines(&mut self, text: &str, folder: &str, kind: RequirementsKind) -> Result<(), String> {
         for line in logical_lines(text) {
             let included = option(&line, "-r", "--requirement").map(|file| (file, kind));
             let included = included.or_else(|| {
-                option(&line, "-c", "--constraint").map(|file| (file, Kind::Constraints))
+                option(&line, "-c", "--constraint")
+                    .map(|file| (file, RequirementsKind::Constraints))
             });
             if let Some((file, kind)) = included.filter(|(file, _)| !file.contains("://")) {
                 self.file(&within(folder, file)?, kind)?;
@@ -122,10 +123,10 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn push(&mut self, line: &str, kind: Kind) {
+    fn push(&mut self, line: &str, kind: RequirementsKind) {
         let to = match kind {
-            Kind::Requirements => &mut self.found.list,
-            Kind::Constraints => &mut self.found.constraints,
+            RequirementsKind::Requirements => &mut self.found.list,
+            RequirementsKind::Constraints => &mut self.found.constraints,
         };
         to.push_str(line);
         to.push('\n');
@@ -152,10 +153,10 @@ impl<'a> Reader<'a> {
             let project = Project::parse(&text).map_err(|why| format!("`{file}`: {why}"))?;
             let lists = project.lists().map_err(|why| format!("`{file}`: {why}"))?;
             for list in lists {
-                self.file(&within(folder, list)?, Kind::Requirements)?;
+                self.file(&within(folder, list)?, RequirementsKind::Requirements)?;
             }
             for line in project.dependencies(extras) {
-                self.push(line, Kind::Requirements);
+                self.push(line, RequirementsKind::Requirements);
             }
         } else if lies_there("setup.py") || lies_there("setup.cfg") {
             self.old_project(folder)?;

@@ -9,9 +9,9 @@ use runyard_proto::agent::agent_client::AgentClient;
 use runyard_transport::retry::{self, Backoff};
 use tonic::{Code, Status};
 
-use super::Job;
-use crate::client::Channels;
-use crate::fault::Fault;
+use super::WorkerHandle;
+use crate::client::AgentChannels;
+use crate::fault::WorkerFailure;
 
 /// One call.
 const RPC_TIMEOUT: Duration = Duration::from_secs(15);
@@ -24,15 +24,15 @@ const RETRY_BACKOFF: Backoff = Backoff {
 
 /// Names and values; wiped when dropped.
 #[derive(Default)]
-pub(super) struct Secrets(Vec<(String, String)>);
+pub(super) struct WorkerSecrets(Vec<(String, String)>);
 
-impl fmt::Debug for Secrets {
+impl fmt::Debug for WorkerSecrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Secrets({})", self.0.len())
     }
 }
 
-impl Drop for Secrets {
+impl Drop for WorkerSecrets {
     fn drop(&mut self) {
         for (_, value) in self.0.drain(..) {
             let mut bytes = value.into_bytes();
@@ -42,17 +42,20 @@ impl Drop for Secrets {
     }
 }
 
-impl Secrets {
+impl WorkerSecrets {
     pub(super) fn pairs(&self) -> &[(String, String)] {
         &self.0
     }
 }
 
 /// Asks the group for the values that the worker's stage names.
-pub(super) async fn fetch(channels: &Channels, job: &Job) -> Result<Secrets, Fault> {
+pub(super) async fn fetch(
+    channels: &AgentChannels,
+    job: &WorkerHandle,
+) -> Result<WorkerSecrets, WorkerFailure> {
     let wanted = job.spec().secrets.clone();
     if wanted.is_empty() {
-        return Ok(Secrets::default());
+        return Ok(WorkerSecrets::default());
     }
     let request = SecretsRequest {
         project: job.key.attempt.task.project.to_string(),
@@ -63,23 +66,26 @@ pub(super) async fn fetch(channels: &Channels, job: &Job) -> Result<Secrets, Fau
         async move { client.secrets(retry::request(request, RPC_TIMEOUT)).await }
     });
     let answer = answer.await.map_err(|status| fault(&status))?.into_inner();
-    let mut secrets = Secrets::default();
+    let mut secrets = WorkerSecrets::default();
     for one in answer.secrets {
         let value = String::from_utf8(one.value.into());
-        let value = value.map_err(|_| Fault::failure(format!("secret {} is no text", one.name)))?;
+        let value =
+            value.map_err(|_| WorkerFailure::failure(format!("secret {} is no text", one.name)))?;
         secrets.0.push((one.name, value));
     }
     match wanted.iter().find(|name| !secrets.0.iter().any(|(known, _)| known == *name)) {
-        Some(name) => Err(Fault::error(format!("the coordinator did not give secret {name}"))),
+        Some(name) => {
+            Err(WorkerFailure::error(format!("the coordinator did not give secret {name}")))
+        }
         None => Ok(secrets),
     }
 }
 
 /// What the group says no to is the user's to put right; that it was not reached is not.
-fn fault(status: &Status) -> Fault {
+fn fault(status: &Status) -> WorkerFailure {
     match status.code() {
-        Code::FailedPrecondition => Fault::failure(status.message()),
-        _ => Fault::error(format!("its secrets were not to be had: {}", status.message())),
+        Code::FailedPrecondition => WorkerFailure::failure(status.message()),
+        _ => WorkerFailure::error(format!("its secrets were not to be had: {}", status.message())),
     }
 }
 
@@ -104,7 +110,7 @@ mod tests {
     #[test]
     fn what_was_refused_is_told_from_a_group_that_is_away() {
         let gone = fault(&Status::failed_precondition("project vision has no secret KEY"));
-        assert_eq!(gone, Fault::failure("project vision has no secret KEY"));
+        assert_eq!(gone, WorkerFailure::failure("project vision has no secret KEY"));
         for code in [Code::Unavailable, Code::DeadlineExceeded, Code::PermissionDenied] {
             assert_eq!(fault(&Status::new(code, "x")).cause, runyard_types::Cause::Error);
         }
@@ -112,7 +118,7 @@ mod tests {
 
     #[test]
     fn a27_secrets_are_shown_by_their_number() {
-        let secrets = Secrets(vec![("KEY".into(), "hunter22".into())]);
+        let secrets = WorkerSecrets(vec![("KEY".into(), "hunter22".into())]);
         assert_eq!(format!("{secrets:?}"), "Secrets(1)");
     }
 }

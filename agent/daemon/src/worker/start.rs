@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit};
-use runyard_agent_core::Input;
+use runyard_agent_core::CoreInput;
 use runyard_proto::agent as wire;
 use runyard_runtime::{
     CgroupLimits, Isolation, IsolationMode, LaunchError, PIDS_BY_NAMESPACE_MIN, SpoolLimits,
     UnixUser, WorkerSpec,
 };
 
-use super::env_vars::{Here, argv, direct, variables};
-use super::prepare::Prepared;
-use super::secrets::{self, Secrets};
-use super::{Job, WorkerContext, container};
-use crate::fault::{Fault, blocking};
-use crate::state_dir::Paths;
+use super::env_vars::{NodeEnvContext, argv, direct, variables};
+use super::prepare::PreparedWorker;
+use super::secrets::{self, WorkerSecrets};
+use super::{WorkerContext, WorkerHandle, container};
+use crate::fault::{WorkerFailure, blocking};
+use crate::state_dir::AgentPaths;
 
 /// Processes and threads of one worker; a fork bomb ends here.
 pub(super) const PIDS_MAX: u64 = 32_768;
@@ -33,7 +33,7 @@ const SERVER_CPU_MILLI: u64 = 1_000;
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a prepared worker and says how it went.
-pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let started = begin(ctx, job).await;
     let key = job.key.clone();
     let input = match started {
@@ -43,71 +43,83 @@ pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
                 report.started_ms = at;
                 report.detail.clear();
             });
-            Input::Started { key }
+            CoreInput::Started { key }
         }
         Err(fault) => {
             tracing::warn!(worker = %key, reason = fault.reason, "not started");
-            Input::NotStarted { key, outcome: fault.outcome() }
+            CoreInput::NotStarted { key, outcome: fault.outcome() }
         }
     };
     ctx.inbox.send_input(input).await;
 }
 
-async fn begin(ctx: &Arc<WorkerContext>, job: &Arc<Job>) -> Result<(), Fault> {
+async fn begin(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) -> Result<(), WorkerFailure> {
     let secrets = secrets::fetch(&ctx.client.channels, job).await?;
     let (one, agent) = (job.clone(), ctx.clone());
     blocking(move || launch(&agent, &one, &secrets)).await
 }
 
-fn launch(ctx: &WorkerContext, job: &Job, secrets: &Secrets) -> Result<(), Fault> {
+fn launch(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    secrets: &WorkerSecrets,
+) -> Result<(), WorkerFailure> {
     let mut prepared = job
         .take_prepared()
-        .ok_or_else(|| Fault::error("the agent lost what it had prepared; try again"))?;
+        .ok_or_else(|| WorkerFailure::error("the agent lost what it had prepared; try again"))?;
     if !job.spec().devices.is_empty() {
         // An agent may have begun a moment ago: which devices are others', and which are real, is known from then on.
-        ctx.devices.first_look(DRIVER_TIMEOUT).map_err(|error| Fault::caused(&error))?;
+        ctx.devices.first_look(DRIVER_TIMEOUT).map_err(|error| WorkerFailure::caused(&error))?;
     }
     let spec = shim_spec(ctx, job, &prepared)?;
     close(ctx, job, spec.user.as_ref())?;
-    let worker = ctx.host.shim_pool.create(&spec).map_err(|error| Fault::caused(&error))?;
+    let worker = ctx.host.shim_pool.create(&spec).map_err(|error| WorkerFailure::caused(&error))?;
     ctx.registry.watcher.watch(&worker);
     job.keep_environment(prepared.built.take().map(|built| (built.key, built.pin)));
     // The port is the stage's to take now.
     drop(prepared);
     ctx.host.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
         LaunchError::Refused { why, .. } => {
-            Fault::error(format!("its shim refused to start: {why}"))
+            WorkerFailure::error(format!("its shim refused to start: {why}"))
         }
-        other => Fault::caused(&other),
+        other => WorkerFailure::caused(&other),
     })
 }
 
 /// Leaves a worker's workspace to its user, and to no user of other stages: they learn its name from the cgroups as soon as it
 /// runs.
-fn close(ctx: &WorkerContext, job: &Job, user: Option<&UnixUser>) -> Result<(), Fault> {
+fn close(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    user: Option<&UnixUser>,
+) -> Result<(), WorkerFailure> {
     match user {
         Some(user) => {
             let space = job.workspace(&ctx.paths);
-            space.give_to(user).map_err(|error| Fault::caused(&error))
+            space.give_to(user).map_err(|error| WorkerFailure::caused(&error))
         }
         // Root passes, on the host as for a container, in which others may work there as well.
         None if ctx.config.stage_users.has_accounts() => {
             let folder = job.folder(&ctx.paths);
             fs_err::set_permissions(folder, Permissions::from_mode(0o700))
-                .map_err(|error| Fault::caused(&error))
+                .map_err(|error| WorkerFailure::caused(&error))
         }
         None => Ok(()),
     }
 }
 
-fn shim_spec(ctx: &WorkerContext, job: &Job, prepared: &Prepared) -> Result<WorkerSpec, Fault> {
+fn shim_spec(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    prepared: &PreparedWorker,
+) -> Result<WorkerSpec, WorkerFailure> {
     let (spec, wanted) = (job.spec(), job.wanted());
     let space = job.workspace(&ctx.paths);
     let image = container::image(&spec)?;
     // The engine decides as whom a container runs.
     let account = ctx.stage_user(job).filter(|_| image.is_none());
     let home = account.map(|account| ctx.paths.home(account, &ctx.config.stage_users));
-    let here = Here {
+    let here = NodeEnvContext {
         private_tmp: ctx.host.isolation.private_tmp || image.is_some(),
         container: image.is_some(),
         address: ctx.config.reached_at(),
@@ -144,15 +156,15 @@ fn shim_spec(ctx: &WorkerContext, job: &Job, prepared: &Prepared) -> Result<Work
         ..shim
     };
     // What the kernel could not carry is the user's to change, by its name.
-    shim.check().map_err(|error| Fault::failure(error.to_string()))?;
+    shim.check().map_err(|error| WorkerFailure::failure(error.to_string()))?;
     Ok(shim)
 }
 
 /// What a process of this host sees of it, and is held by. `home`: that of its user, if he is not the agent's own.
 fn process(
     ctx: &WorkerContext,
-    job: &Job,
-    prepared: &Prepared,
+    job: &WorkerHandle,
+    prepared: &PreparedWorker,
     home: Option<PathBuf>,
     limits: CgroupLimits,
 ) -> WorkerSpec {
@@ -216,13 +228,18 @@ fn by_namespace(isolation: &Isolation, pids: u64) -> bool {
 }
 
 /// What of the host the stage can't write to: its mounts, and the Python environment that others run in as well.
-fn read_only(prepared: &Prepared) -> Vec<(PathBuf, PathBuf)> {
+fn read_only(prepared: &PreparedWorker) -> Vec<(PathBuf, PathBuf)> {
     let built = prepared.environment().map(|built| (built.path.clone(), built.path.clone()));
     prepared.mounts.iter().cloned().chain(built).collect()
 }
 
 /// What must stay visible although the worker gets a `/tmp` of its own.
-fn keep(paths: &Paths, job: &Job, prepared: &Prepared, home: Option<PathBuf>) -> Vec<PathBuf> {
+fn keep(
+    paths: &AgentPaths,
+    job: &WorkerHandle,
+    prepared: &PreparedWorker,
+    home: Option<PathBuf>,
+) -> Vec<PathBuf> {
     let mut keep = vec![job.folder(paths).join("space")];
     keep.extend(home);
     keep.extend(prepared.venv.clone());

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
 
-use super::{Job, checkpoints};
-use crate::fault::{Fault, blocking};
-use crate::state_dir::Paths;
+use super::{WorkerHandle, checkpoints};
+use crate::fault::{WorkerFailure, blocking};
+use crate::state_dir::AgentPaths;
 
 /// Until a stop that a shim did not hear is said again.
 const STOP_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -17,12 +17,13 @@ const UNANSWERED_STOPS_MAX: u32 = 5;
 
 /// Asks a worker's shim to stop it, until it has heard. One that hears nothing, as while its program's file server is
 /// gone, is killed in the end.
-pub(crate) async fn stop(paths: &Paths, job: &Arc<Job>, grace_ms: u64) {
+pub(crate) async fn stop(paths: &AgentPaths, job: &Arc<WorkerHandle>, grace_ms: u64) {
     let save_ms = job.save_ms().min(grace_ms);
     if save_ms > 0 {
         checkpoints::save_and_exit(paths, job, Duration::from_millis(save_ms)).await;
     }
-    let (grace, mut silence) = (Duration::from_millis(grace_ms - save_ms), Silence::default());
+    let (grace, mut silence) =
+        (Duration::from_millis(grace_ms - save_ms), UnansweredCalls::default());
     loop {
         let fault = match job.shim(paths) {
             Ok(None) => return,
@@ -30,11 +31,11 @@ pub(crate) async fn stop(paths: &Paths, job: &Arc<Job>, grace_ms: u64) {
                 Ok((_, Ok(()))) => return,
                 Ok((now, Err(error))) => {
                     silence = now;
-                    Fault::caused(&error)
+                    WorkerFailure::caused(&error)
                 }
                 Err(fault) => fault,
             },
-            Err(error) => Fault::caused(&error),
+            Err(error) => WorkerFailure::caused(&error),
         };
         tracing::warn!(worker = %job.key, reason = fault.reason, "it can't be stopped yet");
         tokio::time::sleep(STOP_RETRY_INTERVAL).await;
@@ -43,13 +44,13 @@ pub(crate) async fn stop(paths: &Paths, job: &Arc<Job>, grace_ms: u64) {
 
 /// Calls that a shim has left without an answer, one after another.
 #[derive(Debug, Clone, Copy, Default)]
-struct Silence {
+struct UnansweredCalls {
     calls: u32,
     /// When the first of them began.
     since: Option<Instant>,
 }
 
-impl Silence {
+impl UnansweredCalls {
     /// Says the stop once more, and what has become of the silence by that.
     fn after(mut self, worker: &WorkerDir, grace: Duration) -> (Self, Result<(), WorkerError>) {
         let said = self.say(worker, grace);
@@ -113,8 +114,8 @@ mod tests {
         WorkerError::Silent { uid: "w".into(), command: "stop 0".into(), source }
     }
 
-    fn after(errors: impl IntoIterator<Item = WorkerError>, begun: Instant) -> Silence {
-        let mut silence = Silence::default();
+    fn after(errors: impl IntoIterator<Item = WorkerError>, begun: Instant) -> UnansweredCalls {
+        let mut silence = UnansweredCalls::default();
         errors.into_iter().for_each(|error| silence.note(&error, begun));
         silence
     }

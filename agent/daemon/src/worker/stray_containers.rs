@@ -7,23 +7,24 @@ use runyard_runtime::container::ContainerEngine;
 
 use super::WorkerRegistry;
 use super::handle::shim_at;
-use crate::fault::{Fault, blocking};
-use crate::state_dir::Paths;
+use crate::fault::{WorkerFailure, blocking};
+use crate::state_dir::AgentPaths;
 
 /// Removes containers of this agent whose worker is gone: a client or an agent was killed at the wrong moment. Whoever
 /// watches a worker removes its own.
-pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths: Paths) {
+pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths: AgentPaths) {
     // Another than the one in use may have been so before.
     for engine in ContainerEngine::all() {
         let (registry, paths) = (registry.clone(), paths.clone());
         let removed = blocking(move || {
-            let all =
-                engine.containers_of(&registry.agent_id).map_err(|error| Fault::caused(&error))?;
+            let all = engine
+                .containers_of(&registry.agent_id)
+                .map_err(|error| WorkerFailure::caused(&error))?;
             for uid in
                 all.into_iter().filter(|uid| !registry.contains_uid(uid) && !may_live(&paths, uid))
             {
                 tracing::info!(uid, "a container that no worker has; removed");
-                engine.remove(&uid).map_err(|error| Fault::caused(&error))?;
+                engine.remove(&uid).map_err(|error| WorkerFailure::caused(&error))?;
             }
             Ok(())
         });
@@ -34,7 +35,7 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
 }
 
 /// Whether a worker of this name is here, or can't be looked at.
-fn may_live(paths: &Paths, uid: &str) -> bool {
+fn may_live(paths: &AgentPaths, uid: &str) -> bool {
     let shim = shim_at(&paths.workers().join(uid));
     match shim.and_then(|shim| shim.map(|one| one.state()).transpose()) {
         Ok(None | Some(WorkerDirState::Released)) => false,

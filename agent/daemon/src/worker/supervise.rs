@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runyard_agent_core::Input;
+use runyard_agent_core::CoreInput;
 use runyard_runtime::{LeftoverProcess, WorkerDir, WorkerDirState};
 use tokio::task::JoinHandle;
 
-use super::{Job, WorkerContext, container, device_release};
-use crate::fault::{Fault, blocking, chain};
+use super::{WorkerContext, WorkerHandle, container, device_release};
+use crate::fault::{WorkerFailure, blocking, chain};
 
 /// A look at the folder whatever was heard: notices are hints, and may be dropped by the kernel.
 const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -20,10 +20,10 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits for a worker's end and says so.
-pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let mut heard = job.events.state.subscribe();
     let mut finished: Option<Instant> = None;
-    let mut look = Look::default();
+    let mut look = StuckProcessProbe::default();
     let mut blind = false;
     // One that this agent started was watched before it began: as long as nothing was heard, it runs.
     if !job.is_adopted() && *heard.borrow_and_update() == 0 {
@@ -92,7 +92,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
         device_release::wait_until_empty(ctx, job).await;
     }
     ctx.outbox.update_later(&job.key, |report| report.wedged.clear());
-    ctx.inbox.send_input(Input::Ended { key: job.key.clone() }).await;
+    ctx.inbox.send_input(CoreInput::Ended { key: job.key.clone() }).await;
 }
 
 fn why_lost(worker: &WorkerDir) -> String {
@@ -101,16 +101,22 @@ fn why_lost(worker: &WorkerDir) -> String {
 }
 
 /// The shim is dead and has left no status: what it left running is killed.
-async fn clear_away(ctx: &Arc<WorkerContext>, job: &Arc<Job>, worker: WorkerDir, rebooted: bool) {
+async fn clear_away(
+    ctx: &Arc<WorkerContext>,
+    job: &Arc<WorkerHandle>,
+    worker: WorkerDir,
+    rebooted: bool,
+) {
     job.set_lost(match rebooted {
         true => "the machine went down while it ran".to_owned(),
         false => why_lost(&worker),
     });
     let begun = Instant::now();
-    let mut look = Look::default();
+    let mut look = StuckProcessProbe::default();
     loop {
         let one = worker.clone();
-        let work = move || one.clean_up(CLEANUP_TIMEOUT).map_err(|error| Fault::caused(&error));
+        let work =
+            move || one.clean_up(CLEANUP_TIMEOUT).map_err(|error| WorkerFailure::caused(&error));
         let mut left = std::pin::pin!(blocking(work));
         let left = loop {
             match tokio::time::timeout(WEDGED_AFTER, &mut left).await {
@@ -132,9 +138,9 @@ async fn clear_away(ctx: &Arc<WorkerContext>, job: &Arc<Job>, worker: WorkerDir,
 
 /// Looks at what is stuck. One that is held up itself is waited for again by the next, so that there is one thread at most.
 #[derive(Debug, Default)]
-struct Look(Option<JoinHandle<Vec<LeftoverProcess>>>);
+struct StuckProcessProbe(Option<JoinHandle<Vec<LeftoverProcess>>>);
 
-impl Look {
+impl StuckProcessProbe {
     /// What is alive of a worker; nothing if that can't be seen in time.
     async fn remains(&mut self, worker: &WorkerDir) -> Vec<LeftoverProcess> {
         let one = worker.clone();
@@ -154,7 +160,7 @@ impl Look {
 }
 
 /// Tells that something can't be killed: the worker keeps its devices. Its result does not wait.
-async fn wedged(ctx: &WorkerContext, job: &Job, left: Vec<LeftoverProcess>) {
+async fn wedged(ctx: &WorkerContext, job: &WorkerHandle, left: Vec<LeftoverProcess>) {
     let named: Vec<String> =
         left.iter().map(|one| format!("{} (pid {}, {})", one.name, one.pid, one.state)).collect();
     let text = match named.is_empty() {
@@ -164,7 +170,7 @@ async fn wedged(ctx: &WorkerContext, job: &Job, left: Vec<LeftoverProcess>) {
     if ctx.outbox.get(&job.key).is_none_or(|report| report.wedged != text) {
         ctx.outbox.update_now(&job.key, |report| report.wedged = text);
     }
-    ctx.inbox.send_input(Input::Wedged { key: job.key.clone() }).await;
+    ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
 }
 
 #[cfg(test)]
@@ -177,7 +183,7 @@ mod tests {
     async fn a_look_that_is_held_up_holds_up_nobody_and_is_the_only_one() {
         let (free, held) = mpsc::channel::<()>();
         let stuck = || LeftoverProcess { pid: 7, name: "train".into(), state: 'D' };
-        let mut look = Look::default();
+        let mut look = StuckProcessProbe::default();
         let moment = Duration::from_millis(20);
         let blocked = move || {
             let _ = held.recv();

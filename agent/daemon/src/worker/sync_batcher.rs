@@ -9,10 +9,10 @@ use std::time::Duration;
 use fs_err as fs;
 use tokio::sync::Mutex;
 
-use super::{Job, open_stage_file};
-use crate::fault::{Fault, blocking};
-use crate::host::{Extent, SyncFile};
-use crate::state_dir::Paths;
+use super::{WorkerHandle, open_stage_file};
+use crate::fault::{WorkerFailure, blocking};
+use crate::host::{SyncFile, SyncScope};
+use crate::state_dir::AgentPaths;
 
 /// A call writes out what everybody has written, the checkpoints of other workers included. Who has waited for it
 /// so long has its own files made durable by themselves.
@@ -20,7 +20,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The calls that make everything durable, one at a time.
 #[derive(Debug)]
-pub(crate) struct Syncs {
+pub(crate) struct SyncBatcher {
     sync: SyncFile,
     root: PathBuf,
     /// How many have begun.
@@ -29,7 +29,7 @@ pub(crate) struct Syncs {
     ended: Arc<Mutex<u64>>,
 }
 
-impl Syncs {
+impl SyncBatcher {
     /// Of the file system of `root`.
     pub(crate) fn new(sync: SyncFile, root: &Path) -> Self {
         let (begun, ended) = (AtomicU64::new(0), Arc::default());
@@ -38,7 +38,7 @@ impl Syncs {
 
     /// Returns when all that was written before is durable: by a call that began since, and that all share who
     /// asked before it did.
-    async fn all(&self) -> Result<(), Fault> {
+    async fn all(&self) -> Result<(), WorkerFailure> {
         let before = self.begun.load(Ordering::SeqCst);
         let mut ended = self.ended.clone().lock_owned().await;
         if *ended > before {
@@ -48,22 +48,22 @@ impl Syncs {
         let (sync, root) = (self.sync, self.root.clone());
         // The call has the lock to its own end, also when nobody waits for it any more: there is never a second.
         let mut all = move || -> io::Result<()> {
-            sync(fs::File::open(&root)?.file(), Extent::All)?;
+            sync(fs::File::open(&root)?.file(), SyncScope::All)?;
             *ended = own;
             Ok(())
         };
-        blocking(move || all().map_err(|error| Fault::caused(&error))).await
+        blocking(move || all().map_err(|error| WorkerFailure::caused(&error))).await
     }
 
     /// Returns when what the worker left is durable. Where the disk refuses, that is logged, and its end is told all
     /// the same: the result is known, and its log is still on its way to the store.
-    pub(crate) async fn sync_worker(&self, paths: &Paths, job: &Job) {
+    pub(crate) async fn sync_worker(&self, paths: &AgentPaths, job: &WorkerHandle) {
         let alone = async {
             tokio::time::sleep(BATCH_TIMEOUT).await;
             let (shim, own) = (job.shim_path(paths), job.folder(paths));
             let sync = self.sync;
             let files = move || sync_files(sync, &shim, &own);
-            blocking(move || files().map_err(|error| Fault::caused(&error))).await
+            blocking(move || files().map_err(|error| WorkerFailure::caused(&error))).await
         };
         // Cancel-safe: a call that nobody waits for goes on, and others share it.
         let done = tokio::select! {
@@ -82,7 +82,7 @@ impl Syncs {
 /// Makes durable what a worker's log and metrics are found and read by.
 fn sync_files(sync: SyncFile, shim: &Path, own: &Path) -> io::Result<()> {
     let one = |path: &Path| match fs::File::open(path) {
-        Ok(file) => sync(file.file(), Extent::One),
+        Ok(file) => sync(file.file(), SyncScope::One),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     };
@@ -97,7 +97,7 @@ fn sync_files(sync: SyncFile, shim: &Path, own: &Path) -> io::Result<()> {
     }
     // The stage's own: what is no file any more holds no metrics either.
     if let Ok(metrics) = open_stage_file(&own.join("space"), "run/metrics.jsonl") {
-        sync(&metrics, Extent::One)?;
+        sync(&metrics, SyncScope::One)?;
     }
     [shim, own].into_iter().filter_map(Path::parent).try_for_each(one)
 }
@@ -113,8 +113,8 @@ mod tests {
     static CALLS: AtomicU64 = AtomicU64::new(0);
     static HOLDS: AtomicBool = AtomicBool::new(true);
 
-    fn slow(_: &File, extent: Extent) -> io::Result<()> {
-        assert_eq!(extent, Extent::All);
+    fn slow(_: &File, extent: SyncScope) -> io::Result<()> {
+        assert_eq!(extent, SyncScope::All);
         CALLS.fetch_add(1, Ordering::SeqCst);
         while HOLDS.load(Ordering::SeqCst) {
             std::thread::sleep(Duration::from_millis(1));
@@ -124,7 +124,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_asks_while_a_call_runs_waits_for_the_next_and_shares_it() {
-        let syncs = Syncs::new(slow, Path::new("/"));
+        let syncs = SyncBatcher::new(slow, Path::new("/"));
         let late = async {
             while CALLS.load(Ordering::SeqCst) == 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -144,14 +144,14 @@ mod tests {
     async fn a_call_that_nobody_waits_for_any_more_is_still_the_only_one() {
         static UNDER_WAY: AtomicU64 = AtomicU64::new(0);
         static MOST: AtomicU64 = AtomicU64::new(0);
-        fn slow(_: &File, _: Extent) -> io::Result<()> {
+        fn slow(_: &File, _: SyncScope) -> io::Result<()> {
             let now = UNDER_WAY.fetch_add(1, Ordering::SeqCst) + 1;
             MOST.fetch_max(now, Ordering::SeqCst);
             std::thread::sleep(Duration::from_millis(50));
             UNDER_WAY.fetch_sub(1, Ordering::SeqCst);
             Ok(())
         }
-        let syncs = Syncs::new(slow, Path::new("/"));
+        let syncs = SyncBatcher::new(slow, Path::new("/"));
         for _ in 0..5 {
             let _ = tokio::time::timeout(Duration::from_millis(5), syncs.all()).await;
         }

@@ -14,7 +14,7 @@ use crate::host::readable;
 
 /// What is heard of one worker; the numbers only say that something is new.
 #[derive(Debug)]
-pub(crate) struct Heard {
+pub(crate) struct WorkerEvents {
     /// Its spool has grown.
     pub(crate) output: watch::Sender<u64>,
     /// Its status appeared, or its lock was let go.
@@ -23,15 +23,15 @@ pub(crate) struct Heard {
 
 /// The notices of all workers.
 #[derive(Debug)]
-pub(crate) struct Signals {
+pub(crate) struct WorkerWatcher {
     watch: Mutex<WorkerDirWatcher>,
     fd: OwnedFd,
-    by_uid: Mutex<BTreeMap<String, Arc<Heard>>>,
+    by_uid: Mutex<BTreeMap<String, Arc<WorkerEvents>>>,
     /// The last worker could not be watched, and that was said.
     watch_failed: AtomicBool,
 }
 
-impl Signals {
+impl WorkerWatcher {
     pub(crate) fn new(root: &std::path::Path) -> Result<Self, AgentError> {
         let failed = || AgentError::io("watch the workers in", root);
         let watch = WorkerDirWatcher::new().map_err(failed())?;
@@ -42,9 +42,9 @@ impl Signals {
     }
 
     /// The notices of a worker.
-    pub(crate) fn subscribe(&self, uid: &str) -> Arc<Heard> {
+    pub(crate) fn subscribe(&self, uid: &str) -> Arc<WorkerEvents> {
         let mut by_uid = self.by_uid.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Heard { output: watch::Sender::new(0), state: watch::Sender::new(0) };
+        let new = || WorkerEvents { output: watch::Sender::new(0), state: watch::Sender::new(0) };
         by_uid.entry(uid.to_owned()).or_insert_with(|| Arc::new(new())).clone()
     }
 

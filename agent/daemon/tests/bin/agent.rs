@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use runyard_daemon::{Config, Extent};
+use runyard_daemon::{AgentConfig, SyncScope};
 use tokio_util::sync::CancellationToken;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -46,15 +46,15 @@ impl Subscriber for Errors {
 /// The state directory: while it holds a file `hold-syncs`, nothing is made durable.
 static STATE_DIR: OnceLock<PathBuf> = OnceLock::new();
 
-fn sync(file: &File, extent: Extent) -> std::io::Result<()> {
+fn sync(file: &File, extent: SyncScope) -> std::io::Result<()> {
     let dir = STATE_DIR.get().expect("set at the start");
     std::fs::write(dir.join("syncing"), "")?;
     while dir.join("hold-syncs").exists() {
         std::thread::sleep(Duration::from_millis(5));
     }
     match extent {
-        Extent::One => file.sync_all(),
-        Extent::All => Ok(nix::unistd::syncfs(file)?),
+        SyncScope::One => file.sync_all(),
+        SyncScope::All => Ok(nix::unistd::syncfs(file)?),
     }
 }
 
@@ -67,7 +67,7 @@ fn main() {
         std::process::exit(2);
     };
     let node = node.parse().expect("a node's name");
-    let mut config = Config::new(dir.into(), vec![address.clone()], node);
+    let mut config = AgentConfig::new(dir.into(), vec![address.clone()], node);
     config.simulated_devices = devices.parse().ok();
     config.join = token.parse().ok();
     config.mounts = mounts.iter().map(Into::into).collect();

@@ -8,7 +8,7 @@ mod uses;
 use std::time::{Duration, Instant};
 
 use crate::common::Group;
-use runyard_daemon::{AgentError, Config};
+use runyard_daemon::{AgentConfig, AgentError};
 use runyard_proto::agent::{Channel, Input, OutputSpec, Phase, WorkerReport, WorkerSpec};
 use tokio_util::sync::CancellationToken;
 
@@ -33,7 +33,7 @@ fn reason(report: &WorkerReport) -> (String, String) {
 
 /// An agent in this process. A program that another test starts just then shares the lock of an agent that has
 /// ended, until it is on its own.
-async fn run_when_free(config: Config, stop: CancellationToken) -> Result<(), AgentError> {
+async fn run_when_free(config: AgentConfig, stop: CancellationToken) -> Result<(), AgentError> {
     let end = Instant::now() + crate::common::LONG;
     loop {
         match runyard_daemon::run(config.clone(), stop.clone()).await {
@@ -144,16 +144,18 @@ async fn what_ends_badly_says_why() {
 async fn an_agent_that_may_not_join_says_why() {
     let group = Group::start().await;
     let node: runyard_types::NodeName = "a".parse().expect("a name");
-    let config = Config::new(group.state_dir("a"), vec![group.address.clone()], node.clone());
-    let run = |config: Config| run_when_free(config, CancellationToken::new());
+    let config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node.clone());
+    let run = |config: AgentConfig| run_when_free(config, CancellationToken::new());
     let error = run(config.clone()).await.expect_err("no token");
     assert!(error.to_string().contains("runyard token create agent"), "{error}");
     let mut wrong = group.token.clone();
     wrong.secret = runyard_transport::token::JoinToken::generate(group.token.pin).secret;
-    let error = run(Config { join: Some(wrong), ..config.clone() }).await.expect_err("refused");
+    let error =
+        run(AgentConfig { join: Some(wrong), ..config.clone() }).await.expect_err("refused");
     assert!(error.to_string().contains("unknown or used"), "{error}");
     let other = Group::start().await;
-    let error = run(Config { join: Some(other.token.clone()), ..config }).await.expect_err("pin");
+    let error =
+        run(AgentConfig { join: Some(other.token.clone()), ..config }).await.expect_err("pin");
     assert!(matches!(error, AgentError::Dial(_)), "{error}");
     assert!(!group.state_dir("a").join("identity.pem").exists());
 }

@@ -13,7 +13,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use runyard_client::{Env, split_addresses};
-use runyard_daemon::{Account, AgentError, Config, OwnLog, Phase, StageUsers, diagnostics};
+use runyard_daemon::{
+    Account, AgentConfig, AgentError, AgentLogBuffer, AgentPhase, StageUsers, diagnostics,
+};
 use runyard_errors::{Context as _, Error, Exit, Kind, Result};
 use runyard_transport::task;
 use runyard_transport::token::JoinToken;
@@ -190,7 +192,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         return supervise::run(offer.dir.resolve()?, Duration::from_secs(offer.grace)).await;
     }
     reexec::reap_inherited_children();
-    let log = OwnLog::default();
+    let log = AgentLogBuffer::default();
     start_daemon_logging(global.verbose, global.color, Some(log.clone()));
     keep_memory_private();
     // Its workers are not its children: they go on whatever becomes of it.
@@ -198,7 +200,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     let reexec_request = Again::on_signal(stop.clone())?;
     let leave = supervise::leave_on_signal()?;
     let takes_upgrades = !offer.no_upgrades;
-    let mut config = Config { log, leave, ..config(offer)? };
+    let mut config = AgentConfig { log, leave, ..config(offer)? };
     config.upgrades = takes_upgrades.then(|| remote_upgrade::take(config.state_dir.clone()));
     let manager = Manager::from_environment();
     manager.show_life();
@@ -217,15 +219,15 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
 async fn tell(
     manager: Manager,
     mut running: Option<Running>,
-    mut phase: watch::Receiver<Phase>,
+    mut phase: watch::Receiver<AgentPhase>,
     dir: PathBuf,
 ) {
     while phase.changed().await.is_ok() {
         let now = *phase.borrow_and_update();
         manager.ready(match now {
-            Phase::Starting => continue,
-            Phase::Alone => "no coordinator answers; workers run on",
-            Phase::Connected => "connected",
+            AgentPhase::Starting => continue,
+            AgentPhase::Alone => "no coordinator answers; workers run on",
+            AgentPhase::Connected => "connected",
         });
         if let Some(running) = &mut running {
             running.write(&dir, now);
@@ -245,7 +247,7 @@ pub(crate) fn own_dir() -> Option<PathBuf> {
     all.into_iter().flatten().filter(|dir| diagnostics::is_agent(dir)).max_by_key(is_at_work)
 }
 
-fn config(args: Offer) -> Result<Config> {
+fn config(args: Offer) -> Result<AgentConfig> {
     let dir = args.dir.resolve()?;
     let name = match args.node {
         Some(name) => name,
@@ -267,7 +269,7 @@ fn config(args: Offer) -> Result<Config> {
                 .help("name a folder of this host from its root"));
         }
     }
-    let mut config = Config::new(dir, addresses, node);
+    let mut config = AgentConfig::new(dir, addresses, node);
     config.join = join;
     config.simulated_devices = args.simulate_gpus;
     config.cpu = args.cpus;

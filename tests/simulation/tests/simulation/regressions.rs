@@ -1,7 +1,8 @@
 //! What was found in the agent's core, see docs/decisions/simulation-finds.md.
 
 use runyard_agent_core::{
-    Core, DesiredSet, DesiredWorker, Effect, Found, FoundStep, Input, Position,
+    AgentCore, CoreEffect, CoreInput, DesiredSet, DesiredSetVersion, DesiredWorker, RecoveredStep,
+    RecoveredWorker,
 };
 use runyard_types::{AttemptKey, Parent, ProjectName, RunName, StageName, TaskKey, WorkerKey};
 
@@ -17,8 +18,11 @@ fn worker(index: u32) -> WorkerKey {
 /// the second, whose end nobody has heard of yet.
 #[test]
 fn a_worker_is_not_started_in_the_room_of_one_behind_it() {
-    let mut core = Core::new(Position::default());
-    core.step(Input::Found(vec![Found { key: worker(3), step: FoundStep::Running }]));
+    let mut core = AgentCore::new(DesiredSetVersion::default());
+    core.step(CoreInput::Found(vec![RecoveredWorker {
+        key: worker(3),
+        step: RecoveredStep::Running,
+    }]));
     let wanted = |index: u32, started| DesiredWorker {
         key: worker(index),
         go: true,
@@ -26,9 +30,9 @@ fn a_worker_is_not_started_in_the_room_of_one_behind_it() {
         after: Some(worker(index - 1)),
         holds_ms: None,
     };
-    let at = Position { generation: 1, index: 1 };
+    let at = DesiredSetVersion { generation: 1, index: 1 };
     let workers = vec![wanted(2, false), wanted(3, false)];
-    core.step(Input::Desired(DesiredSet { at, workers, tombstones: Vec::new() }));
-    let effects = core.step(Input::Prepared { key: worker(2), port: 0 });
-    assert!(!effects.contains(&Effect::Start(worker(2))), "{effects:?}");
+    core.step(CoreInput::Desired(DesiredSet { at, workers, tombstones: Vec::new() }));
+    let effects = core.step(CoreInput::Prepared { key: worker(2), port: 0 });
+    assert!(!effects.contains(&CoreEffect::Start(worker(2))), "{effects:?}");
 }

@@ -29,7 +29,7 @@ const ENTRIES_MAX: usize = 10_000;
 
 /// What is known of a worker's checkpoints.
 #[derive(Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct CheckpointDir {
     /// Where the stage works. It may make links of all that is below, and lead them anywhere.
     work: PathBuf,
     /// The folder of the checkpoints, below `work`.
@@ -44,20 +44,20 @@ pub(crate) struct Shelf {
     unfinished: BTreeSet<String>,
     /// Why the last one that was refused was.
     refused: Option<String>,
-    memory: Memory,
+    memory: CheckpointIndex,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Memory {
+struct CheckpointIndex {
     /// Checkpoints that need not be saved, as they were then.
-    known: BTreeMap<String, Version>,
+    known: BTreeMap<String, CheckpointIdentity>,
     /// The newest that were saved, oldest first.
-    saved: Vec<Saved>,
+    saved: Vec<UploadedCheckpoint>,
 }
 
 /// Tells a checkpoint from another one of its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Version {
+struct CheckpointIdentity {
     inode: u64,
     /// When that was made, in ns, where the file system knows: numbers are given again.
     born: Option<u64>,
@@ -68,7 +68,7 @@ struct Version {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Saved {
+struct UploadedCheckpoint {
     step: String,
     root: String,
     bytes: u64,
@@ -77,23 +77,23 @@ struct Saved {
 
 /// A checkpoint that is complete and was not saved.
 #[derive(Debug, Clone)]
-pub(super) struct Ripe {
+pub(super) struct CompletedCheckpoint {
     /// Its name.
     pub(super) step: String,
     /// When it was complete.
     pub(super) saved_ms: u64,
-    version: Version,
+    version: CheckpointIdentity,
 }
 
-impl Shelf {
+impl CheckpointDir {
     /// That of a stage that has not begun: what lies there already is known.
     pub(crate) fn begin(work: &Path, path: RelPath) -> io::Result<Self> {
-        let mut shelf = Self::new(work, path, Memory::default());
+        let mut shelf = Self::new(work, path, CheckpointIndex::default());
         let root = shelf.open().map_err(|error| io::Error::other(chain(&error)))?;
         let folder = root.by_descriptor();
         shelf.listen(&folder);
         for (step, meta) in entries(&folder)? {
-            let version = Version::of(&folder, &step, &meta);
+            let version = CheckpointIdentity::of(&folder, &step, &meta);
             shelf.memory.known.insert(step, version);
         }
         shelf.unheard = false;
@@ -107,7 +107,7 @@ impl Shelf {
         Self::new(work, path, memory.unwrap_or_default())
     }
 
-    fn new(work: &Path, path: RelPath, memory: Memory) -> Self {
+    fn new(work: &Path, path: RelPath, memory: CheckpointIndex) -> Self {
         Self {
             work: work.to_owned(),
             path,
@@ -126,7 +126,7 @@ impl Shelf {
     }
 
     /// What is complete and was not saved, in the order in which it was completed.
-    pub(super) fn look(&mut self) -> io::Result<Vec<Ripe>> {
+    pub(super) fn look(&mut self) -> io::Result<Vec<CompletedCheckpoint>> {
         self.unfinished.clear();
         let root = match self.open() {
             Ok(root) => root,
@@ -144,7 +144,7 @@ impl Shelf {
         let entries = entries(&folder)?;
         let mut ripe = Vec::new();
         for (step, meta) in &entries {
-            let version = Version::of(&folder, step, meta);
+            let version = CheckpointIdentity::of(&folder, step, meta);
             let moved = self.moved.contains(step);
             let before = self.memory.known.get(step);
             if before.is_some_and(|before| before.is(&version)) {
@@ -161,8 +161,8 @@ impl Shelf {
                 }
             };
             let saved_ms = u64::try_from(saved_ms).unwrap_or(0);
-            let version = Version { moved: whole, ..version };
-            ripe.push(Ripe { step: step.clone(), saved_ms, version });
+            let version = CheckpointIdentity { moved: whole, ..version };
+            ripe.push(CompletedCheckpoint { step: step.clone(), saved_ms, version });
         }
         self.moved.retain(|step| entries.contains_key(step));
         self.memory.known.retain(|step, _| entries.contains_key(step));
@@ -178,30 +178,35 @@ impl Shelf {
     }
 
     /// Whether what was read is still there: else a part of it may be of another.
-    pub(super) fn is_unchanged(&self, one: &Ripe) -> bool {
+    pub(super) fn is_unchanged(&self, one: &CompletedCheckpoint) -> bool {
         let Ok(root) = self.open() else { return false };
         let folder = root.by_descriptor();
         let meta = folder.join(&one.step).symlink_metadata();
-        meta.is_ok_and(|meta| one.version.is(&Version::of(&folder, &one.step, &meta)))
+        meta.is_ok_and(|meta| one.version.is(&CheckpointIdentity::of(&folder, &one.step, &meta)))
     }
 
     /// Notes what was saved, of which the newest `keep` are told.
-    pub(super) fn note_saved(&mut self, one: &Ripe, saved: SavedCheckpoint, keep: usize) {
+    pub(super) fn note_saved(
+        &mut self,
+        one: &CompletedCheckpoint,
+        saved: SavedCheckpoint,
+        keep: usize,
+    ) {
         self.pass_over(one);
         let SavedCheckpoint { step, root, bytes, saved_ms } = saved;
-        self.memory.saved.push(Saved { step, root, bytes, saved_ms });
+        self.memory.saved.push(UploadedCheckpoint { step, root, bytes, saved_ms });
         let old = self.memory.saved.len().saturating_sub(keep);
         self.memory.saved.drain(..old);
     }
 
     /// Notes that one need not be saved.
-    pub(super) fn pass_over(&mut self, one: &Ripe) {
+    pub(super) fn pass_over(&mut self, one: &CompletedCheckpoint) {
         self.moved.remove(&one.step);
         self.memory.known.insert(one.step.clone(), one.version);
     }
 
     /// Notes that one can't be saved as it is.
-    pub(super) fn refuse(&mut self, one: &Ripe, why: &str) {
+    pub(super) fn refuse(&mut self, one: &CompletedCheckpoint, why: &str) {
         self.pass_over(one);
         self.refused = Some(format!("checkpoint `{}` was not saved: {why}", one.step));
     }
@@ -227,8 +232,8 @@ impl Shelf {
 
     /// The newest that were saved, oldest first.
     pub(super) fn told(&self) -> Vec<SavedCheckpoint> {
-        let told = |saved: &Saved| {
-            let Saved { step, root, bytes, saved_ms } = saved.clone();
+        let told = |saved: &UploadedCheckpoint| {
+            let UploadedCheckpoint { step, root, bytes, saved_ms } = saved.clone();
             SavedCheckpoint { step, root, bytes, saved_ms }
         };
         self.memory.saved.iter().map(told).collect()
@@ -275,7 +280,7 @@ impl Shelf {
     }
 }
 
-impl Version {
+impl CheckpointIdentity {
     /// That of a checkpoint now; `folder` is where it lies.
     fn of(folder: &Path, step: &str, meta: &Metadata) -> Self {
         let done = || folder.join(step).join(DONE).symlink_metadata().ok();
@@ -287,7 +292,7 @@ impl Version {
     }
 
     /// Whether it is what it was.
-    fn is(&self, now: &Version) -> bool {
+    fn is(&self, now: &CheckpointIdentity) -> bool {
         let is_same = (self.inode, self.born) == (now.inode, now.born);
         is_same && (self.done == now.done || (self.moved && self.done.is_none()))
     }
@@ -350,7 +355,7 @@ mod tests {
 
     use super::*;
 
-    struct Place {
+    struct CheckpointFixture {
         dir: tempfile::TempDir,
         folder: PathBuf,
         own: PathBuf,
@@ -360,17 +365,17 @@ mod tests {
         RelPath::parse("work/ckpt").expect("a path")
     }
 
-    fn place() -> Place {
+    fn place() -> CheckpointFixture {
         let dir = tempfile::tempdir().expect("a folder");
         let (folder, own) = (dir.path().join("work/ckpt"), dir.path().join("own"));
         fs::create_dir_all(&folder).expect("made");
         fs::create_dir(&own).expect("made");
-        Place { dir, folder, own }
+        CheckpointFixture { dir, folder, own }
     }
 
-    impl Place {
-        fn begin(&self) -> Shelf {
-            Shelf::begin(self.dir.path(), path()).expect("begun")
+    impl CheckpointFixture {
+        fn begin(&self) -> CheckpointDir {
+            CheckpointDir::begin(self.dir.path(), path()).expect("begun")
         }
         fn write(&self, path: &str, text: &str) {
             let path = self.folder.join(path);
@@ -383,7 +388,7 @@ mod tests {
     }
 
     /// The names of what is complete; it is saved then.
-    fn take(shelf: &mut Shelf) -> Vec<String> {
+    fn take(shelf: &mut CheckpointDir) -> Vec<String> {
         let ripe = shelf.look().expect("a look");
         for one in &ripe {
             let saved = SavedCheckpoint { step: one.step.clone(), ..Default::default() };
@@ -457,7 +462,7 @@ mod tests {
         place.rename(".c", "step-4");
         grain();
         place.write("step-4/more", "it goes on");
-        let mut shelf = Shelf::adopt(place.dir.path(), path(), &place.own);
+        let mut shelf = CheckpointDir::adopt(place.dir.path(), path(), &place.own);
         assert_eq!(take(&mut shelf), ["step-2"]);
         assert_eq!(shelf.told().len(), 2);
         // The folder itself may be made anew.

@@ -6,29 +6,29 @@ mod pin;
 mod restore;
 mod save_request;
 
-pub(crate) use directory::Shelf;
+pub(crate) use directory::CheckpointDir;
 pub(crate) use save_request::checkpoint_before_time_limit;
 
 pub(super) use restore::restore;
-pub(super) use save_request::{Asked, asked, save_and_exit};
+pub(super) use save_request::{SaveReason, asked, save_and_exit};
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use directory::Ripe;
-use pin::Pinned;
+use directory::CompletedCheckpoint;
+use pin::PinnedCheckpoint;
 use runyard_blobs::{RelPath, Uploader};
 use runyard_proto::agent::SavedCheckpoint;
 
 use super::publish::until_stored;
-use crate::fault::{Fault, blocking, chain};
-use crate::worker::{Job, WorkerContext};
+use crate::fault::{WorkerFailure, blocking, chain};
+use crate::worker::{WorkerContext, WorkerHandle};
 
 /// Between two looks. One costs a few system calls, whatever the checkpoints hold.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Saves a worker's checkpoints, each as soon as it is complete, until the worker has ended.
-pub(crate) async fn watch_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+pub(crate) async fn watch_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     loop {
         // Cancel-safe: a clock and a value.
         tokio::select! {
@@ -40,7 +40,7 @@ pub(crate) async fn watch_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<Job>) 
 }
 
 /// Saves what is complete and not saved yet. One does so at a time; who comes later waits for the one before.
-pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
+pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let keep = job.spec().checkpoints.as_ref().map_or(0, |rule| rule.keep as usize);
     if keep == 0 {
         return;
@@ -96,16 +96,16 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<Job>) {
 }
 
 /// What is wrong with the checkpoints of a worker that has ended, in words for its user.
-pub(super) async fn complaint(job: &Job) -> Option<String> {
+pub(super) async fn complaint(job: &WorkerHandle) -> Option<String> {
     job.checkpoint_dir.lock().await.as_ref()?.complaint()
 }
 
 /// What an earlier agent knew of the worker's checkpoints. What was completed since is found by its times.
-fn adopt(ctx: &WorkerContext, job: &Job) -> Option<Shelf> {
+fn adopt(ctx: &WorkerContext, job: &WorkerHandle) -> Option<CheckpointDir> {
     let rule = job.spec().checkpoints.clone()?;
     let path = RelPath::parse(&rule.path).ok()?;
     let work = job.workspace(&ctx.paths).work();
-    let shelf = Shelf::adopt(&work, path, &job.folder(&ctx.paths));
+    let shelf = CheckpointDir::adopt(&work, path, &job.folder(&ctx.paths));
     let told = shelf.told();
     if !told.is_empty() {
         ctx.outbox.update_later(&job.key, |report| report.checkpoints = told);
@@ -115,15 +115,16 @@ fn adopt(ctx: &WorkerContext, job: &Job) -> Option<Shelf> {
 
 async fn publish(
     ctx: &Arc<WorkerContext>,
-    job: &Arc<Job>,
-    shelf: &Shelf,
-    one: &Ripe,
-) -> Result<SavedCheckpoint, Fault> {
-    let name = RelPath::parse(&one.step).map_err(|error| Fault::failure(error.to_string()))?;
-    let root = Arc::new(shelf.open().map_err(|error| Fault::failure(chain(&error)))?);
+    job: &Arc<WorkerHandle>,
+    shelf: &CheckpointDir,
+    one: &CompletedCheckpoint,
+) -> Result<SavedCheckpoint, WorkerFailure> {
+    let name =
+        RelPath::parse(&one.step).map_err(|error| WorkerFailure::failure(error.to_string()))?;
+    let root = Arc::new(shelf.open().map_err(|error| WorkerFailure::failure(chain(&error)))?);
     let (from, own, step) = (root.clone(), job.folder(&ctx.paths), name.clone());
-    let pinned = blocking(move || Pinned::new(&from, &step, &own)).await?;
-    let changed = || Fault::failure("it was replaced or removed");
+    let pinned = blocking(move || PinnedCheckpoint::new(&from, &step, &own)).await?;
+    let changed = || WorkerFailure::failure("it was replaced or removed");
     if !shelf.is_unchanged(one) {
         return Err(changed());
     }

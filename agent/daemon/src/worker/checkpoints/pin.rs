@@ -8,25 +8,29 @@ use fs_err as fs;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{RootDir, ScanLimits, scan_paths};
 
-use crate::fault::{Fault, chain};
+use crate::fault::{WorkerFailure, chain};
 
 /// In the worker's own folder.
 const PINNED: &str = "pinned";
 
 /// Other names for the files of a checkpoint, below the worker's `own` folder: removed when this is dropped.
 #[derive(Debug)]
-pub(super) struct Pinned(PathBuf);
+pub(super) struct PinnedCheckpoint(PathBuf);
 
-impl Pinned {
+impl PinnedCheckpoint {
     /// Pins `step` below `root`. `None`: this file system can't, and it is to be read where it is.
-    pub(super) fn new(root: &RootDir, step: &RelPath, own: &Path) -> Result<Option<Self>, Fault> {
+    pub(super) fn new(
+        root: &RootDir,
+        step: &RelPath,
+        own: &Path,
+    ) -> Result<Option<Self>, WorkerFailure> {
         let listing = root
             .below(&RelPath::default())
             .and_then(|root| scan_paths(root, std::slice::from_ref(step), ScanLimits::default()));
-        let listing = listing.map_err(|error| Fault::failure(chain(&error)))?;
+        let listing = listing.map_err(|error| WorkerFailure::failure(chain(&error)))?;
         let folder = root.by_descriptor();
         let place = own.join(PINNED);
-        let ours = |error: std::io::Error| Fault::error(error.to_string());
+        let ours = |error: std::io::Error| WorkerFailure::error(error.to_string());
         // What an agent left that died.
         let _ = std::fs::remove_dir_all(&place);
         fs::create_dir(&place).map_err(ours)?;
@@ -44,7 +48,7 @@ impl Pinned {
             // What stands there by now may be anything, and lead anywhere.
             let meta = fs::symlink_metadata(&place).map_err(ours)?;
             if (meta.dev(), meta.ino()) != (file.stat.dev, file.stat.ino) {
-                return Err(Fault::failure(format!("`{}` was replaced", file.path)));
+                return Err(WorkerFailure::failure(format!("`{}` was replaced", file.path)));
             }
         }
         Ok(Some(pinned))
@@ -55,7 +59,7 @@ impl Pinned {
     }
 }
 
-impl Drop for Pinned {
+impl Drop for PinnedCheckpoint {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             tracing::warn!(path = %self.0.display(), %error, "the names of a checkpoint stay");
@@ -76,7 +80,7 @@ mod tests {
         fs::write(folder.join("step-1/deep/state"), "1").expect("written");
         let step = RelPath::parse("step-1").expect("a path");
         let root = RootDir::open(&folder).expect("opened");
-        let pinned = Pinned::new(&root, &step, &own).expect("pinned").expect("it can");
+        let pinned = PinnedCheckpoint::new(&root, &step, &own).expect("pinned").expect("it can");
         fs::remove_dir_all(folder.join("step-1")).expect("removed");
         let read = fs::read_to_string(pinned.path().join("step-1/deep/state"));
         assert_eq!(read.expect("it is there"), "1");
@@ -84,7 +88,7 @@ mod tests {
         let place = pinned.path().to_owned();
         drop(pinned);
         assert!(!place.exists());
-        assert!(Pinned::new(&root, &step, &own).is_err(), "it is gone");
+        assert!(PinnedCheckpoint::new(&root, &step, &own).is_err(), "it is gone");
     }
 
     #[test]
@@ -95,7 +99,7 @@ mod tests {
             .expect("linked");
         let step = RelPath::parse("step-1").expect("a path");
         let root = RootDir::open(&dir.path().join("ckpt")).expect("opened");
-        let fault = Pinned::new(&root, &step, dir.path()).expect_err("a link");
+        let fault = PinnedCheckpoint::new(&root, &step, dir.path()).expect_err("a link");
         assert!(fault.reason.contains("step-1/state"), "{}", fault.reason);
     }
 }

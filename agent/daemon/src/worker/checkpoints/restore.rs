@@ -8,20 +8,21 @@ use runyard_blobs::{RelPath, TransferError};
 use runyard_proto::agent::Checkpoints;
 use runyard_runtime::workspace::Workspace;
 
-use super::Shelf;
-use crate::fault::{Fault, blocking};
+use super::CheckpointDir;
+use crate::fault::{WorkerFailure, blocking};
 use crate::worker::inputs::through_no_link;
 use crate::worker::prepare::{digest, downloader, refused};
-use crate::worker::{Job, WorkerContext};
+use crate::worker::{WorkerContext, WorkerHandle};
 
 /// Makes the folder of the checkpoints, with the one that the worker goes on from.
 pub(in crate::worker) async fn restore(
     ctx: &WorkerContext,
-    job: &Job,
+    job: &WorkerHandle,
     rule: &Checkpoints,
     space: &Workspace,
-) -> Result<(), Fault> {
-    let bad = |error: &dyn std::fmt::Display| Fault::failure(format!("`checkpoint`: {error}"));
+) -> Result<(), WorkerFailure> {
+    let bad =
+        |error: &dyn std::fmt::Display| WorkerFailure::failure(format!("`checkpoint`: {error}"));
     let path = RelPath::parse(&rule.path).map_err(|error| bad(&error))?;
     if through_no_link("", &path, &space.work()).is_err() {
         let words =
@@ -32,7 +33,7 @@ pub(in crate::worker) async fn restore(
     if !rule.step.is_empty() {
         let what = format!("checkpoint {}", rule.step);
         let laid = lay_down(ctx, job, &what, rule, &folder).await;
-        if let Err(Failed { fault, is_lost: true }) = &laid {
+        if let Err(RestoreFailure { fault, is_lost: true }) = &laid {
             let why = fault.reason.clone();
             ctx.outbox.update_later(&job.key, |report| report.lost_checkpoint = why);
         }
@@ -40,29 +41,33 @@ pub(in crate::worker) async fn restore(
     }
     let work = space.work();
     let shelf = blocking(move || {
-        let made = fs_err::create_dir_all(&folder).and_then(|()| Shelf::begin(&work, path));
-        made.map_err(|error| Fault::error(format!("the folder of its checkpoints: {error}")))
+        let made = fs_err::create_dir_all(&folder).and_then(|()| CheckpointDir::begin(&work, path));
+        made.map_err(|error| {
+            WorkerFailure::error(format!("the folder of its checkpoints: {error}"))
+        })
     });
     *job.checkpoint_dir.lock().await = Some(shelf.await?);
     Ok(())
 }
 
-struct Failed {
-    fault: Fault,
+struct RestoreFailure {
+    fault: WorkerFailure,
     /// It can't be had now or ever.
     is_lost: bool,
 }
 
 async fn lay_down(
     ctx: &WorkerContext,
-    job: &Job,
+    job: &WorkerHandle,
     what: &str,
     rule: &Checkpoints,
     folder: &Path,
-) -> Result<(), Failed> {
-    let failed =
-        |error: &TransferError| Failed { fault: refused(what, error), is_lost: is_lost(error) };
-    let ours = |fault| Failed { fault, is_lost: false };
+) -> Result<(), RestoreFailure> {
+    let failed = |error: &TransferError| RestoreFailure {
+        fault: refused(what, error),
+        is_lost: is_lost(error),
+    };
+    let ours = |fault| RestoreFailure { fault, is_lost: false };
     let downloader = downloader(ctx, job, what);
     let mut trees = Vec::new();
     for root in &rule.roots {
@@ -78,8 +83,9 @@ async fn lay_down(
 
 /// Removes what the code may have brought under the checkpoint's name. That name is the word of another node's agent, and must
 /// not lead out of the folder.
-fn clear(folder: &Path, step: &str) -> Result<(), Fault> {
-    let failed = |error: &dyn std::fmt::Display| Fault::error(format!("checkpoint: {error}"));
+fn clear(folder: &Path, step: &str) -> Result<(), WorkerFailure> {
+    let failed =
+        |error: &dyn std::fmt::Display| WorkerFailure::error(format!("checkpoint: {error}"));
     let name = RelPath::default().join(step).map_err(|error| failed(&error))?;
     let old = folder.join(name.as_str());
     let removed = match old.symlink_metadata() {

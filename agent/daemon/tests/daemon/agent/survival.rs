@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use runyard_daemon::{AgentError, Config};
+use runyard_daemon::{AgentConfig, AgentError};
 use runyard_proto::agent::{Channel, Phase, Route, RouteReplica, RouteRevision, Tombstone};
 use runyard_transport::task;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -178,13 +178,13 @@ async fn f25_a_worker_whose_shim_was_killed_is_an_error_and_nothing_is_left_of_i
 async fn a_tombstone_stops_and_a_graceful_stop_of_the_agent_does_not() {
     let group = Group::start().await;
     let node = "a".parse().expect("a name");
-    let mut config = Config::new(group.state_dir("a"), vec![group.address.clone()], node);
+    let mut config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node);
     config.join = Some(group.token.clone());
     config.simulated_devices = Some(1);
     config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
     let worker = group.worker("train", "trap 'exit 0' TERM; echo up; while :; do sleep 0.02; done");
     group.heard.want(|set| set.workers = vec![worker.clone()]).await;
-    let run = |config: Config, stop: &CancellationToken| {
+    let run = |config: AgentConfig, stop: &CancellationToken| {
         task::spawn("agent", run_when_free(config, stop.clone()))
     };
     let stop = CancellationToken::new();
@@ -200,7 +200,7 @@ async fn a_tombstone_stops_and_a_graceful_stop_of_the_agent_does_not() {
     let dirs = runyard_runtime::WorkerDir::scan(&group.state_dir("a").join("workers"));
     assert!(dirs.expect("listed")[0].is_alive().expect("looked"), "the worker died with its agent");
     let stop = CancellationToken::new();
-    let again = run(Config { join: None, ..config }, &stop);
+    let again = run(AgentConfig { join: None, ..config }, &stop);
     let tombstone = Tombstone {
         project: "default".into(),
         key: worker.key.clone(),
@@ -318,7 +318,7 @@ async fn an_answer_under_way_outlives_the_stop_of_its_gateways_agent() {
     };
     group.heard.want(|set| set.routes = vec![route]).await;
 
-    let mut config = Config::new(
+    let mut config = AgentConfig::new(
         group.state_dir("a"),
         vec![group.address.clone()],
         "a".parse().expect("a name"),
@@ -355,7 +355,7 @@ async fn an_answer_under_way_outlives_the_stop_of_its_gateways_agent() {
 async fn an_agent_whose_host_goes_says_so_and_ends_when_the_group_has_all_that_was_there() {
     let group = Group::start().await;
     let node = "a".parse().expect("a name");
-    let mut config = Config::new(group.state_dir("a"), vec![group.address.clone()], node);
+    let mut config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node);
     config.join = Some(group.token.clone());
     config.simulated_devices = Some(1);
     config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());

@@ -2,7 +2,7 @@
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_daemon::Config;
+use runyard_daemon::AgentConfig;
 use runyard_proto::agent::Phase;
 use runyard_transport::task;
 use serde_json::Value;
@@ -15,11 +15,11 @@ use crate::common::Group;
 async fn what_a_worker_made_of_its_gpu_outlasts_its_agent_and_its_shim() {
     let group = Group::start().await;
     let node = "a".parse().expect("a name");
-    let mut config = Config::new(group.state_dir("a"), vec![group.address.clone()], node);
+    let mut config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node);
     config.join = Some(group.token.clone());
     config.simulated_devices = Some(1);
     config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
-    let run = |config: Config, stop: &CancellationToken| {
+    let run = |config: AgentConfig, stop: &CancellationToken| {
         task::spawn("agent", run_when_free(config, stop.clone()))
     };
     let stop = CancellationToken::new();
@@ -49,7 +49,7 @@ async fn what_a_worker_made_of_its_gpu_outlasts_its_agent_and_its_shim() {
     group.heard.want(|set| set.workers[0].started = true).await;
     let hellos = group.heard.hellos().len();
     let stop = CancellationToken::new();
-    let again = run(Config { join: None, ..config }, &stop);
+    let again = run(AgentConfig { join: None, ..config }, &stop);
     group.wait("the next agent", |heard| heard.hellos().get(hellos).map(drop)).await;
     let shim = dir.shim_pid().expect("readable").expect("it runs");
     kill(Pid::from_raw(i32::try_from(shim).expect("a pid")), Signal::SIGKILL).expect("killed");

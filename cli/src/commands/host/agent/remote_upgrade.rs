@@ -5,13 +5,13 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use runyard_daemon::{NewProgram, Upgraded};
+use runyard_daemon::{UpgradeBinary, UpgradeRecord};
 use runyard_transport::task;
 use tokio::sync::mpsc;
 
 /// Takes the programs for the agent in a folder.
-pub(super) fn take(dir: PathBuf) -> mpsc::Sender<NewProgram> {
-    let (send, mut programs) = mpsc::channel::<NewProgram>(1);
+pub(super) fn take(dir: PathBuf) -> mpsc::Sender<UpgradeBinary> {
+    let (send, mut programs) = mpsc::channel::<UpgradeBinary>(1);
     drop(task::spawn("upgrades", async move {
         while let Some(program) = programs.recv().await {
             let at = dir.clone();
@@ -20,7 +20,7 @@ pub(super) fn take(dir: PathBuf) -> mpsc::Sender<NewProgram> {
             });
             if let Ok(Err((order, error))) = begun.await {
                 let failed = format!("`runyard agent upgrade` can't be started: {error}");
-                let noted = Upgraded { order, done: false, failed }.note(&dir);
+                let noted = UpgradeRecord { order, done: false, failed }.note(&dir);
                 tracing::warn!(order, %error, ?noted, "the upgrade did not begin");
             }
         }
@@ -30,7 +30,7 @@ pub(super) fn take(dir: PathBuf) -> mpsc::Sender<NewProgram> {
 
 /// Has the upgrade done by a process that outlives this one. Nobody would bury it here once this process is another
 /// program; so it is started by a shell, which ends at once.
-fn begin(dir: &Path, program: &NewProgram) -> std::io::Result<()> {
+fn begin(dir: &Path, program: &UpgradeBinary) -> std::io::Result<()> {
     let mut shell = Command::new("/bin/sh");
     // This very program, also when another one lies in its place by now. It is handed over, since nobody else may look for it
     // where the kernel has it (`privacy`).

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_daemon::Phase;
+use runyard_daemon::AgentPhase;
 use runyard_devcluster::Identity;
 use runyard_errors::{Context as _, Kind, Result};
 use serde::{Deserialize, Serialize};
@@ -48,8 +48,8 @@ impl Running {
     }
 
     /// Says how far it is.
-    pub(super) fn write(&mut self, dir: &Path, phase: Phase) {
-        self.connected = phase == Phase::Connected;
+    pub(super) fn write(&mut self, dir: &Path, phase: AgentPhase) {
+        self.connected = phase == AgentPhase::Connected;
         let (path, text) = (Self::file(dir), serde_json::to_vec(self).expect("plain data is JSON"));
         let aside = path.with_extension("new");
         let said = fs_err::write(&aside, text).and_then(|()| fs_err::rename(&aside, &path));

@@ -9,7 +9,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use runyard_client::Env;
-use runyard_daemon::Upgraded;
+use runyard_daemon::UpgradeRecord;
 use runyard_errors::{Context as _, Error, Exit, Kind, Result};
 use serde_json::json;
 
@@ -44,7 +44,7 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) async fn run(args: Args, env: &Env) -> Result<Exit> {
     let (dir, order) = (args.dir.resolve()?, args.order);
     let note = |done, failed| match order {
-        Some(order) => Upgraded { order, done, failed }
+        Some(order) => UpgradeRecord { order, done, failed }
             .note(&dir)
             .context(Kind::Failed, || "the group can't be told what came of its order".into()),
         None => Ok(()),
