@@ -21,14 +21,14 @@ const SETTINGS: &CStr = c"narenas:2,lg_tcache_max:12,cache_oblivious:false,dirty
 
 /// A pointer to text, as C has it.
 #[repr(transparent)]
-struct Text(*const c_char);
+struct CStrPtr(*const c_char);
 
 // SAFETY: it points to a constant.
-unsafe impl Sync for Text {}
+unsafe impl Sync for CStrPtr {}
 
 // SAFETY: jemalloc looks for a pointer to text by this name, which is its own, when memory is first asked for.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static CONF: Text = Text(SETTINGS.as_ptr());
+static CONF: CStrPtr = CStrPtr(SETTINGS.as_ptr());
 
 /// Has all threads share one heap of the C library; to be called before any is started. zstd has its memory from there, and a
 /// megabyte of it stays in each heap.

@@ -3,15 +3,15 @@
 use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
-use runyard_client::Env;
-use runyard_errors::{Exit, Kind};
+use runyard_client::CommandContext;
+use runyard_errors::{CliErrorKind, ExitOutcome};
 use runyard_output::report;
 
 use crate::commands::{App, Command};
 use crate::logging::start_logging;
 
 /// Parses the arguments; on help or an error the text is printed and the exit code returned.
-pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exit> {
+pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, ExitOutcome> {
     let mut args: Vec<OsString> = args.into_iter().collect();
     // `help VERB`, as many are used to.
     if args.get(1).is_some_and(|verb| verb == "help") {
@@ -23,8 +23,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
         hint(&mut error, &args);
         let _ = error.print();
         match error.kind() {
-            ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Exit::OK,
-            _ => Exit::of(Kind::Usage),
+            ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => ExitOutcome::OK,
+            _ => ExitOutcome::of(CliErrorKind::Usage),
         }
     })
 }
@@ -103,13 +103,13 @@ fn misplaced(error: &clap::Error, args: &[OsString]) -> Option<String> {
 }
 
 /// Runs the verb and reports what went wrong.
-pub(crate) async fn run(app: App) -> Exit {
+pub(crate) async fn run(app: App) -> ExitOutcome {
     let global = app.global.clone();
     // Daemons tell what they do, and start their logs themselves.
     if !matches!(app.command, Command::Server(_) | Command::Agent(_)) {
         start_logging(global.verbose, global.color);
     }
-    let outcome = match Env::new(&global) {
+    let outcome = match CommandContext::new(&global) {
         Ok(env) => {
             let outcome = app.command.run(&env).await;
             if outcome.is_ok() {

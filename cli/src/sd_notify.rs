@@ -11,13 +11,13 @@ use runyard_transport::task;
 
 /// The service manager, if there is one that listens.
 #[derive(Debug, Default)]
-pub(crate) struct Manager {
+pub(crate) struct ServiceNotifier {
     socket: Option<UnixDatagram>,
     /// It takes this process for hung when it hears nothing for so long.
     patience: Option<Duration>,
 }
 
-impl Manager {
+impl ServiceNotifier {
     /// The one that `NOTIFY_SOCKET` names. One that can't be reached is none: it must not keep a daemon from its work.
     pub(crate) fn from_environment() -> Self {
         let Some(address) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
@@ -91,7 +91,7 @@ mod tests {
         ];
         for (address, listener) in listeners {
             let manager =
-                Manager { socket: Some(connect(&address).expect("there")), patience: None };
+                ServiceNotifier { socket: Some(connect(&address).expect("there")), patience: None };
             manager.ready("serving");
             let mut text = [0; 64];
             let length = listener.recv(&mut text).expect("told");

@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_errors::{Context as _, Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::paths::Paths;
+use crate::paths::CliPaths;
 
 /// `config.toml`, the user's or a folder's `.runyard/config.toml`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Config {
+pub struct CliConfig {
     /// The context to use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
@@ -29,9 +29,9 @@ pub struct Config {
     pub credentials_of_folder: bool,
 }
 
-impl Config {
+impl CliConfig {
     /// The nearest folder's file over the user's.
-    pub fn load(paths: &Paths) -> Result<Self> {
+    pub fn load(paths: &CliPaths) -> Result<Self> {
         let user = Self::read(&paths.config.join("config.toml"))?;
         match &paths.local {
             Some(local) => {
@@ -52,12 +52,13 @@ impl Config {
             }
             Err(error) => {
                 return Err(
-                    Error::usage(format!("cannot read `{}`", path.display())).because(error)
+                    CliError::usage(format!("cannot read `{}`", path.display())).because(error)
                 );
             }
         };
-        let mut config: Self = toml::from_str(&text)
-            .context(Kind::Usage, || format!("`{}` is not a configuration", path.display()))?;
+        let mut config: Self = toml::from_str(&text).context(CliErrorKind::Usage, || {
+            format!("`{}` is not a configuration", path.display())
+        })?;
         if let (Some(file), Some(folder)) = (&config.credentials, path.parent()) {
             config.credentials = Some(folder.join(file));
         }
@@ -86,8 +87,12 @@ impl Config {
 mod tests {
     use super::*;
 
-    fn paths(dir: &Path) -> Paths {
-        Paths { config: dir.join("user"), cache: dir.join("cache"), local: Some(dir.join("local")) }
+    fn paths(dir: &Path) -> CliPaths {
+        CliPaths {
+            config: dir.join("user"),
+            cache: dir.join("cache"),
+            local: Some(dir.join("local")),
+        }
     }
 
     fn write(path: PathBuf, text: &str) {
@@ -103,7 +108,7 @@ mod tests {
             "context = 'prod'\nproject = 'a'\ncolor = 'never'",
         );
         write(dir.path().join("local/config.toml"), "credentials = 'dev.toml'\nproject = 'b'");
-        let config = Config::load(&paths(dir.path())).expect("reads");
+        let config = CliConfig::load(&paths(dir.path())).expect("reads");
         assert_eq!(config.project.as_deref(), Some("b"));
         assert_eq!(config.color.as_deref(), Some("never"));
         assert_eq!(config.credentials, Some(dir.path().join("local/dev.toml")));
@@ -111,7 +116,7 @@ mod tests {
         assert!(config.credentials_of_folder);
         write(dir.path().join("local/config.toml"), "project = 'b'");
         write(dir.path().join("user/config.toml"), "credentials = 'mine.toml'");
-        let config = Config::load(&paths(dir.path())).expect("reads");
+        let config = CliConfig::load(&paths(dir.path())).expect("reads");
         assert!(config.credentials.is_some() && !config.credentials_of_folder);
     }
 
@@ -119,8 +124,8 @@ mod tests {
     fn unknown_keys_are_errors_that_name_the_file() {
         let dir = tempfile::tempdir().expect("tempdir");
         write(dir.path().join("local/config.toml"), "kontext = 'x'");
-        let error = Config::load(&paths(dir.path())).expect_err("is refused");
-        assert_eq!(error.kind, Kind::Usage);
+        let error = CliConfig::load(&paths(dir.path())).expect_err("is refused");
+        assert_eq!(error.kind, CliErrorKind::Usage);
         let text = error.render();
         assert!(text.contains("local/config.toml") && text.contains("kontext"), "{text}");
     }

@@ -3,20 +3,20 @@
 use std::fmt;
 use std::path::Path;
 
-use runyard_errors::{Context as _, Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_transport::token::UserToken;
 use runyard_transport::{ContextStore, CredentialsFile, authorities_from_pem};
 use runyard_types::Name;
 use rustls::pki_types::CertificateDer;
 
-use crate::config::Config;
+use crate::config::CliConfig;
 use crate::files;
-use crate::options::Global;
-use crate::paths::Paths;
+use crate::options::GlobalArgs;
+use crate::paths::CliPaths;
 
 /// A cluster to call.
 #[derive(Clone)]
-pub struct Connection {
+pub struct ConnectionConfig {
     pub addresses: Vec<String>,
     /// The CA that the coordinators' certificates must come from, or several.
     pub ca: Vec<CertificateDer<'static>>,
@@ -31,25 +31,25 @@ pub struct Connection {
     pub is_stopped: bool,
 }
 
-impl fmt::Debug for Connection {
+impl fmt::Debug for ConnectionConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection")
+        f.debug_struct("ConnectionConfig")
             .field("addresses", &self.addresses)
             .field("origin", &self.origin)
             .finish_non_exhaustive()
     }
 }
 
-impl Connection {
+impl ConnectionConfig {
     /// Flag > environment > files.
     ///
     /// A context's token goes to that context's addresses and nowhere else: an address that came
     /// from a flag, the environment or a repository's file must not receive it. Nor does a token that
     /// the user gives by a flag or the environment go where a folder's file points.
     pub fn resolve(
-        global: &Global,
-        config: &Config,
-        paths: &Paths,
+        global: &GlobalArgs,
+        config: &CliConfig,
+        paths: &CliPaths,
         var: impl Fn(&str) -> Option<String>,
     ) -> Result<Self> {
         let stored = stored(global, config, paths, &var)?;
@@ -84,7 +84,7 @@ impl Connection {
                         }
                     }
                     (_, None) => {
-                        return Err(Error::usage(format!("no CA to trust for {address}")).help(
+                        return Err(CliError::usage(format!("no CA to trust for {address}")).help(
                             "give the group's CA with --ca FILE or RUNYARD_CA, or log in with `runyard login`",
                         ));
                     }
@@ -102,15 +102,19 @@ impl Connection {
     }
 
     /// A folder named this cluster: it gets the token that its own file holds, never another.
-    fn keep_own_token(&self, global: &Global, var: &impl Fn(&str) -> Option<String>) -> Result<()> {
+    fn keep_own_token(
+        &self,
+        global: &GlobalArgs,
+        var: &impl Fn(&str) -> Option<String>,
+    ) -> Result<()> {
         let given = match (&global.token_file, var("RUNYARD_TOKEN")) {
             (Some(_), _) => "--token-file",
             // `runyard dev` in a shell that has a token of another cluster: each keeps to its own.
             (None, Some(_)) if self.token.is_none() => "RUNYARD_TOKEN",
             _ => return Ok(()),
         };
-        Err(Error::new(
-            Kind::Auth,
+        Err(CliError::new(
+            CliErrorKind::Auth,
             format!(
                 "the token of {given} is not sent to {}, which {} of this folder names",
                 self.addresses.join(", "),
@@ -120,8 +124,8 @@ impl Connection {
         .help("a folder's .runyard/config.toml may name one of your contexts (`context = …`), but not an address for your token; choose with --context NAME, or --address and --ca"))
     }
 
-    fn of(stored: Stored, ca: Option<Vec<CertificateDer<'static>>>) -> Self {
-        let Stored { credentials, origin, context, of_folder, is_stopped } = stored;
+    fn of(stored: StoredCredentials, ca: Option<Vec<CertificateDer<'static>>>) -> Self {
+        let StoredCredentials { credentials, origin, context, of_folder, is_stopped } = stored;
         // It names the cluster in a folder's file, and is the only one that does, and in a context of its own.
         let is_dev = of_folder || context.as_ref().is_some_and(|name| name.as_str() == "dev");
         let CredentialsFile { addresses, ca: stored_ca, token } = credentials;
@@ -133,17 +137,17 @@ impl Connection {
 
 /// A token as it was given out; the error does not show it.
 pub fn read_token(text: &str) -> Result<UserToken> {
-    text.trim().parse().context(Kind::Auth, || "this is not a user's token".into())
+    text.trim().parse().context(CliErrorKind::Auth, || "this is not a user's token".into())
 }
 
 /// The group's CA from a PEM file, or both while one follows the other.
 pub fn read_ca(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     authorities_from_pem(&files::read_text(path)?)
-        .context(Kind::Usage, || format!("`{}` holds no CA certificate", path.display()))
+        .context(CliErrorKind::Usage, || format!("`{}` holds no CA certificate", path.display()))
 }
 
 /// A context or credentials file.
-struct Stored {
+struct StoredCredentials {
     credentials: CredentialsFile,
     origin: String,
     /// Its name, if it is a context.
@@ -155,7 +159,7 @@ struct Stored {
 }
 
 /// Nothing says which cluster is meant.
-fn no_cluster(paths: &Paths) -> Error {
+fn no_cluster(paths: &CliPaths) -> CliError {
     let mut help =
         "start one with `runyard dev`, or log in with `runyard login HOST:PORT --pin SHA256`"
             .to_owned();
@@ -167,22 +171,22 @@ fn no_cluster(paths: &Paths) -> Error {
             known.join(", ")
         ));
     }
-    Error::usage("no cluster to talk to").help(help)
+    CliError::usage("no cluster to talk to").help(help)
 }
 
 /// The context or credentials file in use, if any.
 fn stored(
-    global: &Global,
-    config: &Config,
-    paths: &Paths,
+    global: &GlobalArgs,
+    config: &CliConfig,
+    paths: &CliPaths,
     var: &impl Fn(&str) -> Option<String>,
-) -> Result<Option<Stored>> {
+) -> Result<Option<StoredCredentials>> {
     let contexts = ContextStore::at(&paths.config);
     let named = global.context.clone().or_else(|| var("RUNYARD_CONTEXT"));
     let name = match (named, &config.credentials) {
         (Some(name), _) => name,
         (None, Some(file)) => {
-            return Ok(Some(Stored {
+            return Ok(Some(StoredCredentials {
                 credentials: CredentialsFile::load(file)?,
                 origin: format!("`{}`", file.display()),
                 context: None,
@@ -196,10 +200,10 @@ fn stored(
             (None, None) => return Ok(None),
         },
     };
-    let name = Name::new(&name).map_err(|error| Error::usage(format!("context: {error}")))?;
+    let name = Name::new(&name).map_err(|error| CliError::usage(format!("context: {error}")))?;
     // A context does not tell where the cluster's files are. Far more often it was stopped than it has just died.
     let is_stopped = name.as_str() == "dev";
-    Ok(Some(Stored {
+    Ok(Some(StoredCredentials {
         credentials: contexts.load(&name)?,
         origin: format!("context `{name}`"),
         context: Some(name),
@@ -218,7 +222,7 @@ pub fn split_addresses(text: &str) -> Result<Vec<String>> {
             });
             match sound {
                 true => Ok(address.to_owned()),
-                false => Err(Error::usage(format!("`{address}` is not an address"))
+                false => Err(CliError::usage(format!("`{address}` is not an address"))
                     .help("write HOST:PORT, e.g. trainer.example.org:7443")),
             }
         })

@@ -26,9 +26,9 @@ const UNNAMED_MAX: usize = 4;
 
 /// What is being learned while a verb does its work, and is to be noted when it ends.
 #[derive(Debug, Default)]
-pub(super) struct Learning(Mutex<Option<oneshot::Receiver<()>>>);
+pub(super) struct EndpointDiscovery(Mutex<Option<oneshot::Receiver<()>>>);
 
-impl Learning {
+impl EndpointDiscovery {
     /// Asks the group where it is, for as long as the verb takes: `client` finds the others when it loses the one that it
     /// has. In a `context`, what is new is noted.
     pub(super) fn begin(

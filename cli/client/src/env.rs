@@ -1,35 +1,35 @@
 //! Which cluster, project and look: flag > environment > ./.runyard/config.toml > the user's
 //! config.toml > default.
 
-use runyard_errors::{Error, Kind, Result};
-use runyard_output::{Format, Printer};
+use runyard_errors::{CliError, CliErrorKind, Result};
+use runyard_output::{OutputFormat, Printer};
 use runyard_proto::v1;
 use runyard_transport::ContextStore;
 
-use crate::config::Config;
-use crate::connection::Connection;
-use crate::discovery::Learning;
-use crate::options::{Global, StaleChoice};
-use crate::paths::Paths;
+use crate::config::CliConfig;
+use crate::connection::ConnectionConfig;
+use crate::discovery::EndpointDiscovery;
+use crate::options::{GlobalArgs, StaleChoice};
+use crate::paths::CliPaths;
 use crate::rpc::{Client, once};
 
 /// What a verb works with.
 #[derive(Debug)]
-pub struct Env {
+pub struct CommandContext {
     pub printer: Printer,
     pub project: String,
-    pub paths: Paths,
+    pub paths: CliPaths,
     stale: StaleChoice,
-    global: Global,
-    config: Config,
-    discovery: Learning,
+    global: GlobalArgs,
+    config: CliConfig,
+    discovery: EndpointDiscovery,
 }
 
-impl Env {
+impl CommandContext {
     /// Reads the environment and the files. Nothing is connected yet.
-    pub fn new(global: &Global) -> Result<Self> {
-        let paths = Paths::from_environment();
-        let config = Config::load(&paths)?;
+    pub fn new(global: &GlobalArgs) -> Result<Self> {
+        let paths = CliPaths::from_environment();
+        let config = CliConfig::load(&paths)?;
         let var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let color = match global.color {
             Some(color) => color,
@@ -55,9 +55,9 @@ impl Env {
             .or_else(|| config.project.clone())
             .unwrap_or_else(|| "default".into());
         runyard_types::ProjectName::new(&project)
-            .map_err(|error| Error::usage(error.to_string()))?;
-        let printer = Printer::new(runyard_output::Choices {
-            format: if global.json { Some(Format::Json) } else { global.output.clone() },
+            .map_err(|error| CliError::usage(error.to_string()))?;
+        let printer = Printer::new(runyard_output::PrinterOptions {
+            format: if global.json { Some(OutputFormat::Json) } else { global.output.clone() },
             quiet: global.quiet,
             raw: global.raw,
             color,
@@ -90,30 +90,31 @@ impl Env {
         let mut answer = String::new();
         std::io::stdin()
             .read_line(&mut answer)
-            .map_err(|error| Error::failed("cannot read the answer").because(error))?;
+            .map_err(|error| CliError::failed("cannot read the answer").because(error))?;
         match answer.trim().to_ascii_lowercase().as_str() {
             "y" | "yes" => Ok(()),
-            _ => Err(Error::new(Kind::Cancelled, "nothing was done").help("--yes does not ask")),
+            _ => Err(CliError::new(CliErrorKind::Cancelled, "nothing was done")
+                .help("--yes does not ask")),
         }
     }
 
     /// With `--no-input`, what would be asked is an error.
     pub fn may_ask(&self, what: &str) -> Result<()> {
         match self.global.no_input {
-            true => Err(Error::usage(format!("--no-input: cannot ask: {what}"))
+            true => Err(CliError::usage(format!("--no-input: cannot ask: {what}"))
                 .help("give the answer by a flag, the environment or stdin; --yes says yes")),
             false => Ok(()),
         }
     }
 
     /// The flags that every verb takes, the settings of the files, and where each came from.
-    pub fn settings(&self) -> (&Global, &Config) {
+    pub fn settings(&self) -> (&GlobalArgs, &CliConfig) {
         (&self.global, &self.config)
     }
 
     /// The cluster that this call is about.
-    pub fn connection(&self) -> Result<Connection> {
-        Connection::resolve(&self.global, &self.config, &self.paths, |name| {
+    pub fn connection(&self) -> Result<ConnectionConfig> {
+        ConnectionConfig::resolve(&self.global, &self.config, &self.paths, |name| {
             std::env::var(name).ok().filter(|value| !value.is_empty())
         })
     }
@@ -167,7 +168,7 @@ fn choice<T: clap::ValueEnum + Default>(
             .iter()
             .filter_map(|value| Some(value.to_possible_value()?.get_name().to_owned()))
             .collect();
-        Error::usage(format!("`{text}` is no value of {place}"))
+        CliError::usage(format!("`{text}` is no value of {place}"))
             .help(format!("one of {}", values.join(", ")))
     })
 }

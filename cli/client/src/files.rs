@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::Path;
 
-use runyard_errors::{Context, Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 
 /// The largest text file that is read whole, in bytes.
 const TEXT_BYTES_MAX: u64 = 8 << 20;
@@ -15,26 +15,28 @@ pub fn read_text(path: &Path) -> Result<String> {
         Box::new(std::io::stdin())
     } else {
         Box::new(fs_err::File::open(path).map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => Error::not_found(format!("there is no file `{shown}`")),
-            _ => Error::failed(format!("cannot open `{shown}`")).because(error),
+            std::io::ErrorKind::NotFound => {
+                CliError::not_found(format!("there is no file `{shown}`"))
+            }
+            _ => CliError::failed(format!("cannot open `{shown}`")).because(error),
         })?)
     };
     let mut bytes = Vec::new();
     reader
         .take(TEXT_BYTES_MAX + 1)
         .read_to_end(&mut bytes)
-        .context(Kind::Failed, || format!("cannot read `{shown}`"))?;
+        .context(CliErrorKind::Failed, || format!("cannot read `{shown}`"))?;
     if bytes.len() as u64 > TEXT_BYTES_MAX {
-        return Err(Error::usage(format!("`{shown}` is larger than {TEXT_BYTES_MAX} bytes")));
+        return Err(CliError::usage(format!("`{shown}` is larger than {TEXT_BYTES_MAX} bytes")));
     }
     String::from_utf8(bytes)
-        .map_err(|error| Error::usage(format!("`{shown}` is not UTF-8 text")).because(error))
+        .map_err(|error| CliError::usage(format!("`{shown}` is not UTF-8 text")).because(error))
 }
 
 /// Reads a file that holds a secret; one that others can read is refused, as ssh does.
 pub fn read_secret(path: &Path) -> Result<String> {
     runyard_transport::read_secret(path).map_err(|error| {
-        Error::new(Kind::Auth, format!("cannot take the secret in `{}`", path.display()))
+        CliError::new(CliErrorKind::Auth, format!("cannot take the secret in `{}`", path.display()))
             .because(error)
     })
 }
@@ -44,7 +46,7 @@ pub fn write_whole(path: &Path, text: &str, mode: u32) -> Result<()> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
     let failed = || format!("cannot write `{}`", path.display());
-    let name = path.file_name().ok_or_else(|| Error::usage(failed()))?;
+    let name = path.file_name().ok_or_else(|| CliError::usage(failed()))?;
     let mut temporary = std::ffi::OsString::from(".");
     temporary.push(name);
     temporary.push(format!(".{}.tmp", std::process::id()));
@@ -59,7 +61,7 @@ pub fn write_whole(path: &Path, text: &str, mode: u32) -> Result<()> {
     write().map_err(|error| {
         // What is half written is of no use; if it can't be removed, the first error says more.
         let _ = fs_err::remove_file(&temporary);
-        Error::failed(failed()).because(error)
+        CliError::failed(failed()).because(error)
     })
 }
 
@@ -80,7 +82,7 @@ mod tests {
         for mode in [0o640, 0o604, 0o644, 0o620, 0o777] {
             fs_err::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("chmod");
             let error = read_secret(&path).expect_err("others can reach it");
-            assert_eq!(error.kind, Kind::Auth);
+            assert_eq!(error.kind, CliErrorKind::Auth);
             let text = error.render();
             assert!(text.contains("chmod 600") && text.contains("token"), "{text}");
             assert!(!text.contains("secret\n") && !text.contains("runyard_1"), "{text}");

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use runyard_output::{ColorChoice, Format, FormatParser, ProgressChoice};
+use runyard_output::{ColorChoice, FormatParser, OutputFormat, ProgressChoice};
 
 /// Flags that every verb takes.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Global options")]
-pub struct Global {
+pub struct GlobalArgs {
     /// Coordinator to talk to, HOST:PORT [env: RUNYARD_ADDRESS]
     #[arg(long, global = true, value_name = "HOST:PORT")]
     pub address: Option<String>,
@@ -25,7 +25,7 @@ pub struct Global {
     pub token_file: Option<PathBuf>,
     /// How to print
     #[arg(short, long, global = true, value_name = "FORMAT", value_parser = FormatParser)]
-    pub output: Option<Format>,
+    pub output: Option<OutputFormat>,
     /// Short for -o json
     #[arg(long, global = true, conflicts_with = "output")]
     pub json: bool,
@@ -63,10 +63,10 @@ pub struct Global {
     pub verbose: u8,
 }
 
-impl Global {
+impl GlobalArgs {
     /// Returns whether the user asked for JSON output, in which case errors are JSON too.
     pub fn wants_json(&self) -> bool {
-        self.json || matches!(self.output, Some(Format::Json | Format::Jsonl))
+        self.json || matches!(self.output, Some(OutputFormat::Json | OutputFormat::Jsonl))
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 /// The folders of configuration and caches.
 #[derive(Debug, Clone)]
-pub struct Paths {
+pub struct CliPaths {
     /// `$XDG_CONFIG_HOME/runyard`.
     pub config: PathBuf,
     /// `$XDG_CACHE_HOME/runyard`.
@@ -13,7 +13,7 @@ pub struct Paths {
     pub local: Option<PathBuf>,
 }
 
-impl Paths {
+impl CliPaths {
     /// From HOME, the XDG variables and the working directory.
     pub fn from_environment() -> Self {
         let absolute = |name: &str| {

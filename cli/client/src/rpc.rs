@@ -21,19 +21,19 @@ use rustls::pki_types::CertificateDer;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-pub use exec_stream::{Way, Words};
-pub use follow::{Follow, Happening, waits};
+pub use exec_stream::{ExecControlSender, ExecStream};
+pub use follow::{RunUpdate, RunUpdateStream, waits};
 pub use logs::LogStream;
-pub use names::{Target, is_run_name};
+pub use names::{RunTarget, is_run_name};
 pub use retry::{is_retryable, once, retry, retry_for, retry_if_not_executed};
 pub use runs::{gate_exit, is_finished};
-pub use upload::Sent;
+pub use upload::UploadedTree;
 pub use upload_size::source_size;
 
-use crate::connection::Connection;
+use crate::connection::ConnectionConfig;
 
 /// A channel that sends the token.
-pub type Authorised = InterceptedService<Channel, AuthInterceptor>;
+pub type AuthChannel = InterceptedService<Channel, AuthInterceptor>;
 
 /// A client of one group, for one project.
 #[derive(Debug, Clone)]
@@ -43,26 +43,30 @@ pub struct Client {
     target: Option<runyard_transport::ClusterTarget>,
     auth: AuthInterceptor,
     /// For commands that only read.
-    stale_reads: Option<stale_reads::Old>,
+    stale_reads: Option<stale_reads::StaleReads>,
     pub project: String,
 }
 
 impl Client {
     /// Connects to the first address that answers.
-    pub async fn connect(connection: &Connection, project: &str) -> Result<Self> {
+    pub async fn connect(connection: &ConnectionConfig, project: &str) -> Result<Self> {
         Ok(Self::with(dial::dial(connection).await?, connection, project))
     }
 
     /// The same, with patience for a group that is about to start, or to find a leader.
     pub(crate) async fn connect_with_retry(
-        connection: &Connection,
+        connection: &ConnectionConfig,
         project: &str,
         printer: &Printer,
     ) -> Result<Self> {
         Ok(Self::with(dial::dial_with_retry(connection, printer).await?, connection, project))
     }
 
-    fn with((channel, target): dial::Dialled, connection: &Connection, project: &str) -> Self {
+    fn with(
+        (channel, target): dial::DialedChannel,
+        connection: &ConnectionConfig,
+        project: &str,
+    ) -> Self {
         let client = Self::over(channel, connection.token.as_ref(), project);
         Self { target: Some(target), ..client }
     }
@@ -95,30 +99,30 @@ impl Client {
         }
     }
 
-    fn authorised(&self) -> Authorised {
+    fn authorised(&self) -> AuthChannel {
         InterceptedService::new(self.channel.clone(), self.auth.clone())
     }
 
     /// Runs, logs, events, metrics.
-    pub fn runs(&self) -> v1::runs_client::RunsClient<Authorised> {
+    pub fn runs(&self) -> v1::runs_client::RunsClient<AuthChannel> {
         v1::runs_client::RunsClient::new(self.authorised())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Models, gates, deployments.
-    pub fn models(&self) -> v1::models_client::ModelsClient<Authorised> {
+    pub fn models(&self) -> v1::models_client::ModelsClient<AuthChannel> {
         v1::models_client::ModelsClient::new(self.authorised())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Ways into running workers.
-    pub fn workers(&self) -> v1::workers_client::WorkersClient<Authorised> {
+    pub fn workers(&self) -> v1::workers_client::WorkersClient<AuthChannel> {
         v1::workers_client::WorkersClient::new(self.authorised())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Nodes, tokens, the group.
-    pub fn fleet(&self) -> v1::fleet_client::FleetClient<Authorised> {
+    pub fn fleet(&self) -> v1::fleet_client::FleetClient<AuthChannel> {
         v1::fleet_client::FleetClient::new(self.authorised())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 /// A cluster's directory.
 #[derive(Debug, Clone)]
-pub struct Layout {
+pub struct ClusterLayout {
     pub root: PathBuf,
 }
 
-impl Layout {
+impl ClusterLayout {
     /// The supervisor's lock.
     pub fn lock(&self) -> PathBuf {
         self.root.join("lock")

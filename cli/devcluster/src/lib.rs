@@ -22,11 +22,11 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::Signal;
 
 pub use error::ClusterError;
-pub use layout::Layout;
-pub use process::{Identity, Process};
-pub use watch::Change;
+pub use layout::ClusterLayout;
+pub use process::{ManagedProcess, ProcessIdentity};
+pub use watch::SupervisorEvent;
 
-use ports::Ports;
+use ports::ClusterPorts;
 
 /// The coordinator's name among the processes.
 pub const COORDINATOR: &str = "coordinator";
@@ -40,7 +40,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What to start.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct ClusterOptions {
     /// The program.
     pub binary: PathBuf,
     /// The cluster's directory.
@@ -77,33 +77,33 @@ pub struct AgentOptions {
 /// The processes, and the right to manage them.
 #[derive(Debug)]
 pub struct Cluster {
-    options: Options,
-    layout: Layout,
-    ports: Ports,
+    options: ClusterOptions,
+    layout: ClusterLayout,
+    ports: ClusterPorts,
     /// By name; what is here should run.
-    processes: BTreeMap<String, watch::Watched>,
+    processes: BTreeMap<String, watch::SupervisedProcess>,
     _lock: Flock<std::fs::File>,
 }
 
 impl Cluster {
     /// Takes the directory, makes a group in it if there is none, and adopts what lives of it.
-    pub fn open(options: Options) -> Result<Self, ClusterError> {
+    pub fn open(options: ClusterOptions) -> Result<Self, ClusterError> {
         let io = ClusterError::io;
         std::fs::create_dir_all(&options.dir).map_err(io("make the directory", &options.dir))?;
         let root = options.dir.canonicalize().map_err(io("open", &options.dir))?;
-        let layout = Layout { root };
+        let layout = ClusterLayout { root };
         let lock = lock(&layout)?;
         for folder in ["logs", "pids", "agents"].map(|name| layout.root.join(name)) {
             std::fs::create_dir_all(&folder).map_err(io("make the directory", &folder))?;
         }
-        let ports = Ports::load(&layout.ports())?;
+        let ports = ClusterPorts::load(&layout.ports())?;
         let mut cluster = Self { options, layout, ports, processes: BTreeMap::new(), _lock: lock };
         if !cluster.layout.token().exists() {
             cluster.found()?;
         }
         for name in cluster.names() {
-            if let Some(process) = Process::adopt(&cluster.layout.pid(&name)) {
-                cluster.processes.insert(name, watch::Watched::new(process));
+            if let Some(process) = ManagedProcess::adopt(&cluster.layout.pid(&name)) {
+                cluster.processes.insert(name, watch::SupervisedProcess::new(process));
             }
         }
         Ok(cluster)
@@ -129,7 +129,7 @@ impl Cluster {
         std::iter::once(COORDINATOR.to_owned()).chain(agents).collect()
     }
 
-    pub fn layout(&self) -> &Layout {
+    pub fn layout(&self) -> &ClusterLayout {
         &self.layout
     }
 
@@ -202,15 +202,15 @@ impl Cluster {
 /// Whether a cluster was stopped, of which this is the file for clients: its coordinator comes back with the next `dev` only.
 pub fn is_stopped(credentials: &Path) -> bool {
     let Some(root) = credentials.parent() else { return false };
-    let file = Layout { root: root.to_owned() }.pid(COORDINATOR);
+    let file = ClusterLayout { root: root.to_owned() }.pid(COORDINATOR);
     let known = fs_err::read(file).ok();
-    let known = known.and_then(|text| serde_json::from_slice::<Identity>(&text).ok());
-    let own = Identity::of(std::process::id().cast_signed());
+    let known = known.and_then(|text| serde_json::from_slice::<ProcessIdentity>(&text).ok());
+    let own = ProcessIdentity::of(std::process::id().cast_signed());
     // One that died is started again by its `dev`, and has its file meanwhile. After a start of the host there is no `dev`.
     known.is_none_or(|known| own.is_some_and(|own| own.boot != known.boot))
 }
 
-fn lock(layout: &Layout) -> Result<Flock<std::fs::File>, ClusterError> {
+fn lock(layout: &ClusterLayout) -> Result<Flock<std::fs::File>, ClusterError> {
     let path = layout.lock();
     let file = std::fs::File::options()
         .create(true)

@@ -10,12 +10,12 @@ use super::{ClusterError, replace};
 
 /// The ports of a cluster; 0: not chosen yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ports {
+pub(super) struct ClusterPorts {
     pub(super) coordinator: u16,
     pub(super) gateways: BTreeMap<String, u16>,
 }
 
-impl Ports {
+impl ClusterPorts {
     pub(super) fn load(path: &Path) -> Result<Self, ClusterError> {
         match std::fs::read(path) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| ClusterError::Damaged {

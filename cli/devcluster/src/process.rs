@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Which process, beyond doubt: a number is given to another only with another start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct ProcessIdentity {
     pub pid: i32,
     /// Clock ticks after the boot, from `/proc/PID/stat`.
     pub started: u64,
@@ -23,15 +23,15 @@ pub struct Identity {
 
 /// A process of the cluster.
 #[derive(Debug)]
-pub struct Process {
-    pub identity: Identity,
+pub struct ManagedProcess {
+    pub identity: ProcessIdentity,
     /// Ours to reap; a process that was adopted is init's.
     child: Option<Child>,
     /// How it ended, once that was seen.
     ended: Option<String>,
 }
 
-impl Identity {
+impl ProcessIdentity {
     /// That of a living process.
     pub fn of(pid: i32) -> Option<Self> {
         let (started, _) = stat(pid)?;
@@ -47,19 +47,22 @@ impl Identity {
     }
 }
 
-impl Process {
+impl ManagedProcess {
     /// A child that was just started.
     pub fn own(child: Child) -> Self {
         let pid = child.id().cast_signed();
         // An unreaped child keeps its number, so this is it even if it has ended already.
-        let identity =
-            Identity::of(pid).unwrap_or_else(|| Identity { pid, started: 0, boot: boot() });
+        let identity = ProcessIdentity::of(pid).unwrap_or_else(|| ProcessIdentity {
+            pid,
+            started: 0,
+            boot: boot(),
+        });
         Self { identity, child: Some(child), ended: None }
     }
 
     /// The living process that another supervisor wrote down.
     pub(crate) fn adopt(path: &Path) -> Option<Self> {
-        let identity: Identity = serde_json::from_slice(&fs_err::read(path).ok()?).ok()?;
+        let identity: ProcessIdentity = serde_json::from_slice(&fs_err::read(path).ok()?).ok()?;
         identity.is_alive().then_some(Self { identity, child: None, ended: None })
     }
 
@@ -127,11 +130,12 @@ mod tests {
     #[test]
     fn a_process_is_known_by_its_start_and_seen_to_end() {
         let child = std::process::Command::new("sleep").arg("100").spawn().expect("sleep");
-        let mut process = Process::own(child);
+        let mut process = ManagedProcess::own(child);
         assert!(process.identity.is_alive() && process.ended().is_none());
-        let other = Identity { started: process.identity.started + 1, ..process.identity.clone() };
+        let other =
+            ProcessIdentity { started: process.identity.started + 1, ..process.identity.clone() };
         assert!(!other.is_alive(), "the same number with another start is another process");
-        let other = Identity { boot: "another".into(), ..process.identity.clone() };
+        let other = ProcessIdentity { boot: "another".into(), ..process.identity.clone() };
         assert!(!other.is_alive());
         process.signal(Signal::SIGKILL);
         assert!(process.wait(Duration::from_secs(10)));

@@ -12,10 +12,10 @@ use runyard_transport::{CredentialsFile, authorities_from_pem};
 use serde::Deserialize;
 
 use super::{
-    AgentOptions, COORDINATOR, Cluster, ClusterError, Process, READY_TIMEOUT, ports, replace,
+    AgentOptions, COORDINATOR, Cluster, ClusterError, ManagedProcess, READY_TIMEOUT, ports, replace,
 };
 use crate::layout::tail;
-use crate::watch::Watched;
+use crate::watch::SupervisedProcess;
 
 /// How often a wait looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -26,20 +26,20 @@ const INHERITED: [&str; 2] = ["RUNYARD_NODE_UNREACHABLE_AFTER", "RUNYARD_NODE_LO
 
 /// What `server init -o json` says.
 #[derive(Deserialize)]
-struct Founded {
+struct ServerInitOutput {
     ca_pem: String,
 }
 
 /// What a running coordinator says of itself.
 #[derive(Deserialize)]
-struct Announced {
+struct CoordinatorAnnouncement {
     pid: i32,
     address: SocketAddr,
 }
 
 /// What `token create agent -o json` says.
 #[derive(Deserialize)]
-struct Created {
+struct TokenCreateOutput {
     token: String,
 }
 
@@ -53,7 +53,7 @@ impl Cluster {
         }
         let dir_text = dir.display().to_string();
         let said = self.verb(&["server", "init", "--dir", &dir_text, "-o", "json"])?;
-        let founded: Founded = read_answer("server init", &said)?;
+        let founded: ServerInitOutput = read_answer("server init", &said)?;
         replace(&self.layout.ca(), &founded.ca_pem)
     }
 
@@ -83,11 +83,12 @@ impl Cluster {
         let mut process = self.spawn(COORDINATOR, command)?;
         let pid = process.pid();
         let address = self.wait_for(COORDINATOR, &mut process, || {
-            let said: Announced = serde_json::from_slice(&std::fs::read(&announced).ok()?).ok()?;
+            let said: CoordinatorAnnouncement =
+                serde_json::from_slice(&std::fs::read(&announced).ok()?).ok()?;
             (said.pid == pid).then_some(said.address)
         });
         // Kept in any case: what was started is stopped with the rest.
-        self.processes.insert(COORDINATOR.to_owned(), Watched::new(process));
+        self.processes.insert(COORDINATOR.to_owned(), SupervisedProcess::new(process));
         self.ports.coordinator = address?.port();
         self.ports.save(&self.layout.ports())?;
         self.write_credentials()
@@ -142,14 +143,14 @@ impl Cluster {
         command.args(&agent.flags);
         if !dir.join("identity.pem").exists() {
             let said = self.verb(&["token", "create", "agent", &agent.name, "-o", "json"])?;
-            let created: Created = read_answer("token create", &said)?;
+            let created: TokenCreateOutput = read_answer("token create", &said)?;
             // By a variable: a command line can be read by everybody on the host.
             command.env("RUNYARD_JOIN", format!("{}@{}", created.token, self.address()));
         }
         let mut process = self.spawn(&agent.name, command)?;
         let identity = dir.join("identity.pem");
         let joined = self.wait_for(&agent.name, &mut process, || identity.exists().then_some(()));
-        self.processes.insert(agent.name.clone(), Watched::new(process));
+        self.processes.insert(agent.name.clone(), SupervisedProcess::new(process));
         joined
     }
 
@@ -200,9 +201,9 @@ impl Cluster {
         command
     }
 
-    fn spawn(&self, name: &str, mut command: Command) -> Result<Process, ClusterError> {
+    fn spawn(&self, name: &str, mut command: Command) -> Result<ManagedProcess, ClusterError> {
         let child = command.spawn().map_err(ClusterError::io("start", &self.options.binary))?;
-        let process = Process::own(child);
+        let process = ManagedProcess::own(child);
         let text = serde_json::to_string(&process.identity).expect("numbers and a name are JSON");
         replace(&self.layout.pid(name), &text)?;
         Ok(process)
@@ -211,7 +212,7 @@ impl Cluster {
     fn wait_for<T>(
         &self,
         name: &str,
-        process: &mut Process,
+        process: &mut ManagedProcess,
         mut ready: impl FnMut() -> Option<T>,
     ) -> Result<T, ClusterError> {
         let give_up = Instant::now() + READY_TIMEOUT;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Cluster, ClusterError, Process};
+use super::{Cluster, ClusterError, ManagedProcess};
 
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -11,23 +11,23 @@ const STABLE_UPTIME: Duration = Duration::from_secs(60);
 
 /// A process that should run.
 #[derive(Debug)]
-pub(crate) struct Watched {
-    pub(super) process: Process,
+pub(crate) struct SupervisedProcess {
+    pub(super) process: ManagedProcess,
     since: Instant,
     pause: Duration,
     /// When to start it again.
     again: Option<Instant>,
 }
 
-impl Watched {
-    pub(super) fn new(process: Process) -> Self {
+impl SupervisedProcess {
+    pub(super) fn new(process: ManagedProcess) -> Self {
         Self { process, since: Instant::now(), pause: RESTART_DELAY, again: None }
     }
 }
 
 /// What a look at the processes found or did.
 #[derive(Debug)]
-pub enum Change {
+pub enum SupervisorEvent {
     /// It died; it is started again after the pause.
     Died { name: String, how: String, pause: Duration },
     /// It runs again.
@@ -38,7 +38,7 @@ pub enum Change {
 
 impl Cluster {
     /// Looks at every process once, and starts what has been down for its pause.
-    pub fn watch(&mut self) -> Vec<Change> {
+    pub fn watch(&mut self) -> Vec<SupervisorEvent> {
         let mut changes = Vec::new();
         for name in self.names() {
             let Some(watched) = self.processes.get_mut(&name) else { continue };
@@ -50,7 +50,7 @@ impl Cluster {
                     }
                     let pause = watched.pause;
                     watched.again = Some(Instant::now() + pause);
-                    changes.push(Change::Died { name, how, pause });
+                    changes.push(SupervisorEvent::Died { name, how, pause });
                 }
                 Some(at) if Instant::now() < at => {}
                 Some(_) => {
@@ -62,7 +62,7 @@ impl Cluster {
         changes
     }
 
-    fn again(&mut self, name: &str, pause: Duration) -> Change {
+    fn again(&mut self, name: &str, pause: Duration) -> SupervisorEvent {
         let outcome = self.start_one(name);
         if let Some(watched) = self.processes.get_mut(name) {
             watched.pause = pause;
@@ -70,8 +70,8 @@ impl Cluster {
             watched.again = None;
         }
         match outcome {
-            Ok(()) => Change::Restarted { name: name.to_owned() },
-            Err(error) => Change::Failed { name: name.to_owned(), error },
+            Ok(()) => SupervisorEvent::Restarted { name: name.to_owned() },
+            Err(error) => SupervisorEvent::Failed { name: name.to_owned(), error },
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The error type of the command line.
 //!
-//! An [`Error`] has a [`Kind`], a message, a chain of causes and an optional hint. The kind
+//! An [`CliError`] has a [`CliErrorKind`], a message, a chain of causes and an optional hint. The kind
 //! determines the exit code. gRPC statuses and transport errors convert into it with `?`.
 
 mod status;
@@ -11,7 +11,7 @@ use std::fmt;
 
 /// What kind of thing went wrong, each with an exit code of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum CliErrorKind {
     /// The command or the run did not succeed.
     Failed,
     /// Cancelled or declined.
@@ -40,7 +40,7 @@ pub enum Kind {
     OutputClosed,
 }
 
-impl Kind {
+impl CliErrorKind {
     /// Its name in JSON.
     pub const fn name(self) -> &'static str {
         match self {
@@ -82,45 +82,45 @@ impl Kind {
 
 /// An error as it is shown: once, with its causes and a remedy.
 #[derive(Debug)]
-pub struct Error {
-    pub kind: Kind,
+pub struct CliError {
+    pub kind: CliErrorKind,
     message: String,
     help: Option<String>,
     source: Option<Box<dyn StdError + Send + Sync>>,
 }
 
 /// What every verb returns.
-pub type Result<T, E = Error> = std::result::Result<T, E>;
+pub type Result<T, E = CliError> = std::result::Result<T, E>;
 
 /// How a verb that did its work ended: the exit code of what it reports on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Exit(pub u8);
+pub struct ExitOutcome(pub u8);
 
-impl Exit {
+impl ExitOutcome {
     /// All is well.
     pub const OK: Self = Self(0);
     /// The exit code of a kind.
-    pub const fn of(kind: Kind) -> Self {
+    pub const fn of(kind: CliErrorKind) -> Self {
         Self(kind.code())
     }
 }
 
-impl Error {
+impl CliError {
     /// An error of a kind, told in one sentence that names the thing.
-    pub fn new(kind: Kind, message: impl Into<String>) -> Self {
+    pub fn new(kind: CliErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), help: None, source: None }
     }
     /// Wrong usage.
     pub fn usage(message: impl Into<String>) -> Self {
-        Self::new(Kind::Usage, message)
+        Self::new(CliErrorKind::Usage, message)
     }
     /// No such thing.
     pub fn not_found(message: impl Into<String>) -> Self {
-        Self::new(Kind::NotFound, message)
+        Self::new(CliErrorKind::NotFound, message)
     }
     /// The command failed.
     pub fn failed(message: impl Into<String>) -> Self {
-        Self::new(Kind::Failed, message)
+        Self::new(CliErrorKind::Failed, message)
     }
     /// Adds what to do about it.
     pub fn help(mut self, help: impl Into<String>) -> Self {
@@ -189,33 +189,33 @@ impl Error {
     }
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl StdError for Error {
+impl StdError for CliError {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
         self.source.as_ref().map(|source| &**source as &(dyn StdError + 'static))
     }
 }
 
-impl From<runyard_proto::JsonError> for Error {
+impl From<runyard_proto::JsonError> for CliError {
     fn from(error: runyard_proto::JsonError) -> Self {
-        Self::new(Kind::Internal, "cannot write a message as JSON").because(error)
+        Self::new(CliErrorKind::Internal, "cannot write a message as JSON").because(error)
     }
 }
 
 /// Adds a sentence and a kind to a failed file operation or the like.
-pub trait Context<T> {
+pub trait ErrorContext<T> {
     /// What was tried, on what.
-    fn context(self, kind: Kind, message: impl FnOnce() -> String) -> Result<T>;
+    fn context(self, kind: CliErrorKind, message: impl FnOnce() -> String) -> Result<T>;
 }
 
-impl<T, E: Into<Box<dyn StdError + Send + Sync>>> Context<T> for std::result::Result<T, E> {
-    fn context(self, kind: Kind, message: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|error| Error::new(kind, message()).because(error))
+impl<T, E: Into<Box<dyn StdError + Send + Sync>>> ErrorContext<T> for std::result::Result<T, E> {
+    fn context(self, kind: CliErrorKind, message: impl FnOnce() -> String) -> Result<T> {
+        self.map_err(|error| CliError::new(kind, message()).because(error))
     }
 }
 
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn exit_codes_are_those_of_the_manual() {
-        use Kind::*;
+        use CliErrorKind::*;
         let codes = [
             (Failed, 1),
             (Cancelled, 2),
@@ -248,8 +248,8 @@ mod tests {
     #[test]
     fn causes_are_told_once_and_the_remedy_last() {
         let io = std::io::Error::other("disk on fire");
-        let text = Error::failed("cannot write `a.yaml`")
-            .because(Error::failed("cannot write `a.yaml`").because(io))
+        let text = CliError::failed("cannot write `a.yaml`")
+            .because(CliError::failed("cannot write `a.yaml`").because(io))
             .help("move it away")
             .render();
         assert_eq!(

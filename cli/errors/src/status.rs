@@ -2,9 +2,9 @@
 
 use std::error::Error as StdError;
 
-use super::{Error, Kind};
+use super::{CliError, CliErrorKind};
 
-impl From<tonic::Status> for Error {
+impl From<tonic::Status> for CliError {
     fn from(status: tonic::Status) -> Self {
         use tonic::Code;
         let message = match status.message() {
@@ -12,22 +12,22 @@ impl From<tonic::Status> for Error {
             text => text.to_owned(),
         };
         let unreachable = |help: &str| {
-            Self::new(Kind::Unreachable, "no coordinator answered").help(help.to_owned())
+            Self::new(CliErrorKind::Unreachable, "no coordinator answered").help(help.to_owned())
         };
         let error = match status.code() {
-            Code::Ok => Self::new(Kind::Internal, "an answer without a message"),
-            Code::Unauthenticated => Self::new(Kind::Auth, message)
+            Code::Ok => Self::new(CliErrorKind::Internal, "an answer without a message"),
+            Code::Unauthenticated => Self::new(CliErrorKind::Auth, message)
                 .help("log in with `runyard login HOST:PORT --pin SHA256`, or set RUNYARD_TOKEN"),
-            Code::PermissionDenied => Self::new(Kind::Auth, message)
+            Code::PermissionDenied => Self::new(CliErrorKind::Auth, message)
                 .help("`runyard whoami` shows who you are; an admin grants roles"),
             Code::NotFound => Self::not_found(message),
             Code::AlreadyExists | Code::FailedPrecondition | Code::Aborted => {
-                Self::new(Kind::Conflict, message)
+                Self::new(CliErrorKind::Conflict, message)
             }
             Code::InvalidArgument | Code::OutOfRange => Self::usage(message),
             // A coordinator said so: of a connection that failed, the cause is known.
             Code::Unavailable if StdError::source(&status).is_none() => {
-                Self::new(Kind::Unreachable, message)
+                Self::new(CliErrorKind::Unreachable, message)
                     .help("`runyard cluster status` tells how the coordinators are")
             }
             Code::Unavailable => {
@@ -37,14 +37,16 @@ impl From<tonic::Status> for Error {
                 return unreachable("the call took too long; `runyard doctor` checks the way")
                     .because(status);
             }
-            Code::Cancelled => Self::new(Kind::Interrupted, message),
+            Code::Cancelled => Self::new(CliErrorKind::Interrupted, message),
             Code::ResourceExhausted => Self::failed(message),
             Code::Unimplemented => Self::failed("the coordinator does not know this call")
                 .help("it may be older than this program: compare `runyard version`"),
             Code::Unknown if StdError::source(&status).is_some() => {
                 return unreachable("`runyard doctor` checks the way").because(status);
             }
-            Code::Internal | Code::DataLoss | Code::Unknown => Self::new(Kind::Internal, message),
+            Code::Internal | Code::DataLoss | Code::Unknown => {
+                Self::new(CliErrorKind::Internal, message)
+            }
         };
         match StdError::source(&status) {
             Some(_) => error.because(status),
@@ -60,27 +62,27 @@ mod tests {
     #[test]
     fn f13_a_coordinator_that_answers_is_not_taken_for_none() {
         use tonic::Status;
-        let said = Error::from(Status::unavailable("no majority: 1 of 3"));
-        assert_eq!((said.kind, said.message()), (Kind::Unreachable, "no majority: 1 of 3"));
+        let said = CliError::from(Status::unavailable("no majority: 1 of 3"));
+        assert_eq!((said.kind, said.message()), (CliErrorKind::Unreachable, "no majority: 1 of 3"));
         let broken = std::io::Error::other("refused");
         let broken = Status::from_error(Box::new(tonic::ConnectError(Box::new(broken))));
         assert_eq!(broken.code(), tonic::Code::Unavailable);
-        assert_eq!(Error::from(broken).message(), "no coordinator answered");
+        assert_eq!(CliError::from(broken).message(), "no coordinator answered");
     }
 
     #[test]
     fn refusals_of_the_server_keep_their_kind() {
         use tonic::{Code, Status};
-        let kind = |code| Error::from(Status::new(code, "x")).kind;
-        assert_eq!(kind(Code::Unauthenticated), Kind::Auth);
-        assert_eq!(kind(Code::PermissionDenied), Kind::Auth);
-        assert_eq!(kind(Code::NotFound), Kind::NotFound);
-        assert_eq!(kind(Code::FailedPrecondition), Kind::Conflict);
-        assert_eq!(kind(Code::AlreadyExists), Kind::Conflict);
-        assert_eq!(kind(Code::InvalidArgument), Kind::Usage);
-        assert_eq!(kind(Code::Unavailable), Kind::Unreachable);
-        assert_eq!(kind(Code::DeadlineExceeded), Kind::Unreachable);
-        assert_eq!(kind(Code::Internal), Kind::Internal);
-        assert_eq!(kind(Code::ResourceExhausted), Kind::Failed);
+        let kind = |code| CliError::from(Status::new(code, "x")).kind;
+        assert_eq!(kind(Code::Unauthenticated), CliErrorKind::Auth);
+        assert_eq!(kind(Code::PermissionDenied), CliErrorKind::Auth);
+        assert_eq!(kind(Code::NotFound), CliErrorKind::NotFound);
+        assert_eq!(kind(Code::FailedPrecondition), CliErrorKind::Conflict);
+        assert_eq!(kind(Code::AlreadyExists), CliErrorKind::Conflict);
+        assert_eq!(kind(Code::InvalidArgument), CliErrorKind::Usage);
+        assert_eq!(kind(Code::Unavailable), CliErrorKind::Unreachable);
+        assert_eq!(kind(Code::DeadlineExceeded), CliErrorKind::Unreachable);
+        assert_eq!(kind(Code::Internal), CliErrorKind::Internal);
+        assert_eq!(kind(Code::ResourceExhausted), CliErrorKind::Failed);
     }
 }

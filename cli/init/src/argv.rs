@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use runyard_types::Name;
 
-use crate::options::{Kind, Opt};
-use crate::python::{Value, assigned_arguments};
+use crate::options::{OptionType, ScriptOption};
+use crate::python::{PyValue, assigned_arguments};
 
 /// The arguments in their order, from the first on without a gap: what lies behind one that has no name
 /// could not be given.
-pub(super) fn arguments(text: &str) -> Vec<Opt> {
-    let mut found: BTreeMap<usize, Opt> = BTreeMap::new();
+pub(super) fn arguments(text: &str) -> Vec<ScriptOption> {
+    let mut found: BTreeMap<usize, ScriptOption> = BTreeMap::new();
     for argument in assigned_arguments(text) {
         let name = argument.name.to_ascii_lowercase();
         let name = name.trim_matches('_').to_owned();
@@ -18,13 +18,13 @@ pub(super) fn arguments(text: &str) -> Vec<Opt> {
             continue;
         }
         let kind = match (argument.converted.as_deref(), &argument.default) {
-            (Some("int"), _) => Kind::Int,
-            (Some("float"), _) => Kind::Float,
-            (None, Some(Value::Int(_))) => Kind::Int,
-            (None, Some(Value::Float(_))) => Kind::Float,
-            _ => Kind::Text,
+            (Some("int"), _) => OptionType::Int,
+            (Some("float"), _) => OptionType::Float,
+            (None, Some(PyValue::Int(_))) => OptionType::Int,
+            (None, Some(PyValue::Float(_))) => OptionType::Float,
+            _ => OptionType::Text,
         };
-        found.entry(argument.index).or_insert_with(|| Opt {
+        found.entry(argument.index).or_insert_with(|| ScriptOption {
             flag: String::new(),
             name,
             kind,
@@ -38,7 +38,9 @@ pub(super) fn arguments(text: &str) -> Vec<Opt> {
     }
     let mut in_order = Vec::new();
     for (expected, (index, option)) in (1..).zip(found) {
-        if index != expected || in_order.iter().any(|known: &Opt| known.name == option.name) {
+        if index != expected
+            || in_order.iter().any(|known: &ScriptOption| known.name == option.name)
+        {
             break;
         }
         in_order.push(option);
@@ -61,8 +63,11 @@ mod tests {
         let found = arguments(text);
         let names: Vec<&str> = found.iter().map(|option| option.name.as_str()).collect();
         assert_eq!(names, ["model_path", "n", "out"]);
-        assert_eq!((found[0].required, found[1].kind, found[2].required), (true, Kind::Int, false));
-        assert_eq!(found[2].default, Some(Value::Text("predictions.csv".into())));
+        assert_eq!(
+            (found[0].required, found[1].kind, found[2].required),
+            (true, OptionType::Int, false)
+        );
+        assert_eq!(found[2].default, Some(PyValue::Text("predictions.csv".into())));
     }
 
     #[test]

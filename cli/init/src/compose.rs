@@ -13,15 +13,15 @@ pub(super) const MOUNT_BYTES: u64 = 20 << 30;
 
 /// A file that was written, and what its author should know.
 #[derive(Debug)]
-pub(super) struct Composed {
+pub(super) struct GeneratedPipeline {
     pub(super) text: String,
     /// What to do next, or what was guessed.
     pub(super) notes: Vec<String>,
 }
 
 /// The file's text; `root` is the repository's absolute path, for mounts.
-pub(super) fn compose(repository: &Repository, name: &str, root: &Path) -> Composed {
-    let mut plan = stages::Plan::new(repository, name, root);
+pub(super) fn compose(repository: &Repository, name: &str, root: &Path) -> GeneratedPipeline {
+    let mut plan = stages::PipelineComposer::new(repository, name, root);
     plan.all();
     let mut text = format!(
         "# What happens to {name}, stage by stage. `runyard validate` checks it, `runyard plan` shows what\n\
@@ -40,7 +40,7 @@ pub(super) fn compose(repository: &Repository, name: &str, root: &Path) -> Compo
     }
     text.push_str("\nstages:\n");
     text.push_str(&plan.text());
-    Composed { text, notes: plan.notes() }
+    GeneratedPipeline { text, notes: plan.notes() }
 }
 
 /// The three lines that give a row per example.

@@ -18,7 +18,7 @@ mod subcommands;
 use std::path::Path;
 
 pub use ignore::NAME as IGNORE_FILE_NAME;
-pub use repository::Data;
+pub use repository::DataPath;
 
 /// The files generated for a repository, and what the analysis detected in it.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub struct GeneratedPipeline {
     /// The detected scripts, in the order in which they run.
     pub scripts: Vec<DetectedScript>,
     /// The detected data files and folders that the code snapshot excludes.
-    pub data: Vec<Data>,
+    pub data: Vec<DataPath>,
 }
 
 /// A script that became a stage of the generated pipeline.

@@ -2,11 +2,11 @@
 
 use runyard_types::Name;
 
-use crate::python::{Call, Value, calls};
+use crate::python::{PyCall, PyValue, calls};
 
 /// The type of an option's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum OptionType {
     Bool,
     Int,
     Float,
@@ -15,16 +15,16 @@ pub(super) enum Kind {
 
 /// An option of a script.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Opt {
+pub(super) struct ScriptOption {
     /// As it is written on the command line, `--lr`; empty for a positional argument.
     pub(super) flag: String,
     /// Its name as a parameter's.
     pub(super) name: String,
-    pub(super) kind: Kind,
+    pub(super) kind: OptionType,
     /// `None` if there is none, or it is not written as a literal.
-    pub(super) default: Option<Value>,
+    pub(super) default: Option<PyValue>,
     pub(super) required: bool,
-    pub(super) choices: Vec<Value>,
+    pub(super) choices: Vec<PyValue>,
     pub(super) help: String,
     /// A switch without a value.
     pub(super) switch: bool,
@@ -33,8 +33,8 @@ pub(super) struct Opt {
 }
 
 /// The options that a script declares, in order, each once.
-pub(super) fn options(text: &str) -> Vec<Opt> {
-    let mut options: Vec<Opt> = Vec::new();
+pub(super) fn options(text: &str) -> Vec<ScriptOption> {
+    let mut options: Vec<ScriptOption> = Vec::new();
     for call in calls(text) {
         let option = match call.method() {
             "add_argument" => of_argparse(&call),
@@ -50,12 +50,12 @@ pub(super) fn options(text: &str) -> Vec<Opt> {
     options
 }
 
-fn is_click(call: &Call) -> bool {
+fn is_click(call: &PyCall) -> bool {
     matches!(call.name.as_str(), "click.option" | "click.argument" | "option" | "argument")
 }
 
 /// The option of a call of `add_argument`.
-pub(super) fn of_argparse(call: &Call) -> Option<Opt> {
+pub(super) fn of_argparse(call: &PyCall) -> Option<ScriptOption> {
     let names = texts(&call.positional);
     let long = names.iter().find(|name| name.starts_with("--"));
     let flag = long.or_else(|| names.iter().find(|name| name.starts_with('-')));
@@ -68,8 +68,8 @@ pub(super) fn of_argparse(call: &Call) -> Option<Opt> {
         return None;
     }
     let action = match call.keyword("action") {
-        Some(Value::Text(action)) => action.as_str(),
-        Some(Value::Code(action)) => action.as_str(),
+        Some(PyValue::Text(action)) => action.as_str(),
+        Some(PyValue::Code(action)) => action.as_str(),
         _ => "store",
     };
     if matches!(action, "version" | "help" | "append" | "count") {
@@ -79,7 +79,7 @@ pub(super) fn of_argparse(call: &Call) -> Option<Opt> {
     build(call, flag.cloned(), bare.cloned(), switch, flag.is_none())
 }
 
-fn click(call: &Call, positional: bool) -> Option<Opt> {
+fn click(call: &PyCall, positional: bool) -> Option<ScriptOption> {
     let names = texts(&call.positional);
     let flag = names.iter().find(|name| name.starts_with("--")).cloned();
     // `--shout/--no-shout` is a switch with two names.
@@ -89,7 +89,7 @@ fn click(call: &Call, positional: bool) -> Option<Opt> {
     if call.keyword("nargs").is_some() || call.keyword("multiple").is_some() {
         return None;
     }
-    let switch = pair || call.keyword("is_flag") == Some(&Value::Bool(true));
+    let switch = pair || call.keyword("is_flag") == Some(&PyValue::Bool(true));
     match positional {
         true => build(call, None, bare, false, true),
         false => build(call, flag, bare, switch, false),
@@ -97,12 +97,12 @@ fn click(call: &Call, positional: bool) -> Option<Opt> {
 }
 
 fn build(
-    call: &Call,
+    call: &PyCall,
     flag: Option<String>,
     bare: Option<String>,
     switch: bool,
     positional: bool,
-) -> Option<Opt> {
+) -> Option<ScriptOption> {
     let word = match &flag {
         Some(flag) => flag.trim_start_matches('-').to_owned(),
         None => bare?,
@@ -112,51 +112,51 @@ fn build(
     let default = call
         .keyword("default")
         .cloned()
-        .filter(|default| !matches!(default, Value::Code(_) | Value::None));
+        .filter(|default| !matches!(default, PyValue::Code(_) | PyValue::None));
     let choices = match (call.keyword("choices"), call.keyword("type")) {
-        (Some(Value::List(items)), _) => items.clone(),
+        (Some(PyValue::List(items)), _) => items.clone(),
         // click.Choice(["a", "b"]) stays code; its words are taken from it.
-        (_, Some(Value::Code(code))) if code.contains("Choice") => quoted(code),
+        (_, Some(PyValue::Code(code))) if code.contains("Choice") => quoted(code),
         _ => Vec::new(),
     };
-    let kind = if switch { Kind::Bool } else { kind(call.keyword("type"), default.as_ref()) };
+    let kind = if switch { OptionType::Bool } else { kind(call.keyword("type"), default.as_ref()) };
     let help = match call.keyword("help") {
-        Some(Value::Text(help)) => help.split_whitespace().collect::<Vec<_>>().join(" "),
+        Some(PyValue::Text(help)) => help.split_whitespace().collect::<Vec<_>>().join(" "),
         _ => String::new(),
     };
-    let required = call.keyword("required") == Some(&Value::Bool(true))
+    let required = call.keyword("required") == Some(&PyValue::Bool(true))
         || positional && call.keyword("default").is_none();
     let flag = if positional { String::new() } else { flag.unwrap_or_default() };
-    Some(Opt { flag, name, kind, default, required, choices, help, switch, told: false })
+    Some(ScriptOption { flag, name, kind, default, required, choices, help, switch, told: false })
 }
 
-fn kind(declared: Option<&Value>, default: Option<&Value>) -> Kind {
+fn kind(declared: Option<&PyValue>, default: Option<&PyValue>) -> OptionType {
     match (declared, default) {
-        (Some(Value::Code(word)), _) => match word.rsplit('.').next().unwrap_or_default() {
-            "int" | "INT" => Kind::Int,
-            "float" | "FLOAT" => Kind::Float,
-            "bool" | "BOOL" => Kind::Bool,
-            _ => Kind::Text,
+        (Some(PyValue::Code(word)), _) => match word.rsplit('.').next().unwrap_or_default() {
+            "int" | "INT" => OptionType::Int,
+            "float" | "FLOAT" => OptionType::Float,
+            "bool" | "BOOL" => OptionType::Bool,
+            _ => OptionType::Text,
         },
         // argparse leaves a default as it is; without `type` a value from outside is text.
-        (_, Some(Value::Int(_))) => Kind::Int,
-        (_, Some(Value::Float(_))) => Kind::Float,
-        (_, Some(Value::Bool(_))) => Kind::Bool,
-        _ => Kind::Text,
+        (_, Some(PyValue::Int(_))) => OptionType::Int,
+        (_, Some(PyValue::Float(_))) => OptionType::Float,
+        (_, Some(PyValue::Bool(_))) => OptionType::Bool,
+        _ => OptionType::Text,
     }
 }
 
-fn texts(values: &[Value]) -> Vec<String> {
+fn texts(values: &[PyValue]) -> Vec<String> {
     let texts = values.iter().filter_map(|value| match value {
-        Value::Text(text) => Some(text.clone()),
+        PyValue::Text(text) => Some(text.clone()),
         _ => None,
     });
     texts.collect()
 }
 
 /// The quoted words of code.
-fn quoted(code: &str) -> Vec<Value> {
-    code.split('"').skip(1).step_by(2).map(|word| Value::Text(word.to_owned())).collect()
+fn quoted(code: &str) -> Vec<PyValue> {
+    code.split('"').skip(1).step_by(2).map(|word| PyValue::Text(word.to_owned())).collect()
 }
 
 #[cfg(test)]
@@ -182,8 +182,8 @@ parser.add_argument("--seed", default=SEED, type=int)
         assert_eq!(names, ["data_dir", "learning-rate", "epochs", "opt", "amp", "out", "seed"]);
         assert_eq!((found[0].flag.as_str(), found[0].required), ("", true));
         let lr = &found[1];
-        assert_eq!((lr.flag.as_str(), lr.kind), ("--learning-rate", Kind::Float));
-        assert_eq!((&lr.default, lr.help.as_str()), (&Some(Value::Float(1e-3)), "step size"));
+        assert_eq!((lr.flag.as_str(), lr.kind), ("--learning-rate", OptionType::Float));
+        assert_eq!((&lr.default, lr.help.as_str()), (&Some(PyValue::Float(1e-3)), "step size"));
         assert_eq!(found[3].choices.len(), 2);
         assert!(found[4].switch && found[5].required && found[6].default.is_none());
     }
@@ -202,8 +202,8 @@ def main(lr, mode, shout, count, path): ...
         let found = options(text);
         let names: Vec<&str> = found.iter().map(|o| o.name.as_str()).collect();
         assert_eq!(names, ["lr", "mode", "shout", "n", "path"]);
-        assert_eq!(found[0].kind, Kind::Float);
-        assert_eq!(found[1].choices, [Value::Text("fast".into()), Value::Text("slow".into())]);
+        assert_eq!(found[0].kind, OptionType::Float);
+        assert_eq!(found[1].choices, [PyValue::Text("fast".into()), PyValue::Text("slow".into())]);
         assert!(found[2].switch && found[3].required && found[4].flag.is_empty());
     }
 

@@ -5,55 +5,55 @@ mod tokens;
 
 use std::collections::BTreeMap;
 
-use tokens::{Token, tokens};
+use tokens::{PyToken, tokens};
 
 /// A value as far as the text tells.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Value {
+pub(super) enum PyValue {
     None,
     Bool(bool),
     Int(i64),
     Float(f64),
     Text(String),
-    List(Vec<Value>),
+    List(Vec<PyValue>),
     /// A name or an expression, as written.
     Code(String),
 }
 
 /// A call: the dotted name before the parenthesis, and its arguments in order.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Call {
+pub(super) struct PyCall {
     pub(super) name: String,
     /// The one name that its value is given: `parser` of `parser = ArgumentParser()`.
     pub(super) assigned: Option<String>,
     /// What stands in the parentheses before its point: `"x"` of `Path("x").open()`.
-    pub(super) receiver: Option<Value>,
-    pub(super) positional: Vec<Value>,
-    pub(super) keywords: Vec<(String, Value)>,
+    pub(super) receiver: Option<PyValue>,
+    pub(super) positional: Vec<PyValue>,
+    pub(super) keywords: Vec<(String, PyValue)>,
 }
 
-impl Call {
+impl PyCall {
     /// The last part of the name.
     pub(super) fn method(&self) -> &str {
         self.name.rsplit('.').next().unwrap_or_default()
     }
     /// A keyword argument.
-    pub(super) fn keyword(&self, name: &str) -> Option<&Value> {
+    pub(super) fn keyword(&self, name: &str) -> Option<&PyValue> {
         self.keywords.iter().find(|(key, _)| key == name).map(|(_, value)| value)
     }
 }
 
 /// All calls of a text, nested ones included, in the order in which they begin.
-pub(super) fn calls(text: &str) -> Vec<Call> {
+pub(super) fn calls(text: &str) -> Vec<PyCall> {
     let tokens = tokens(text);
     let mut calls = Vec::new();
     for (index, pair) in tokens.windows(2).enumerate() {
-        let [Token::Name(name), Token::Mark('(')] = pair else { continue };
+        let [PyToken::Name(name), PyToken::Mark('(')] = pair else { continue };
         let defined = index > 0
-            && matches!(&tokens[index - 1], Token::Name(word) if word == "def" || word == "class");
+            && matches!(&tokens[index - 1], PyToken::Name(word) if word == "def" || word == "class");
         if !defined {
             let mut call = call(name, &tokens[index + 2..]);
-            if let [.., Token::Name(variable), Token::Mark('=')] = &tokens[..index] {
+            if let [.., PyToken::Name(variable), PyToken::Mark('=')] = &tokens[..index] {
                 call.assigned = Some(variable.clone());
             }
             call.receiver = receiver(&tokens[..index]);
@@ -64,11 +64,11 @@ pub(super) fn calls(text: &str) -> Vec<Call> {
 }
 
 /// The value in the parentheses that end before a point.
-fn receiver(before: &[Token]) -> Option<Value> {
-    let [before @ .., Token::Mark(')'), Token::Mark('.')] = before else { return None };
+fn receiver(before: &[PyToken]) -> Option<PyValue> {
+    let [before @ .., PyToken::Mark(')'), PyToken::Mark('.')] = before else { return None };
     let begin =
-        before.iter().rev().take(RECEIVER_TOKENS_MAX).position(|t| *t == Token::Mark('('))?;
-    let inner: Vec<&Token> = before[before.len() - begin..].iter().collect();
+        before.iter().rev().take(RECEIVER_TOKENS_MAX).position(|t| *t == PyToken::Mark('('))?;
+    let inner: Vec<&PyToken> = before[before.len() - begin..].iter().collect();
     Some(value(&inner))
 }
 
@@ -77,13 +77,13 @@ pub(super) fn constants(text: &str) -> BTreeMap<String, String> {
     let tokens = tokens(text);
     let mut constants = BTreeMap::new();
     for (at, pair) in tokens.windows(2).enumerate() {
-        let [Token::Name(name), Token::Mark('=')] = pair else { continue };
-        let argument = at > 0 && matches!(tokens[at - 1], Token::Mark('(' | ','));
+        let [PyToken::Name(name), PyToken::Mark('=')] = pair else { continue };
+        let argument = at > 0 && matches!(tokens[at - 1], PyToken::Mark('(' | ','));
         if argument || constants.contains_key(name) {
             continue;
         }
         // Where the next statement begins the text does not say: the longest beginning that is a path.
-        let rest: Vec<&Token> = tokens[at + 2..].iter().take(RECEIVER_TOKENS_MAX).collect();
+        let rest: Vec<&PyToken> = tokens[at + 2..].iter().take(RECEIVER_TOKENS_MAX).collect();
         let path = (1..=rest.len()).rev().find_map(|end| path(&value(&rest[..end]), &constants));
         if let Some(path) = path {
             constants.insert(name.clone(), path);
@@ -93,10 +93,10 @@ pub(super) fn constants(text: &str) -> BTreeMap<String, String> {
 }
 
 /// The path that a value stands for: a literal, a known name, or several put together.
-pub(super) fn path(value: &Value, constants: &BTreeMap<String, String>) -> Option<String> {
+pub(super) fn path(value: &PyValue, constants: &BTreeMap<String, String>) -> Option<String> {
     let code = match value {
-        Value::Text(text) => return Some(text.clone()),
-        Value::Code(code) => code,
+        PyValue::Text(text) => return Some(text.clone()),
+        PyValue::Code(code) => code,
         _ => return None,
     };
     let joined = ["os.path.join ( ", "path.join ( ", "join ( "];
@@ -121,37 +121,37 @@ pub(super) fn path(value: &Value, constants: &BTreeMap<String, String>) -> Optio
 
 /// A parameter of a function.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Parameter {
+pub(super) struct PyParameter {
     pub(super) name: String,
     /// The words of its annotation.
     pub(super) annotation: Vec<String>,
-    pub(super) default: Option<Value>,
+    pub(super) default: Option<PyValue>,
     /// A call in its annotation or default, as `typer.Option(…)`.
-    pub(super) call: Option<Call>,
+    pub(super) call: Option<PyCall>,
 }
 
 /// The parameters of a function; none where there is no such function.
-pub(super) fn signature(text: &str, function: &str) -> Vec<Parameter> {
+pub(super) fn signature(text: &str, function: &str) -> Vec<PyParameter> {
     let tokens = tokens(text);
-    let begins = |window: &[Token]| matches!(window, [Token::Name(def), Token::Name(name), Token::Mark('(')] if def == "def" && name == function);
+    let begins = |window: &[PyToken]| matches!(window, [PyToken::Name(def), PyToken::Name(name), PyToken::Mark('(')] if def == "def" && name == function);
     let Some(at) = tokens.windows(3).position(begins) else { return Vec::new() };
     let mut parameters = Vec::new();
     for argument in arguments(&tokens[at + 3..]) {
-        let Some(Token::Name(name)) = argument.first() else { continue };
+        let Some(PyToken::Name(name)) = argument.first() else { continue };
         let equals = outer(&argument, '=').unwrap_or(argument.len());
         let call = argument.windows(2).enumerate().find_map(|(at, pair)| match pair {
-            [Token::Name(name), Token::Mark('(')] => {
-                let rest: Vec<Token> =
+            [PyToken::Name(name), PyToken::Mark('(')] => {
+                let rest: Vec<PyToken> =
                     argument[at + 2..].iter().map(|token| (*token).clone()).collect();
                 Some(call(name, &rest))
             }
             _ => None,
         });
         let words = argument[1..equals].iter().filter_map(|token| match token {
-            Token::Name(word) => Some(word.clone()),
+            PyToken::Name(word) => Some(word.clone()),
             _ => None,
         });
-        parameters.push(Parameter {
+        parameters.push(PyParameter {
             name: name.clone(),
             annotation: words.collect(),
             default: argument.get(equals + 1..).filter(|rest| !rest.is_empty()).map(value),
@@ -162,15 +162,15 @@ pub(super) fn signature(text: &str, function: &str) -> Vec<Parameter> {
 }
 
 /// The place of a mark outside all brackets.
-fn outer(tokens: &[&Token], mark: char) -> Option<usize> {
+fn outer(tokens: &[&PyToken], mark: char) -> Option<usize> {
     let mut depth = 0usize;
     tokens.iter().position(|token| {
         match token {
-            Token::Mark('(' | '[' | '{') => depth += 1,
-            Token::Mark(')' | ']' | '}') => depth = depth.saturating_sub(1),
+            PyToken::Mark('(' | '[' | '{') => depth += 1,
+            PyToken::Mark(')' | ']' | '}') => depth = depth.saturating_sub(1),
             _ => {}
         }
-        depth == 0 && **token == Token::Mark(mark)
+        depth == 0 && **token == PyToken::Mark(mark)
     })
 }
 
@@ -179,7 +179,7 @@ pub(super) fn strings(text: &str) -> Vec<String> {
     tokens(text)
         .into_iter()
         .filter_map(|token| match token {
-            Token::Text(text) => Some(text),
+            PyToken::Text(text) => Some(text),
             _ => None,
         })
         .collect()
@@ -187,46 +187,50 @@ pub(super) fn strings(text: &str) -> Vec<String> {
 
 /// An argument of the command line that the text gives a name.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Argument {
+pub(super) struct ArgvBinding {
     /// From 1; 0 is the script.
     pub(super) index: usize,
     pub(super) name: String,
     /// What it is converted with, as `int`.
     pub(super) converted: Option<String>,
     /// Of `… if len(sys.argv) > N else DEFAULT`.
-    pub(super) default: Option<Value>,
+    pub(super) default: Option<PyValue>,
 }
 
 /// Names that are assigned elements of `sys.argv`.
-pub(super) fn assigned_arguments(text: &str) -> Vec<Argument> {
+pub(super) fn assigned_arguments(text: &str) -> Vec<ArgvBinding> {
     let tokens = tokens(text);
     let mut found = Vec::new();
     for at in 1..tokens.len() {
-        let Token::Mark('=') = &tokens[at] else { continue };
+        let PyToken::Mark('=') = &tokens[at] else { continue };
         // `==` compares.
-        if tokens.get(at + 1) == Some(&Token::Mark('=')) || tokens[at - 1] == Token::Mark('=') {
+        if tokens.get(at + 1) == Some(&PyToken::Mark('=')) || tokens[at - 1] == PyToken::Mark('=') {
             continue;
         }
         let names = names_before(&tokens[..at]);
         let value = &tokens[at + 1..];
         let (first, rest) = match value {
-            [Token::Name(argv), Token::Mark('['), Token::Name(from), Token::Mark(':'), ..]
-                if is_argv(argv) && !names.is_empty() =>
-            {
+            [
+                PyToken::Name(argv),
+                PyToken::Mark('['),
+                PyToken::Name(from),
+                PyToken::Mark(':'),
+                ..,
+            ] if is_argv(argv) && !names.is_empty() => {
                 (from.parse::<usize>().unwrap_or(0), &value[..0])
             }
-            [Token::Name(argv), rest @ ..] if is_argv(argv) && names.len() > 1 => (0, &rest[..0]),
+            [PyToken::Name(argv), rest @ ..] if is_argv(argv) && names.len() > 1 => (0, &rest[..0]),
             _ => match (single(value), names.as_slice()) {
                 (Some((index, converted, rest)), [name]) => {
                     let default = default_of(rest);
-                    found.push(Argument { index, name: name.clone(), converted, default });
+                    found.push(ArgvBinding { index, name: name.clone(), converted, default });
                     continue;
                 }
                 _ => continue,
             },
         };
         debug_assert!(rest.is_empty(), "an unpacked list has no defaults");
-        found.extend(names.into_iter().enumerate().map(|(n, name)| Argument {
+        found.extend(names.into_iter().enumerate().map(|(n, name)| ArgvBinding {
             index: first.saturating_add(n),
             name,
             converted: None,
@@ -241,16 +245,16 @@ fn is_argv(name: &str) -> bool {
 }
 
 /// `a, b` before an `=`, from the left.
-fn names_before(tokens: &[Token]) -> Vec<String> {
+fn names_before(tokens: &[PyToken]) -> Vec<String> {
     let mut names = Vec::new();
     let mut rest = tokens;
-    while let [before @ .., Token::Name(name)] = rest {
+    while let [before @ .., PyToken::Name(name)] = rest {
         if name.contains('.') {
             break;
         }
         names.push(name.clone());
         match before {
-            [before @ .., Token::Mark(',')] => rest = before,
+            [before @ .., PyToken::Mark(',')] => rest = before,
             _ => break,
         }
     }
@@ -259,22 +263,24 @@ fn names_before(tokens: &[Token]) -> Vec<String> {
 }
 
 /// `sys.argv[N]` or `int(sys.argv[N])`: the index, the conversion, and what follows.
-fn single(tokens: &[Token]) -> Option<(usize, Option<String>, &[Token])> {
+fn single(tokens: &[PyToken]) -> Option<(usize, Option<String>, &[PyToken])> {
     match tokens {
-        [Token::Name(argv), Token::Mark('['), Token::Name(index), Token::Mark(']'), rest @ ..]
-            if is_argv(argv) =>
-        {
-            Some((index.parse().ok()?, None, rest))
-        }
+        [
+            PyToken::Name(argv),
+            PyToken::Mark('['),
+            PyToken::Name(index),
+            PyToken::Mark(']'),
+            rest @ ..,
+        ] if is_argv(argv) => Some((index.parse().ok()?, None, rest)),
         // One level, spelled out: a file may nest calls as deep as it likes.
         [
-            Token::Name(convert),
-            Token::Mark('('),
-            Token::Name(argv),
-            Token::Mark('['),
-            Token::Name(index),
-            Token::Mark(']'),
-            Token::Mark(')'),
+            PyToken::Name(convert),
+            PyToken::Mark('('),
+            PyToken::Name(argv),
+            PyToken::Mark('['),
+            PyToken::Name(index),
+            PyToken::Mark(']'),
+            PyToken::Mark(')'),
             rest @ ..,
         ] if is_argv(argv) => Some((index.parse().ok()?, Some(convert.clone()), rest)),
         _ => None,
@@ -284,25 +290,29 @@ fn single(tokens: &[Token]) -> Option<(usize, Option<String>, &[Token])> {
 /// The most tokens between an argument and its default.
 const DEFAULT_TOKENS_MAX: usize = 16;
 
-fn default_of(tokens: &[Token]) -> Option<Value> {
-    if tokens.first() != Some(&Token::Name("if".into())) {
+fn default_of(tokens: &[PyToken]) -> Option<PyValue> {
+    if tokens.first() != Some(&PyToken::Name("if".into())) {
         return None;
     }
     let at = tokens
         .iter()
         .take(DEFAULT_TOKENS_MAX)
-        .position(|token| *token == Token::Name("else".into()))?;
+        .position(|token| *token == PyToken::Name("else".into()))?;
     let literal = match &tokens[at + 1..] {
-        [Token::Name(path), Token::Mark('('), text @ Token::Text(_), Token::Mark(')'), ..]
-            if matches!(path.as_str(), "Path" | "pathlib.Path" | "str") =>
-        {
-            value(&[text])
+        [
+            PyToken::Name(path),
+            PyToken::Mark('('),
+            text @ PyToken::Text(_),
+            PyToken::Mark(')'),
+            ..,
+        ] if matches!(path.as_str(), "Path" | "pathlib.Path" | "str") => value(&[text]),
+        [PyToken::Mark('-'), number @ PyToken::Name(_), ..] => {
+            value(&[&PyToken::Mark('-'), number])
         }
-        [Token::Mark('-'), number @ Token::Name(_), ..] => value(&[&Token::Mark('-'), number]),
         [one, ..] => value(&[one]),
         [] => return None,
     };
-    (!matches!(literal, Value::Code(_) | Value::None)).then_some(literal)
+    (!matches!(literal, PyValue::Code(_) | PyValue::None)).then_some(literal)
 }
 
 /// The most tokens of a path that is put together.
@@ -311,10 +321,10 @@ const RECEIVER_TOKENS_MAX: usize = 12;
 /// The most tokens that are looked at in one call's arguments.
 const ARGUMENT_TOKENS_MAX: usize = 400;
 
-fn call(name: &str, tokens: &[Token]) -> Call {
+fn call(name: &str, tokens: &[PyToken]) -> PyCall {
     let (positional, keywords) = (Vec::new(), Vec::new());
     let mut call =
-        Call { name: name.to_owned(), assigned: None, receiver: None, positional, keywords };
+        PyCall { name: name.to_owned(), assigned: None, receiver: None, positional, keywords };
     for argument in arguments(tokens) {
         take(&mut call, &argument);
     }
@@ -322,15 +332,15 @@ fn call(name: &str, tokens: &[Token]) -> Call {
 }
 
 /// The arguments up to the parenthesis that ends them.
-fn arguments(tokens: &[Token]) -> Vec<Vec<&Token>> {
+fn arguments(tokens: &[PyToken]) -> Vec<Vec<&PyToken>> {
     let mut depth = 0usize;
-    let mut arguments: Vec<Vec<&Token>> = vec![Vec::new()];
+    let mut arguments: Vec<Vec<&PyToken>> = vec![Vec::new()];
     for token in tokens.iter().take(ARGUMENT_TOKENS_MAX) {
         match token {
-            Token::Mark('(' | '[' | '{') => depth += 1,
-            Token::Mark(')' | ']' | '}') if depth == 0 => break,
-            Token::Mark(')' | ']' | '}') => depth -= 1,
-            Token::Mark(',') if depth == 0 => {
+            PyToken::Mark('(' | '[' | '{') => depth += 1,
+            PyToken::Mark(')' | ']' | '}') if depth == 0 => break,
+            PyToken::Mark(')' | ']' | '}') => depth -= 1,
+            PyToken::Mark(',') if depth == 0 => {
                 arguments.push(Vec::new());
                 continue;
             }
@@ -341,11 +351,11 @@ fn arguments(tokens: &[Token]) -> Vec<Vec<&Token>> {
     arguments
 }
 
-fn take(call: &mut Call, argument: &[&Token]) {
+fn take(call: &mut PyCall, argument: &[&PyToken]) {
     match argument {
         [] => {}
-        [Token::Name(key), Token::Mark('='), rest @ ..]
-            if !matches!(rest, [Token::Mark('='), ..]) =>
+        [PyToken::Name(key), PyToken::Mark('='), rest @ ..]
+            if !matches!(rest, [PyToken::Mark('='), ..]) =>
         {
             call.keywords.push((key.clone(), value(rest)));
         }
@@ -353,73 +363,77 @@ fn take(call: &mut Call, argument: &[&Token]) {
     }
 }
 
-fn value(tokens: &[&Token]) -> Value {
+fn value(tokens: &[&PyToken]) -> PyValue {
     match tokens {
-        [Token::Name(word)] => word_value(word),
-        [Token::Mark('-'), Token::Name(word)] => match word_value(word) {
-            Value::Int(number) => Value::Int(-number),
-            Value::Float(number) => Value::Float(-number),
-            _ => Value::Code(format!("-{word}")),
+        [PyToken::Name(word)] => word_value(word),
+        [PyToken::Mark('-'), PyToken::Name(word)] => match word_value(word) {
+            PyValue::Int(number) => PyValue::Int(-number),
+            PyValue::Float(number) => PyValue::Float(-number),
+            _ => PyValue::Code(format!("-{word}")),
         },
         // Adjacent literals are one.
-        texts if !texts.is_empty() && texts.iter().all(|token| matches!(token, Token::Text(_))) => {
+        texts
+            if !texts.is_empty() && texts.iter().all(|token| matches!(token, PyToken::Text(_))) =>
+        {
             let parts = texts.iter().filter_map(|token| match token {
-                Token::Text(text) => Some(text.as_str()),
+                PyToken::Text(text) => Some(text.as_str()),
                 _ => None,
             });
-            Value::Text(parts.collect())
+            PyValue::Text(parts.collect())
         }
-        [Token::Name(path), Token::Mark('('), Token::Text(text), Token::Mark(')')]
+        [PyToken::Name(path), PyToken::Mark('('), PyToken::Text(text), PyToken::Mark(')')]
             if matches!(path.as_str(), "Path" | "pathlib.Path" | "str") =>
         {
-            Value::Text(text.clone())
+            PyValue::Text(text.clone())
         }
-        [Token::Mark('[' | '('), inner @ .., Token::Mark(']' | ')')] => list(inner),
-        all => Value::Code(all.iter().map(|token| shown(token)).collect::<Vec<_>>().join(" ")),
+        [PyToken::Mark('[' | '('), inner @ .., PyToken::Mark(']' | ')')] => list(inner),
+        all => PyValue::Code(all.iter().map(|token| shown(token)).collect::<Vec<_>>().join(" ")),
     }
 }
 
 /// A flat list; one with brackets inside stays code.
-fn list(inner: &[&Token]) -> Value {
-    if inner.iter().any(|token| matches!(token, Token::Mark('(' | '[' | '{' | ')' | ']' | '}'))) {
-        return Value::Code("[…]".into());
+fn list(inner: &[&PyToken]) -> PyValue {
+    if inner.iter().any(|token| matches!(token, PyToken::Mark('(' | '[' | '{' | ')' | ']' | '}'))) {
+        return PyValue::Code("[…]".into());
     }
     let items =
-        inner.split(|token| matches!(token, Token::Mark(','))).filter(|item| !item.is_empty());
-    Value::List(items.map(value_of_item).collect())
+        inner.split(|token| matches!(token, PyToken::Mark(','))).filter(|item| !item.is_empty());
+    PyValue::List(items.map(value_of_item).collect())
 }
 
-fn value_of_item(item: &[&Token]) -> Value {
+fn value_of_item(item: &[&PyToken]) -> PyValue {
     match item {
-        [Token::Name(_) | Token::Text(_)] | [Token::Mark('-'), Token::Name(_)] => value(item),
-        all => Value::Code(all.iter().map(|token| shown(token)).collect()),
+        [PyToken::Name(_) | PyToken::Text(_)] | [PyToken::Mark('-'), PyToken::Name(_)] => {
+            value(item)
+        }
+        all => PyValue::Code(all.iter().map(|token| shown(token)).collect()),
     }
 }
 
-fn shown(token: &Token) -> String {
+fn shown(token: &PyToken) -> String {
     match token {
-        Token::Name(word) => word.clone(),
-        Token::Text(text) => format!("{text:?}"),
-        Token::Mark(mark) => mark.to_string(),
+        PyToken::Name(word) => word.clone(),
+        PyToken::Text(text) => format!("{text:?}"),
+        PyToken::Mark(mark) => mark.to_string(),
     }
 }
 
-fn word_value(word: &str) -> Value {
+fn word_value(word: &str) -> PyValue {
     let plain = word.replace('_', "");
     match word {
-        "None" => Value::None,
-        "True" => Value::Bool(true),
-        "False" => Value::Bool(false),
+        "None" => PyValue::None,
+        "True" => PyValue::Bool(true),
+        "False" => PyValue::Bool(false),
         _ if word.starts_with(|c: char| c.is_ascii_digit() || c == '.') => {
             if let Ok(number) = plain.parse::<i64>() {
-                return Value::Int(number);
+                return PyValue::Int(number);
             }
             match plain.parse::<f64>() {
-                Ok(number) if number.is_finite() => Value::Float(number),
-                _ => Value::Code(word.to_owned()),
+                Ok(number) if number.is_finite() => PyValue::Float(number),
+                _ => PyValue::Code(word.to_owned()),
             }
         }
-        _ => Value::Code(word.to_owned()),
+        _ => PyValue::Code(word.to_owned()),
     }
 }
 

@@ -1,6 +1,6 @@
 use super::*;
 
-fn one(text: &str) -> Call {
+fn one(text: &str) -> PyCall {
     calls(text).into_iter().next().expect("a call")
 }
 
@@ -9,19 +9,19 @@ fn arguments_of_all_kinds() {
     let call = one("p.add_argument('--lr', type=float, default=-1e-3, help='learning' ' rate')");
     assert_eq!(call.name, "p.add_argument");
     assert_eq!(call.method(), "add_argument");
-    assert_eq!(call.positional, [Value::Text("--lr".into())]);
-    assert_eq!(call.keyword("default"), Some(&Value::Float(-1e-3)));
-    assert_eq!(call.keyword("type"), Some(&Value::Code("float".into())));
-    assert_eq!(call.keyword("help"), Some(&Value::Text("learning rate".into())));
+    assert_eq!(call.positional, [PyValue::Text("--lr".into())]);
+    assert_eq!(call.keyword("default"), Some(&PyValue::Float(-1e-3)));
+    assert_eq!(call.keyword("type"), Some(&PyValue::Code("float".into())));
+    assert_eq!(call.keyword("help"), Some(&PyValue::Text("learning rate".into())));
     let call = one("f(1_000, [\"a\", 'b'], Path('x/y'), None, True, 0x10, g(1, 2), k=(1, -2))");
-    assert_eq!(call.positional[0], Value::Int(1_000));
+    assert_eq!(call.positional[0], PyValue::Int(1_000));
     assert_eq!(
         call.positional[1],
-        Value::List(vec![Value::Text("a".into()), Value::Text("b".into())])
+        PyValue::List(vec![PyValue::Text("a".into()), PyValue::Text("b".into())])
     );
-    assert_eq!(call.positional[2], Value::Text("x/y".into()));
-    assert_eq!(call.positional[3..5], [Value::None, Value::Bool(true)]);
-    assert_eq!(call.keyword("k"), Some(&Value::List(vec![Value::Int(1), Value::Int(-2)])));
+    assert_eq!(call.positional[2], PyValue::Text("x/y".into()));
+    assert_eq!(call.positional[3..5], [PyValue::None, PyValue::Bool(true)]);
+    assert_eq!(call.keyword("k"), Some(&PyValue::List(vec![PyValue::Int(1), PyValue::Int(-2)])));
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn comments_strings_and_definitions_are_no_calls() {
     let text = "# f(1)\n\"\"\"\nf(2)\n\"\"\"\ndef f(x): pass\nx = 'f(3)'\nf(4)\n";
     let found = calls(text);
     assert_eq!(found.len(), 1);
-    assert_eq!(found[0].positional, [Value::Int(4)]);
+    assert_eq!(found[0].positional, [PyValue::Int(4)]);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn parameters_of_a_function() {
     let found = signature(text, "train");
     let names: Vec<&str> = found.iter().map(|parameter| parameter.name.as_str()).collect();
     assert_eq!(names, ["data", "lr", "n", "deep"]);
-    assert_eq!((&found[0].default, &found[1].default), (&None, &Some(Value::Float(1e-3))));
+    assert_eq!((&found[0].default, &found[1].default), (&None, &Some(PyValue::Float(1e-3))));
     assert_eq!(found[2].annotation, ["Annotated", "int", "typer.Option", "help"]);
     let call = found[3].call.as_ref().expect("a call");
     assert_eq!((call.method(), call.positional.len()), ("Option", 2));

@@ -16,12 +16,12 @@ pub(super) use data::within;
 pub(super) use environment::Environment;
 pub(super) use script::{Script, is_relative};
 
-use files::Files;
-use find::{Job, Search};
+use files::RepositoryFiles;
+use find::{ScriptFinder, ScriptPurpose};
 
 /// A folder or file of data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Data {
+pub struct DataPath {
     pub path: String,
     pub bytes: u64,
     pub folder: bool,
@@ -31,7 +31,7 @@ pub struct Data {
 
 /// Data that a script reads and that is not there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Absent {
+pub(super) struct MissingData {
     pub(super) path: String,
     /// The script's path.
     pub(super) script: String,
@@ -45,27 +45,27 @@ pub(super) struct Repository {
     pub(super) eval: Option<Script>,
     pub(super) serve: Option<Script>,
     pub(super) environment: Environment,
-    pub(super) data: Vec<Data>,
-    pub(super) absent: Vec<Absent>,
+    pub(super) data: Vec<DataPath>,
+    pub(super) absent: Vec<MissingData>,
     /// Folders with more files of data than can be named, which git keeps in part.
     pub(super) scattered: Vec<(String, usize)>,
     pub(super) in_git: bool,
     /// Whether there are notebooks, which are not read.
     pub(super) notebooks: bool,
-    files: Files,
+    files: RepositoryFiles,
 }
 
 /// Reads a repository. What can't be read is passed over.
 pub(super) fn read(root: &Path) -> Repository {
-    let files = Files::read(root);
+    let files = RepositoryFiles::read(root);
     let environment = Environment::read(root, &files);
-    let search = Search::new(root, &files, &environment);
+    let search = ScriptFinder::new(root, &files, &environment);
     let ignored = data::ignored(root);
     let mut repository = Repository {
-        prepare: search.find(Job::Prepare),
-        train: search.find(Job::Train),
-        eval: search.find(Job::Eval),
-        serve: search.find(Job::Serve),
+        prepare: search.find(ScriptPurpose::Prepare),
+        train: search.find(ScriptPurpose::Train),
+        eval: search.find(ScriptPurpose::Eval),
+        serve: search.find(ScriptPurpose::Serve),
         in_git: ignored.is_some(),
         notebooks: files.has_notebooks(),
         environment: environment.clone(),

@@ -1,10 +1,10 @@
 //! What an option of a script is for, by its name.
 
-use crate::options::{Kind, Opt};
+use crate::options::{OptionType, ScriptOption};
 
 /// The use of an option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum OptionRole {
     /// Where data is read.
     Data,
     /// Where something is written.
@@ -20,35 +20,35 @@ pub(super) enum Role {
 }
 
 /// The role of an option; `writes_model` for the script that makes the model.
-pub(super) fn role(option: &Opt, writes_model: bool) -> Role {
+pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
     let name = option.name.replace('_', "-");
     let parts: Vec<&str> = name.split('-').collect();
     let has = |words: &[&str]| parts.iter().any(|part| words.contains(part));
     let path_like = has(&["dir", "path", "file", "folder", "csv"]);
     match name.as_str() {
-        "port" => return Role::Port,
-        "host" | "bind" | "address" => return Role::Host,
+        "port" => return OptionRole::Port,
+        "host" | "bind" | "address" => return OptionRole::Host,
         _ => {}
     }
-    if option.kind != Kind::Text {
-        return Role::Value;
+    if option.kind != OptionType::Text {
+        return OptionRole::Value;
     }
     if has(OUT) || has(ROWS) {
-        return Role::Out;
+        return OptionRole::Out;
     }
     if has(&["model", "ckpt", "checkpoint", "weights", "artifact"]) {
         // `--model resnet18` of a training script names an architecture, `--model-dir` a place.
         return match (writes_model, path_like) {
-            (true, true) => Role::Out,
-            (true, false) => Role::Value,
-            (false, _) => Role::Model,
+            (true, true) => OptionRole::Out,
+            (true, false) => OptionRole::Value,
+            (false, _) => OptionRole::Model,
         };
     }
     if has(&["data", "dataset", "datasets", "input", "inputs", "csv", "datadir", "dataroot"]) {
         // `--dataset mnist` names one; a default with a `/` or an ending is a place.
-        return Role::Data;
+        return OptionRole::Data;
     }
-    if path_like { Role::Path } else { Role::Value }
+    if path_like { OptionRole::Path } else { OptionRole::Value }
 }
 
 /// Whether the name of an option says where something is written.

@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 
 use runyard_types::Name;
 
-use crate::options::{Kind, Opt, of_argparse, options};
-use crate::python::{Call, Parameter, Value, calls, signature};
+use crate::options::{OptionType, ScriptOption, of_argparse, options};
+use crate::python::{PyCall, PyParameter, PyValue, calls, signature};
 
 /// One of the things that a script does.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Subcommand {
+pub(super) struct ScriptSubcommand {
     /// As it is written on the command line.
     pub(super) name: String,
     /// The function that does it, if the text tells.
     pub(super) function: String,
-    pub(super) options: Vec<Opt>,
+    pub(super) options: Vec<ScriptOption>,
 }
 
-impl Subcommand {
+impl ScriptSubcommand {
     /// A function that is called by itself, so that no name of it stands on the command line.
     pub(super) fn of_function(text: &str, function: &str) -> Option<Self> {
         let decorators =
@@ -33,7 +33,7 @@ impl Subcommand {
 }
 
 /// What can stand behind a script's name; nothing where it does one thing only.
-pub(super) fn subcommands(text: &str) -> Vec<Subcommand> {
+pub(super) fn subcommands(text: &str) -> Vec<ScriptSubcommand> {
     let parsers = of_parsers(text);
     if !parsers.is_empty() {
         return parsers;
@@ -53,7 +53,7 @@ pub(super) fn subcommands(text: &str) -> Vec<Subcommand> {
 
 /// The options of a script that does one thing: argparse's and click's, or the parameters of the function
 /// that typer or fire calls.
-pub(super) fn own_options(text: &str) -> Vec<Opt> {
+pub(super) fn own_options(text: &str) -> Vec<ScriptOption> {
     let options = options(text);
     if !options.is_empty() || !(text.contains("typer") || text.contains("fire.Fire")) {
         return options;
@@ -65,7 +65,7 @@ pub(super) fn own_options(text: &str) -> Vec<Opt> {
         .into_iter()
         .find(|call| matches!(call.name.as_str(), "typer.run" | "fire.Fire"));
     match called.as_ref().and_then(|call| call.positional.first()) {
-        Some(Value::Code(function)) => of_signature(text, function),
+        Some(PyValue::Code(function)) => of_signature(text, function),
         _ => Vec::new(),
     }
 }
@@ -88,18 +88,18 @@ pub(super) fn body<'t>(text: &'t str, function: &str) -> &'t str {
 }
 
 /// argparse's: `p = commands.add_parser("train")`, and what is then added to `p`.
-fn of_parsers(text: &str) -> Vec<Subcommand> {
-    let mut found: Vec<Subcommand> = Vec::new();
+fn of_parsers(text: &str) -> Vec<ScriptSubcommand> {
+    let mut found: Vec<ScriptSubcommand> = Vec::new();
     let mut by_variable: BTreeMap<String, usize> = BTreeMap::new();
     for call in calls(text) {
         let owner = call.name.strip_suffix(".add_argument").and_then(|name| by_variable.get(name));
         match (call.method(), call.positional.first(), owner) {
-            ("add_parser", Some(Value::Text(name)), _) => {
+            ("add_parser", Some(PyValue::Text(name)), _) => {
                 if let Some(variable) = &call.assigned {
                     by_variable.insert(variable.clone(), found.len());
                 }
                 let function = function_of(text, name);
-                found.push(Subcommand { name: name.clone(), function, options: Vec::new() });
+                found.push(ScriptSubcommand { name: name.clone(), function, options: Vec::new() });
             }
             (_, _, Some(owner)) => found[*owner].options.extend(of_argparse(&call)),
             _ => {}
@@ -118,7 +118,7 @@ fn function_of(text: &str, name: &str) -> String {
 }
 
 /// click's and typer's: functions below `@cli.command()`.
-fn decorated(text: &str) -> Vec<Subcommand> {
+fn decorated(text: &str) -> Vec<ScriptSubcommand> {
     let mut found = Vec::new();
     let mut decorators = String::new();
     for line in text.lines() {
@@ -138,56 +138,56 @@ fn decorated(text: &str) -> Vec<Subcommand> {
     found
 }
 
-fn subcommand(text: &str, decorators: &str, function: &str) -> Option<Subcommand> {
-    let by = |call: &&Call| call.method() == "command" && call.name != "click.command";
+fn subcommand(text: &str, decorators: &str, function: &str) -> Option<ScriptSubcommand> {
+    let by = |call: &&PyCall| call.method() == "command" && call.name != "click.command";
     let calls = calls(decorators);
     let command = calls.iter().find(by)?;
     let name = match command.positional.first().or(command.keyword("name")) {
-        Some(Value::Text(name)) => name.clone(),
+        Some(PyValue::Text(name)) => name.clone(),
         _ => function.replace('_', "-"),
     };
     let options = match options(decorators) {
         none if none.is_empty() => of_signature(text, function),
         options => options,
     };
-    Some(Subcommand { name, function: function.to_owned(), options })
+    Some(ScriptSubcommand { name, function: function.to_owned(), options })
 }
 
-fn called(text: &str, name: &str, function: &str) -> Subcommand {
+fn called(text: &str, name: &str, function: &str) -> ScriptSubcommand {
     let options = of_signature(text, function);
-    Subcommand { name: name.to_owned(), function: function.to_owned(), options }
+    ScriptSubcommand { name: name.to_owned(), function: function.to_owned(), options }
 }
 
-fn of_signature(text: &str, function: &str) -> Vec<Opt> {
+fn of_signature(text: &str, function: &str) -> Vec<ScriptOption> {
     let is_fire = text.contains("fire.Fire");
     signature(text, function).iter().filter_map(|parameter| option(parameter, is_fire)).collect()
 }
 
-fn option(parameter: &Parameter, is_fire: bool) -> Option<Opt> {
+fn option(parameter: &PyParameter, is_fire: bool) -> Option<ScriptOption> {
     let call = parameter.call.as_ref().filter(|call| call.name.starts_with("typer."));
     // `x: int = typer.Option(5)`: the default is the call's; `...` is none.
     let default = match (&parameter.default, call) {
-        (Some(Value::Code(_)), Some(call)) => call.positional.first().cloned(),
+        (Some(PyValue::Code(_)), Some(call)) => call.positional.first().cloned(),
         (default, _) => default.clone(),
     };
-    let default = default.filter(|default| !matches!(default, Value::Code(_) | Value::None));
+    let default = default.filter(|default| !matches!(default, PyValue::Code(_) | PyValue::None));
     let optional = parameter.default.is_some() && (default.is_some() || call.is_none());
     let has = |word: &str| parameter.annotation.iter().any(|known| known == word);
     let kind = match &default {
-        _ if has("int") => Kind::Int,
-        _ if has("float") => Kind::Float,
-        _ if has("bool") => Kind::Bool,
-        Some(Value::Int(_)) if parameter.annotation.is_empty() => Kind::Int,
-        Some(Value::Float(_)) if parameter.annotation.is_empty() => Kind::Float,
-        Some(Value::Bool(_)) => Kind::Bool,
-        _ => Kind::Text,
+        _ if has("int") => OptionType::Int,
+        _ if has("float") => OptionType::Float,
+        _ if has("bool") => OptionType::Bool,
+        Some(PyValue::Int(_)) if parameter.annotation.is_empty() => OptionType::Int,
+        Some(PyValue::Float(_)) if parameter.annotation.is_empty() => OptionType::Float,
+        Some(PyValue::Bool(_)) => OptionType::Bool,
+        _ => OptionType::Text,
     };
     // Several values have no parameter of one value.
     if has("List")
         || has("list")
         || has("Tuple")
         || has("tuple")
-        || matches!(default, Some(Value::List(_)))
+        || matches!(default, Some(PyValue::List(_)))
     {
         return None;
     }
@@ -204,11 +204,11 @@ fn option(parameter: &Parameter, is_fire: bool) -> Option<Opt> {
         (false, false) => format!("--{}", parameter.name.replace('_', "-")),
     };
     let help = match call.and_then(|call| call.keyword("help")) {
-        Some(Value::Text(help)) => help.split_whitespace().collect::<Vec<_>>().join(" "),
+        Some(PyValue::Text(help)) => help.split_whitespace().collect::<Vec<_>>().join(" "),
         _ => String::new(),
     };
-    let (required, switch) = (!optional, kind == Kind::Bool && !is_fire);
-    Some(Opt {
+    let (required, switch) = (!optional, kind == OptionType::Bool && !is_fire);
+    Some(ScriptOption {
         flag,
         name,
         kind,
@@ -225,8 +225,8 @@ fn option(parameter: &Parameter, is_fire: bool) -> Option<Opt> {
 mod tests {
     use super::*;
 
-    fn shown(found: &[Subcommand]) -> Vec<String> {
-        let options = |options: &[Opt]| {
+    fn shown(found: &[ScriptSubcommand]) -> Vec<String> {
+        let options = |options: &[ScriptOption]| {
             let shown = options
                 .iter()
                 .map(|o| if o.flag.is_empty() { o.name.clone() } else { o.flag.clone() });
@@ -276,7 +276,10 @@ mod tests {
             ["train=train: --lr --out", "score=score: --model"]
         );
         let options = own_options(&format!("{text}fire.Fire(train)\n"));
-        assert_eq!(options.iter().map(|o| o.kind).collect::<Vec<_>>(), [Kind::Float, Kind::Text]);
+        assert_eq!(
+            options.iter().map(|o| o.kind).collect::<Vec<_>>(),
+            [OptionType::Float, OptionType::Text]
+        );
     }
 
     #[test]

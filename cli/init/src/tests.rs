@@ -46,7 +46,7 @@ fn git_init(dir: &Path) {
 }
 
 /// The file for a repository; it must parse, without warnings.
-fn written(dir: &Path) -> compose::Composed {
+fn written(dir: &Path) -> compose::GeneratedPipeline {
     let repository = repository::read(dir);
     let mut composed = compose::compose(&repository, "wine", Path::new("/repo"));
     match runyard_pipeline::parse("runyard.yaml", &composed.text) {

@@ -1,12 +1,12 @@
 //! An error printed once, and its exit code.
 
-use runyard_errors::{Error, Exit, Kind};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome};
 
 /// Prints an error on stderr: for people, or as JSON where JSON was asked for.
-pub fn report(error: &Error, json: bool) -> Exit {
+pub fn report(error: &CliError, json: bool) -> ExitOutcome {
     use std::io::Write as _;
-    let exit = Exit::of(error.kind);
-    if error.kind == Kind::OutputClosed {
+    let exit = ExitOutcome::of(error.kind);
+    if error.kind == CliErrorKind::OutputClosed {
         return exit;
     }
     let text = match json {

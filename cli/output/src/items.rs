@@ -4,19 +4,19 @@ use runyard_errors::Result;
 use serde_json::{Value, json};
 
 use crate::view::API_VERSION;
-use crate::{Format, yaml};
+use crate::{OutputFormat, yaml};
 
 /// The text of a list that grows. Its length is not known, so nothing is kept back.
 #[derive(Debug)]
-pub struct Items {
-    format: Option<Format>,
+pub struct StreamingList {
+    format: Option<OutputFormat>,
     count: u64,
     /// How old they may be; 0 if they are not.
     age_ms: u64,
 }
 
-impl Items {
-    pub(super) fn new(format: Option<Format>, age_ms: u64) -> Self {
+impl StreamingList {
+    pub(super) fn new(format: Option<OutputFormat>, age_ms: u64) -> Self {
         Self { format, count: 0, age_ms }
     }
 
@@ -24,7 +24,12 @@ impl Items {
     pub fn wanted(&self) -> bool {
         matches!(
             self.format,
-            Some(Format::Json | Format::Yaml | Format::Jsonl | Format::Template(_))
+            Some(
+                OutputFormat::Json
+                    | OutputFormat::Yaml
+                    | OutputFormat::Jsonl
+                    | OutputFormat::Template(_)
+            )
         )
     }
 
@@ -33,12 +38,12 @@ impl Items {
         let first = self.count == 0;
         self.count += 1;
         Ok(match &self.format {
-            Some(Format::Template(template)) => template.line(value)?,
-            Some(Format::Json) => {
+            Some(OutputFormat::Template(template)) => template.line(value)?,
+            Some(OutputFormat::Json) => {
                 let before = if first { self.head() } else { ",\n".to_owned() };
                 format!("{before}    {value}")
             }
-            Some(Format::Yaml) => {
+            Some(OutputFormat::Yaml) => {
                 let before = if first { self.yaml_head("") } else { String::new() };
                 let item = yaml::document(&json!([value]));
                 let indented: String = item.lines().map(|line| format!("  {line}\n")).collect();
@@ -51,9 +56,9 @@ impl Items {
     /// What makes the document whole.
     pub fn end(self) -> String {
         match (&self.format, self.count) {
-            (Some(Format::Json), 0) => format!("{}]\n}}\n", self.head().trim_end()),
-            (Some(Format::Json), _) => "\n  ]\n}\n".into(),
-            (Some(Format::Yaml), 0) => self.yaml_head(" []"),
+            (Some(OutputFormat::Json), 0) => format!("{}]\n}}\n", self.head().trim_end()),
+            (Some(OutputFormat::Json), _) => "\n  ]\n}\n".into(),
+            (Some(OutputFormat::Yaml), 0) => self.yaml_head(" []"),
             _ => String::new(),
         }
     }
@@ -80,12 +85,12 @@ impl Items {
 mod tests {
     use super::*;
 
-    fn all(format: Format, values: &[Value]) -> String {
+    fn all(format: OutputFormat, values: &[Value]) -> String {
         all_of(0, format, values)
     }
 
-    fn all_of(age_ms: u64, format: Format, values: &[Value]) -> String {
-        let mut items = Items::new(Some(format), age_ms);
+    fn all_of(age_ms: u64, format: OutputFormat, values: &[Value]) -> String {
+        let mut items = StreamingList::new(Some(format), age_ms);
         let mut text: String =
             values.iter().map(|value| items.item(value).expect("a text")).collect();
         text.push_str(&items.end());
@@ -96,28 +101,28 @@ mod tests {
     fn however_many_come_it_is_one_document() {
         for count in 0..3 {
             let values: Vec<Value> = (0..count).map(|n| json!({ "n": n, "t": "a\n\"b" })).collect();
-            let text = all(Format::Json, &values);
+            let text = all(OutputFormat::Json, &values);
             let document: Value = serde_json::from_str(&text).expect("one document");
             assert_eq!(document["api_version"], API_VERSION);
             assert_eq!(document["items"], Value::from(values.clone()), "{text}");
-            assert_eq!(all(Format::Jsonl, &values).lines().count(), count);
+            assert_eq!(all(OutputFormat::Jsonl, &values).lines().count(), count);
         }
     }
 
     #[test]
     fn old_ones_say_so() {
         for values in [&[][..], &[json!({ "a": 1 })]] {
-            let text = all_of(7, Format::Json, values);
+            let text = all_of(7, OutputFormat::Json, values);
             let document: Value = serde_json::from_str(&text).expect("one document");
             assert_eq!(document["age_ms"], 7, "{text}");
-            assert!(all_of(7, Format::Yaml, values).contains("\nage_ms: 7\n"));
+            assert!(all_of(7, OutputFormat::Yaml, values).contains("\nage_ms: 7\n"));
         }
     }
 
     #[test]
     fn yaml_is_one_document_too() {
-        assert_eq!(all(Format::Yaml, &[]), "api_version: runyard.v1\nindex: 0\nitems: []\n");
-        let two = all(Format::Yaml, &[json!({ "a": 1, "b": 2 }), json!({ "a": 3 })]);
+        assert_eq!(all(OutputFormat::Yaml, &[]), "api_version: runyard.v1\nindex: 0\nitems: []\n");
+        let two = all(OutputFormat::Yaml, &[json!({ "a": 1, "b": 2 }), json!({ "a": 3 })]);
         assert_eq!(
             two,
             "api_version: runyard.v1\nindex: 0\nitems:\n  - a: 1\n    b: 2\n  - a: 3\n"

@@ -1,7 +1,7 @@
 //! Terminal output of the command line: tables, JSON, YAML, CSV, Markdown and progress.
 //!
 //! All output goes through a [`Printer`]: data to stdout in the format that the user chose,
-//! everything else to stderr. A type becomes printable by implementing [`Output`].
+//! everything else to stderr. A type becomes printable by implementing [`Printable`].
 
 mod color;
 mod csv;
@@ -26,16 +26,16 @@ mod yaml;
 pub use color::{ColorChoice, enabled as color_enabled};
 pub use error::report;
 pub use glyph::{Tone, glyph, tone};
-pub use items::Items;
-pub use look::Look;
+pub use items::StreamingList;
+pub use look::RenderOptions;
 pub use markdown::escape as escape_markdown;
-pub use printer::{Choices, Printer, now_ms};
-pub use progress::{Bytes, Progress};
+pub use printer::{Printer, PrinterOptions, now_ms};
+pub use progress::{ByteProgress, Progress};
 pub use progress_choice::ProgressChoice;
 pub use sanitise::{Sanitiser, plain};
 pub use screen::Screen;
 pub use stage_summary::{remains, waits};
 pub use table::{Cell, Column, Table};
 pub use units::{age, bytes, count, cpus, duration, energy, minute, money, number, percent, time};
-pub use view::{Format, FormatParser, Output, json_of};
+pub use view::{FormatParser, OutputFormat, Printable, json_of};
 pub use wrap::{fitted, wrapped};

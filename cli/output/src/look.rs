@@ -2,7 +2,7 @@
 
 /// How things look.
 #[derive(Debug, Clone)]
-pub struct Look {
+pub struct RenderOptions {
     /// For ages.
     pub now_ms: u64,
     /// All columns.

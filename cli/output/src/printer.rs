@@ -5,22 +5,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use runyard_errors::{Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, Result};
 use serde_json::Value;
 
 use crate::color;
 use crate::color::ColorChoice;
-use crate::items::Items;
-use crate::look::Look;
+use crate::items::StreamingList;
+use crate::look::RenderOptions;
 use crate::progress_choice::ProgressChoice;
 use crate::table::Table;
 use crate::view::API_VERSION;
-use crate::{Format, Output, yaml};
+use crate::{OutputFormat, Printable, yaml};
 
 /// Prints data and notes.
 #[derive(Debug, Clone)]
 pub struct Printer {
-    pub format: Option<Format>,
+    pub format: Option<OutputFormat>,
     pub quiet: bool,
     /// Escape sequences of others are left alone.
     pub raw: bool,
@@ -30,7 +30,7 @@ pub struct Printer {
     /// Columns of the terminal; `None` where stderr is none.
     pub stderr_width: Option<u16>,
     pub progress: ProgressChoice,
-    look: Look,
+    look: RenderOptions,
     /// How old the answers may be that are shown, in milliseconds; 0 if they are not.
     age_ms: Arc<AtomicU64>,
     /// The words for that, until they are said.
@@ -39,8 +39,8 @@ pub struct Printer {
 
 /// What decides how to print, besides the terminal itself.
 #[derive(Debug, Clone, Default)]
-pub struct Choices {
-    pub format: Option<Format>,
+pub struct PrinterOptions {
+    pub format: Option<OutputFormat>,
     pub quiet: bool,
     pub raw: bool,
     pub color: ColorChoice,
@@ -49,11 +49,11 @@ pub struct Choices {
 
 impl Printer {
     /// A printer for this process's stdout and stderr.
-    pub fn new(choices: Choices) -> Self {
+    pub fn new(choices: PrinterOptions) -> Self {
         let var = |name: &str| std::env::var(name).ok();
         let stdout_tty = std::io::stdout().is_terminal();
         let stderr_tty = std::io::stderr().is_terminal();
-        let wide = choices.format == Some(Format::Wide);
+        let wide = choices.format == Some(OutputFormat::Wide);
         let columns = var("COLUMNS").and_then(|text| text.parse().ok()).or_else(terminal_columns);
         Self {
             format: choices.format,
@@ -64,7 +64,7 @@ impl Printer {
             stderr_width: columns.filter(|_| stderr_tty),
             stderr_color: color::enabled(choices.color, stderr_tty, var),
             progress: choices.progress,
-            look: Look {
+            look: RenderOptions {
                 now_ms: now_ms(),
                 wide,
                 width: columns.filter(|_| stdout_tty && !wide),
@@ -104,33 +104,33 @@ impl Printer {
     }
 
     /// How things look now.
-    pub fn look(&self) -> Look {
-        Look { now_ms: now_ms(), ..self.look.clone() }
+    pub fn look(&self) -> RenderOptions {
+        RenderOptions { now_ms: now_ms(), ..self.look.clone() }
     }
 
     /// Prints a thing in the format asked for.
-    pub fn show(&self, thing: &dyn Output) -> Result<()> {
+    pub fn show(&self, thing: &dyn Printable) -> Result<()> {
         self.print_staleness_note();
         let look = self.look();
         let format = match &self.format {
-            None if self.quiet => &Format::Name,
-            None => &Format::Table,
+            None if self.quiet => &OutputFormat::Name,
+            None => &OutputFormat::Table,
             Some(format) => format,
         };
         let text = match format {
-            Format::Table | Format::Wide => match thing.text(&look) {
+            OutputFormat::Table | OutputFormat::Wide => match thing.text(&look) {
                 Some(text) => text,
                 None => self.table(&thing.table(&look), &look),
             },
-            Format::Json => pretty(&self.document(thing.json()?)),
-            Format::Yaml => yaml::document(&self.document(thing.json()?)),
-            Format::Jsonl => lines(&self.document(thing.json()?)),
-            Format::Name => {
+            OutputFormat::Json => pretty(&self.document(thing.json()?)),
+            OutputFormat::Yaml => yaml::document(&self.document(thing.json()?)),
+            OutputFormat::Jsonl => lines(&self.document(thing.json()?)),
+            OutputFormat::Name => {
                 thing.names().iter().map(|n| format!("{}\n", super::plain(n))).collect()
             }
-            Format::Csv => thing.table(&look).csv(),
-            Format::Template(template) => template.render(&self.document(thing.json()?))?,
-            Format::Markdown => match thing.markdown(&look) {
+            OutputFormat::Csv => thing.table(&look).csv(),
+            OutputFormat::Template(template) => template.render(&self.document(thing.json()?))?,
+            OutputFormat::Markdown => match thing.markdown(&look) {
                 Some(text) => text,
                 None => thing.table(&look).markdown(&look),
             },
@@ -142,15 +142,17 @@ impl Printer {
     pub fn answer(&self, value: &Value) -> Result<()> {
         let value = || self.document(value.clone());
         match &self.format {
-            Some(Format::Json) => self.data(pretty(&value()).as_bytes()),
-            Some(Format::Yaml) => self.data(yaml::document(&value()).as_bytes()),
-            Some(Format::Jsonl) => self.data(lines(&value()).as_bytes()),
-            Some(Format::Template(template)) => self.data(template.render(&value())?.as_bytes()),
+            Some(OutputFormat::Json) => self.data(pretty(&value()).as_bytes()),
+            Some(OutputFormat::Yaml) => self.data(yaml::document(&value()).as_bytes()),
+            Some(OutputFormat::Jsonl) => self.data(lines(&value()).as_bytes()),
+            Some(OutputFormat::Template(template)) => {
+                self.data(template.render(&value())?.as_bytes())
+            }
             _ => Ok(()),
         }
     }
 
-    fn table(&self, table: &Table, look: &Look) -> String {
+    fn table(&self, table: &Table, look: &RenderOptions) -> String {
         if let Some(note) = table.empty_note() {
             self.note(note);
         }
@@ -162,8 +164,10 @@ impl Printer {
         self.print_staleness_note();
         let mut out = std::io::stdout().lock();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| match error.kind() {
-            std::io::ErrorKind::BrokenPipe => Error::new(Kind::OutputClosed, "output closed"),
-            _ => Error::failed("cannot write to stdout").because(error),
+            std::io::ErrorKind::BrokenPipe => {
+                CliError::new(CliErrorKind::OutputClosed, "output closed")
+            }
+            _ => CliError::failed("cannot write to stdout").because(error),
         })
     }
 
@@ -187,7 +191,7 @@ impl Printer {
 
     /// Shows parts that belong together: for programs one document, the first part's fields (or those
     /// under its key) and each further part under its own; for people one after another.
-    pub fn show_parts(&self, parts: &[(&str, &dyn Output)]) -> Result<()> {
+    pub fn show_parts(&self, parts: &[(&str, &dyn Printable)]) -> Result<()> {
         if !self.structured() {
             return parts.iter().try_for_each(|(_, part)| self.show(*part));
         }
@@ -202,15 +206,15 @@ impl Printer {
     }
 
     /// Items that come one after another.
-    pub fn items(&self) -> Items {
-        Items::new(self.format.clone(), self.age_ms.load(Ordering::Relaxed))
+    pub fn items(&self) -> StreamingList {
+        StreamingList::new(self.format.clone(), self.age_ms.load(Ordering::Relaxed))
     }
 
     /// For `-w`: what is printed again and again is no single document.
     pub fn may_repeat(&self) -> Result<()> {
         match self.format {
-            Some(Format::Json | Format::Yaml) => {
-                Err(Error::usage("--watch prints again and again, which is no single document")
+            Some(OutputFormat::Json | OutputFormat::Yaml) => {
+                Err(CliError::usage("--watch prints again and again, which is no single document")
                     .help("-o jsonl prints a line each time"))
             }
             _ => Ok(()),
@@ -221,13 +225,18 @@ impl Printer {
     pub fn structured(&self) -> bool {
         matches!(
             self.format,
-            Some(Format::Json | Format::Yaml | Format::Jsonl | Format::Template(_))
+            Some(
+                OutputFormat::Json
+                    | OutputFormat::Yaml
+                    | OutputFormat::Jsonl
+                    | OutputFormat::Template(_)
+            )
         )
     }
 
     /// Whether the format is one for programs.
     pub fn for_programs(&self) -> bool {
-        !matches!(self.format, None | Some(Format::Table | Format::Wide))
+        !matches!(self.format, None | Some(OutputFormat::Table | OutputFormat::Wide))
     }
 }
 

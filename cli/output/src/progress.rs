@@ -74,18 +74,18 @@ impl Progress {
     }
 
     /// A bar for bytes that move.
-    pub fn bytes(&self, label: &'static str) -> Bytes {
+    pub fn bytes(&self, label: &'static str) -> ByteProgress {
         let bar = self.bars.add(ProgressBar::new(0));
         bar.set_style(style(
             "{prefix} {bar:24} {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec}",
         ));
         bar.set_prefix(label);
-        Bytes { bar }
+        ByteProgress { bar }
     }
 
     /// The stages of a run.
-    pub fn stages(&self) -> Stages {
-        Stages {
+    pub fn stages(&self) -> StageProgressBars {
+        StageProgressBars {
             progress: self.clone(),
             bars: Vec::new(),
             seen: BTreeMap::new(),
@@ -108,11 +108,11 @@ fn style(template: &str) -> ProgressStyle {
 
 /// A bar of bytes.
 #[derive(Debug, Clone)]
-pub struct Bytes {
+pub struct ByteProgress {
     bar: ProgressBar,
 }
 
-impl Bytes {
+impl ByteProgress {
     /// So many of so many.
     pub fn set(&self, done: u64, total: u64) {
         self.bar.set_length(total);
@@ -126,7 +126,7 @@ impl Bytes {
 
 /// The stages of a run as they go.
 #[derive(Debug)]
-pub struct Stages {
+pub struct StageProgressBars {
     progress: Progress,
     bars: Vec<ProgressBar>,
     /// The words last shown for each stage.
@@ -139,7 +139,7 @@ pub struct Stages {
     waits: Option<(String, String)>,
 }
 
-impl Stages {
+impl StageProgressBars {
     /// Waits for what comes next; until then, the times that are shown go on.
     ///
     /// # Cancel safety
@@ -242,11 +242,14 @@ impl Stages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Choices;
+    use crate::PrinterOptions;
 
     #[tokio::test]
     async fn times_go_on_while_nothing_comes_and_while_much_does() {
-        let printer = Printer::new(Choices { progress: ProgressChoice::Tty, ..Choices::default() });
+        let printer = Printer::new(PrinterOptions {
+            progress: ProgressChoice::Tty,
+            ..PrinterOptions::default()
+        });
         let mut stages = Progress::new(&printer).stages();
         let stage =
             v1::Stage { name: "train".into(), state: "running".into(), ..Default::default() };

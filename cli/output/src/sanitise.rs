@@ -4,7 +4,7 @@
 /// A filter of a byte stream that may cut a sequence, or a character, anywhere.
 #[derive(Debug, Default)]
 pub struct Sanitiser {
-    state: State,
+    state: EscapeState,
     /// Bytes of a character that is not complete yet.
     partial: Vec<u8>,
     /// Bytes swallowed in the present sequence: a stream that never ends one must not vanish whole.
@@ -13,7 +13,7 @@ pub struct Sanitiser {
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum EscapeState {
     #[default]
     Text,
     /// After ESC.
@@ -74,40 +74,40 @@ impl Sanitiser {
     }
 
     fn step(&mut self, c: char, out: &mut String) {
-        if self.state != State::Text {
+        if self.state != EscapeState::Text {
             self.swallowed += 1;
-            if self.swallowed > SEQUENCE_MAX || c == '\n' && self.state != State::String {
-                self.state = State::Text;
+            if self.swallowed > SEQUENCE_MAX || c == '\n' && self.state != EscapeState::String {
+                self.state = EscapeState::Text;
             }
         }
         self.state = match (self.state, c) {
-            (State::Text, '\u{1b}') => self.begin(State::Escape),
-            (State::Text, '\u{9b}') => self.begin(State::Csi),
-            (State::Text, '\u{90}' | '\u{98}' | '\u{9d}' | '\u{9e}' | '\u{9f}') => {
-                self.begin(State::String)
+            (EscapeState::Text, '\u{1b}') => self.begin(EscapeState::Escape),
+            (EscapeState::Text, '\u{9b}') => self.begin(EscapeState::Csi),
+            (EscapeState::Text, '\u{90}' | '\u{98}' | '\u{9d}' | '\u{9e}' | '\u{9f}') => {
+                self.begin(EscapeState::String)
             }
-            (State::Text, c) => {
+            (EscapeState::Text, c) => {
                 self.text(c, out);
-                State::Text
+                EscapeState::Text
             }
-            (State::Escape, '[') => State::Csi,
-            (State::Escape, ']' | 'P' | 'X' | '^' | '_') => State::String,
+            (EscapeState::Escape, '[') => EscapeState::Csi,
+            (EscapeState::Escape, ']' | 'P' | 'X' | '^' | '_') => EscapeState::String,
             // Intermediate bytes are followed by a final one.
-            (State::Escape, ' '..='/' | '\u{1b}') => State::Escape,
-            (State::Escape, _) => State::Text,
-            (State::Csi, '@'..='~') => State::Text,
-            (State::Csi, '\u{1b}') => State::Escape,
-            (State::Csi, _) => State::Csi,
-            (State::String, '\u{7}' | '\u{9c}') => State::Text,
-            (State::String, '\u{1b}') => State::StringEscape,
-            (State::String, _) => State::String,
-            (State::StringEscape, '\\') => State::Text,
-            (State::StringEscape, '[') => State::Csi,
-            (State::StringEscape, _) => State::String,
+            (EscapeState::Escape, ' '..='/' | '\u{1b}') => EscapeState::Escape,
+            (EscapeState::Escape, _) => EscapeState::Text,
+            (EscapeState::Csi, '@'..='~') => EscapeState::Text,
+            (EscapeState::Csi, '\u{1b}') => EscapeState::Escape,
+            (EscapeState::Csi, _) => EscapeState::Csi,
+            (EscapeState::String, '\u{7}' | '\u{9c}') => EscapeState::Text,
+            (EscapeState::String, '\u{1b}') => EscapeState::StringEscape,
+            (EscapeState::String, _) => EscapeState::String,
+            (EscapeState::StringEscape, '\\') => EscapeState::Text,
+            (EscapeState::StringEscape, '[') => EscapeState::Csi,
+            (EscapeState::StringEscape, _) => EscapeState::String,
         };
     }
 
-    fn begin(&mut self, state: State) -> State {
+    fn begin(&mut self, state: EscapeState) -> EscapeState {
         self.swallowed = 0;
         state
     }

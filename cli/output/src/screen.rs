@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
-use runyard_errors::{Context as _, Kind, Result};
+use runyard_errors::{CliErrorKind, ErrorContext as _, Result};
 use rustix::termios::tcgetwinsize;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
@@ -29,18 +29,19 @@ impl Screen {
     /// Takes the terminal at stdout, and what is typed at stdin.
     pub fn open(printer: &Printer) -> Result<Self> {
         let failed = || "cannot use the terminal".to_owned();
-        let resized = signal(SignalKind::window_change()).context(Kind::Failed, failed)?;
+        let resized = signal(SignalKind::window_change()).context(CliErrorKind::Failed, failed)?;
         let input = std::io::stdin();
         let keys = match input.is_terminal() {
             false => None,
             true => {
-                let before = tcgetattr(&input).context(Kind::Failed, failed)?;
+                let before = tcgetattr(&input).context(CliErrorKind::Failed, failed)?;
                 let mut plain = before.clone();
                 // Each key comes at once, and is not shown. Ctrl-C stays what it is.
                 plain.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO);
                 let own = std::os::fd::AsFd::as_fd(&input).try_clone_to_owned();
-                let own = own.context(Kind::Failed, failed)?;
-                tcsetattr(&input, SetArg::TCSADRAIN, &plain).context(Kind::Failed, failed)?;
+                let own = own.context(CliErrorKind::Failed, failed)?;
+                tcsetattr(&input, SetArg::TCSADRAIN, &plain)
+                    .context(CliErrorKind::Failed, failed)?;
                 Some((File::from_std(own.into()), before))
             }
         };

@@ -2,7 +2,7 @@
 
 use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 
-use crate::look::Look;
+use crate::look::RenderOptions;
 use crate::sanitise::plain;
 use crate::wrap::wrapped;
 use crate::{Tone, age, bytes, csv, duration, glyph, minute, time, tone};
@@ -80,16 +80,16 @@ impl Cell {
         cell
     }
     /// How long ago an instant was.
-    pub fn age(look: &Look, at_ms: u64) -> Self {
+    pub fn age(look: &RenderOptions, at_ms: u64) -> Self {
         Self { text: age(look.now_ms, at_ms), raw: Some(at_ms.to_string()), ..Self::default() }
     }
     /// An instant: to the minute, in wide tables to the millisecond.
-    pub fn time(look: &Look, at_ms: u64) -> Self {
+    pub fn time(look: &RenderOptions, at_ms: u64) -> Self {
         let text = if look.wide { time(at_ms) } else { minute(at_ms) };
         Self { text, raw: Some(at_ms.to_string()), ..Self::default() }
     }
     /// How long something took, or takes so far; nothing of what has not begun.
-    pub fn duration(look: &Look, start_ms: u64, end_ms: u64) -> Self {
+    pub fn duration(look: &RenderOptions, start_ms: u64, end_ms: u64) -> Self {
         let end = if end_ms == 0 { look.now_ms } else { end_ms };
         let raw = match start_ms {
             0 => String::new(),
@@ -139,7 +139,11 @@ impl Table {
         self.rows.is_empty().then_some(&self.empty)
     }
 
-    fn visible<'a, T>(&'a self, look: &'a Look, cells: &'a [T]) -> impl Iterator<Item = &'a T> {
+    fn visible<'a, T>(
+        &'a self,
+        look: &'a RenderOptions,
+        cells: &'a [T],
+    ) -> impl Iterator<Item = &'a T> {
         self.columns
             .iter()
             .zip(cells)
@@ -148,7 +152,7 @@ impl Table {
     }
 
     /// Of each column the room of its longest cell, whole and brief.
-    fn longest(&self, look: &Look) -> Vec<(u16, u16)> {
+    fn longest(&self, look: &RenderOptions) -> Vec<(u16, u16)> {
         let mut longest = vec![(0, 0); self.visible(look, &self.columns).count()];
         for cells in &self.rows {
             for ((whole, brief), cell) in longest.iter_mut().zip(self.visible(look, cells)) {
@@ -161,7 +165,7 @@ impl Table {
 
     /// The columns that are brief, so that all fit into the terminal: no more than it takes, and those first by which the most is
     /// won.
-    fn brief(&self, look: &Look, longest: &[(u16, u16)]) -> Vec<bool> {
+    fn brief(&self, look: &RenderOptions, longest: &[(u16, u16)]) -> Vec<bool> {
         let mut is_brief = vec![false; longest.len()];
         let Some(room) = look.width else { return is_brief };
         let headings = self.visible(look, &self.columns).map(|column| length(column.title));
@@ -186,7 +190,12 @@ impl Table {
 
     /// Of each column the room that it gets in any case: for its heading, where no cell is longer, and for all of it where a part
     /// says nothing.
-    fn least(&self, look: &Look, longest: &[(u16, u16)], is_brief: &[bool]) -> Vec<Option<u16>> {
+    fn least(
+        &self,
+        look: &RenderOptions,
+        longest: &[(u16, u16)],
+        is_brief: &[bool],
+    ) -> Vec<Option<u16>> {
         let columns = self.visible(look, &self.columns).zip(longest).zip(is_brief);
         columns
             .map(|((column, (whole, brief)), is_brief)| {
@@ -198,7 +207,7 @@ impl Table {
     }
 
     /// The table for a terminal or a pipe.
-    pub fn render(&self, look: &Look) -> String {
+    pub fn render(&self, look: &RenderOptions) -> String {
         if self.rows.is_empty() {
             return String::new();
         }
@@ -247,7 +256,7 @@ impl Table {
     }
 
     /// What the row of these cells has no room for.
-    fn below(&self, look: &Look, cells: &[Cell], is_brief: &[bool]) -> String {
+    fn below(&self, look: &RenderOptions, cells: &[Cell], is_brief: &[bool]) -> String {
         let room = usize::from(look.width.unwrap_or(u16::MAX).saturating_sub(GAP));
         let cut = self.visible(look, cells).zip(is_brief).filter(|(cell, is_brief)| {
             **is_brief && cell.brief.as_ref().is_some_and(|brief| *brief != cell.text)
@@ -271,7 +280,7 @@ impl Table {
     }
 
     /// The table in Markdown.
-    pub fn markdown(&self, look: &Look) -> String {
+    pub fn markdown(&self, look: &RenderOptions) -> String {
         let titles = self.visible(look, &self.columns).map(|c| c.title.to_owned());
         let rows = self
             .rows

@@ -1,16 +1,16 @@
 //! `-o template=TEXT`: `{field}` of each item, one line an item.
 
-use runyard_errors::{Error, Result};
+use runyard_errors::{CliError, Result};
 use serde_json::Value;
 
 use crate::plain;
 
 /// A text with the places of values in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Template(Vec<Part>);
+pub struct Template(Vec<TemplatePart>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Part {
+enum TemplatePart {
     Text(String),
     /// `git.commit`, `stages.0.name`.
     Field(String),
@@ -38,8 +38,8 @@ impl Template {
                     if field.trim().is_empty() || !closed {
                         return Err("a `{` needs a field and its `}`, as in `{name}`; write `{{` for a brace".into());
                     }
-                    parts.push(Part::Text(std::mem::take(&mut plain)));
-                    parts.push(Part::Field(field.trim().to_owned()));
+                    parts.push(TemplatePart::Text(std::mem::take(&mut plain)));
+                    parts.push(TemplatePart::Field(field.trim().to_owned()));
                 }
                 '}' => return Err("a `}` stands alone; write `}}` for a brace".into()),
                 '\\' => match chars.next() {
@@ -56,7 +56,7 @@ impl Template {
                 c => plain.push(c),
             }
         }
-        parts.push(Part::Text(plain));
+        parts.push(TemplatePart::Text(plain));
         Ok(Self(parts))
     }
 
@@ -73,8 +73,8 @@ impl Template {
         let mut out = String::new();
         for part in &self.0 {
             match part {
-                Part::Text(text) => out.push_str(text),
-                Part::Field(path) => out.push_str(&field(value, path)?),
+                TemplatePart::Text(text) => out.push_str(text),
+                TemplatePart::Field(path) => out.push_str(&field(value, path)?),
             }
         }
         if !out.ends_with('\n') {
@@ -102,8 +102,8 @@ fn field(value: &Value, path: &str) -> Result<String> {
     })
 }
 
-fn missing(at: &Value, key: &str, path: &str) -> Error {
-    let error = Error::usage(format!("there is no `{key}` for `{{{path}}}` of the template"));
+fn missing(at: &Value, key: &str, path: &str) -> CliError {
+    let error = CliError::usage(format!("there is no `{key}` for `{{{path}}}` of the template"));
     match at {
         Value::Object(map) => {
             let keys: Vec<&str> = map.keys().map(String::as_str).collect();
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(shown("{tags}", &list).expect("fits"), "[\"x\"]\n[]\n");
         assert_eq!(
             shown("{items.1.name}", &json!({ "items": 3 })).expect_err("no list").kind,
-            runyard_errors::Kind::Usage
+            runyard_errors::CliErrorKind::Usage
         );
         assert_eq!(shown("{a.1}", &json!({ "a": [1, 2] })).expect("fits"), "2\n");
     }

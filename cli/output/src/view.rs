@@ -7,13 +7,13 @@ use prost_reflect::prost::Message;
 use runyard_errors::Result;
 use serde_json::Value;
 
-use crate::look::Look;
+use crate::look::RenderOptions;
 use crate::table::Table;
 use crate::template::Template;
 
 /// `-o`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Format {
+pub enum OutputFormat {
     Table,
     Wide,
     Json,
@@ -26,15 +26,15 @@ pub enum Format {
 }
 
 /// The formats by name, each with its help.
-const FORMATS: [(&str, Option<&str>, Format); 8] = [
-    ("table", None, Format::Table),
-    ("wide", Some("A table with all columns"), Format::Wide),
-    ("json", None, Format::Json),
-    ("yaml", None, Format::Yaml),
-    ("name", Some("Names only"), Format::Name),
-    ("csv", None, Format::Csv),
-    ("jsonl", Some("One JSON value a line"), Format::Jsonl),
-    ("markdown", None, Format::Markdown),
+const FORMATS: [(&str, Option<&str>, OutputFormat); 8] = [
+    ("table", None, OutputFormat::Table),
+    ("wide", Some("A table with all columns"), OutputFormat::Wide),
+    ("json", None, OutputFormat::Json),
+    ("yaml", None, OutputFormat::Yaml),
+    ("name", Some("Names only"), OutputFormat::Name),
+    ("csv", None, OutputFormat::Csv),
+    ("jsonl", Some("One JSON value a line"), OutputFormat::Jsonl),
+    ("markdown", None, OutputFormat::Markdown),
 ];
 const TEMPLATE: &str = "template=";
 
@@ -43,17 +43,17 @@ const TEMPLATE: &str = "template=";
 pub struct FormatParser;
 
 impl TypedValueParser for FormatParser {
-    type Value = Format;
+    type Value = OutputFormat;
 
     fn parse_ref(
         &self,
         command: &clap::Command,
         argument: Option<&clap::Arg>,
         value: &OsStr,
-    ) -> std::result::Result<Format, clap::Error> {
+    ) -> std::result::Result<OutputFormat, clap::Error> {
         let text = value.to_str().unwrap_or_default();
         if let Some(template) = text.strip_prefix(TEMPLATE) {
-            return Template::parse(template).map(Format::Template).map_err(|why| {
+            return Template::parse(template).map(OutputFormat::Template).map_err(|why| {
                 let text = format!("-o {TEMPLATE}…: {why}\n");
                 clap::Error::raw(clap::error::ErrorKind::ValueValidation, text).with_cmd(command)
             });
@@ -88,19 +88,19 @@ impl TypedValueParser for FormatParser {
 pub(crate) const API_VERSION: &str = "runyard.v1";
 
 /// A thing to print.
-pub trait Output {
+pub trait Printable {
     /// The documented, stable form.
     fn json(&self) -> Result<Value>;
     /// The form for people.
-    fn table(&self, look: &Look) -> Table;
+    fn table(&self, look: &RenderOptions) -> Table;
     /// Names that other verbs take.
     fn names(&self) -> Vec<String>;
     /// Text for people, where a table would not do.
-    fn text(&self, _look: &Look) -> Option<String> {
+    fn text(&self, _look: &RenderOptions) -> Option<String> {
         None
     }
     /// Markdown, where a table would not do.
-    fn markdown(&self, _look: &Look) -> Option<String> {
+    fn markdown(&self, _look: &RenderOptions) -> Option<String> {
         None
     }
 }

@@ -1,22 +1,22 @@
 //! Lists of protobuf messages as printable output.
 //!
-//! [`Listed`] is defined here, not in `runyard-output`, so that each verb can implement it for a
+//! [`ListItem`] is defined here, not in `runyard-output`, so that each verb can implement it for a
 //! message of `runyard-proto` (the orphan rule).
 
 use prost_reflect::prost::Message;
 use runyard_errors::Result;
-use runyard_output::{Look, Output, Table, json_of};
+use runyard_output::{Printable, RenderOptions, Table, json_of};
 use serde_json::{Value, json};
 
 /// A list with the index it was read at.
 #[derive(Debug)]
-pub(crate) struct List<T> {
+pub(crate) struct IndexedList<T> {
     pub(crate) index: u64,
     pub(crate) items: Vec<T>,
 }
 
 /// What a verb lists, one kind of thing at a time.
-pub(crate) trait Listed: Message + Sized {
+pub(crate) trait ListItem: Message + Sized {
     /// Its message in package `runyard.v1`.
     const MESSAGE: &'static str;
 
@@ -24,10 +24,10 @@ pub(crate) trait Listed: Message + Sized {
     fn name(&self) -> String;
 
     /// All of them, for people.
-    fn table(items: &[Self], look: &Look) -> Table;
+    fn table(items: &[Self], look: &RenderOptions) -> Table;
 }
 
-impl<T: Listed> Output for List<T> {
+impl<T: ListItem> Printable for IndexedList<T> {
     fn json(&self) -> Result<Value> {
         self.to_json(T::MESSAGE)
     }
@@ -36,12 +36,12 @@ impl<T: Listed> Output for List<T> {
         self.items.iter().map(T::name).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         T::table(&self.items, look)
     }
 }
 
-impl<T: Message> List<T> {
+impl<T: Message> IndexedList<T> {
     /// `{"api_version", "index", "items"}`; `name` is the items' message.
     pub(crate) fn to_json(&self, name: &str) -> Result<Value> {
         let items: Vec<Value> =

@@ -104,8 +104,8 @@ mod stdin;
 mod value_parsers;
 
 use clap::{Parser, Subcommand};
-use runyard_client::{Env, Global};
-use runyard_errors::{Error, Exit};
+use runyard_client::{CommandContext, GlobalArgs};
+use runyard_errors::{CliError, ExitOutcome};
 
 /// CI/CD for machine learning on your own GPU machines.
 #[derive(Debug, Parser)]
@@ -122,7 +122,7 @@ use runyard_errors::{Error, Exit};
 )]
 pub(crate) struct App {
     #[command(flatten)]
-    pub(crate) global: Global,
+    pub(crate) global: GlobalArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -137,7 +137,7 @@ macro_rules! verbs {
 
         impl Command {
             /// Does what the verb says.
-            pub(crate) async fn run(self, env: &Env) -> Result<Exit, Error> {
+            pub(crate) async fn run(self, env: &CommandContext) -> Result<ExitOutcome, CliError> {
                 match self {
                     // Boxed, because some verbs keep large messages across their waits.
                     $(Self::$variant(args) => Box::pin($subject::$module::run(args, env)).await,)*

@@ -4,8 +4,8 @@ use std::io::Read;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, tcsetattr};
-use runyard_client::Env;
-use runyard_errors::{Context, Error, Kind, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 
 /// The most that is read from stdin, in bytes.
 const BYTES_MAX: u64 = 1 << 20;
@@ -28,8 +28,8 @@ pub(crate) fn name(given: &str) -> Result<String> {
     let mut names = names(std::slice::from_ref(&given.to_owned()))?;
     match (names.pop(), names.is_empty()) {
         (Some(name), true) => Ok(name),
-        (None, _) => Err(Error::usage("stdin has no name")),
-        (Some(_), false) => Err(Error::usage("stdin has several names; this verb takes one")),
+        (None, _) => Err(CliError::usage("stdin has no name")),
+        (Some(_), false) => Err(CliError::usage("stdin has several names; this verb takes one")),
     }
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn text() -> Result<String> {
         .lock()
         .take(BYTES_MAX)
         .read_to_string(&mut text)
-        .context(Kind::Failed, || "cannot read stdin".into())?;
+        .context(CliErrorKind::Failed, || "cannot read stdin".into())?;
     Ok(text)
 }
 
@@ -50,30 +50,30 @@ const INTERRUPT: u8 = 3;
 const LINE_BYTES_MAX: usize = 4_095;
 
 /// Asks for `what` at the terminal: a line that is not shown.
-pub(crate) fn hidden(env: &Env, what: &str) -> Result<String> {
+pub(crate) fn hidden(env: &CommandContext, what: &str) -> Result<String> {
     env.may_ask(what)?;
     let input = std::io::stdin();
     let failed = || format!("cannot keep the terminal from showing {what}");
-    let before = tcgetattr(&input).context(Kind::Failed, failed)?;
+    let before = tcgetattr(&input).context(CliErrorKind::Failed, failed)?;
     let mut hidden = before.clone();
     // Ctrl-C ends the line instead of this program, which has to put the terminal back.
     hidden.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
     hidden.control_chars[SpecialCharacterIndices::VEOL as usize] = INTERRUPT;
-    tcsetattr(&input, SetArg::TCSADRAIN, &hidden).context(Kind::Failed, failed)?;
+    tcsetattr(&input, SetArg::TCSADRAIN, &hidden).context(CliErrorKind::Failed, failed)?;
     env.printer.warn(&format!("Paste {what} (it is not shown), then Enter:"));
     let mut line = vec![0; 2 * LINE_BYTES_MAX];
     let read = input.lock().read(&mut line);
     // What is pasted comes at once.
     let mut more = [PollFd::new(std::os::fd::AsFd::as_fd(&input), PollFlags::POLLIN)];
     let is_cut = poll(&mut more, PollTimeout::from(50_u8)).is_ok_and(|ready| ready > 0);
-    tcsetattr(&input, SetArg::TCSAFLUSH, &before).context(Kind::Failed, failed)?;
-    line.truncate(read.context(Kind::Failed, || format!("cannot read {what}"))?);
+    tcsetattr(&input, SetArg::TCSAFLUSH, &before).context(CliErrorKind::Failed, failed)?;
+    line.truncate(read.context(CliErrorKind::Failed, || format!("cannot read {what}"))?);
     if line.ends_with(&[INTERRUPT]) {
-        return Err(Error::new(Kind::Cancelled, "declined"));
+        return Err(CliError::new(CliErrorKind::Cancelled, "declined"));
     }
     if is_cut || line.len() > LINE_BYTES_MAX {
-        return Err(Error::usage(format!("{what} is more than a terminal takes as one line"))
+        return Err(CliError::usage(format!("{what} is more than a terminal takes as one line"))
             .help("put it into a file, and give that by `< FILE`"));
     }
-    String::from_utf8(line).map_err(|_| Error::usage(format!("{what} is no text")))
+    String::from_utf8(line).map_err(|_| CliError::usage(format!("{what} is no text")))
 }

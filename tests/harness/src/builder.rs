@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use crate::Cluster;
-use crate::cluster::{self, AgentOptions, Options};
+use crate::cluster::{self, AgentOptions, ClusterOptions};
 use crate::hold;
 
 /// A cluster that is not started yet.
@@ -103,7 +103,7 @@ impl Builder {
             mounts: self.mounts.iter().chain([&held]).cloned().collect(),
             flags: self.flags.clone(),
         });
-        let options = Options {
+        let options = ClusterOptions {
             binary: self.binary.clone(),
             dir: dir.path().join("cluster"),
             listen: any_port,

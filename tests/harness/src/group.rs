@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{Process, workers};
+use crate::cluster::{ManagedProcess, workers};
 use crate::host_lock::HostShare;
 use crate::{Begun, Clocks, Hold, Network, Said, clock, hold, wait_for};
 
@@ -51,7 +51,7 @@ pub struct Group {
     /// By name: where users and agents, and where other coordinators are answered. They stay.
     coordinators: BTreeMap<String, (String, String)>,
     agents: Vec<String>,
-    processes: BTreeMap<String, Process>,
+    processes: BTreeMap<String, ManagedProcess>,
     surroundings: Surroundings,
     _share: HostShare,
 }
@@ -289,7 +289,7 @@ impl Group {
             Some(network) => network.on(name, spawn),
             None => spawn(),
         };
-        self.processes.insert(name.to_owned(), Process::own(child));
+        self.processes.insert(name.to_owned(), ManagedProcess::own(child));
     }
 
     fn wait_process<T>(&mut self, name: &str, mut ready: impl FnMut() -> Option<T>) -> T {

@@ -1,29 +1,29 @@
 //! Opening the channel. The certificate must come from the group's CA, whatever the address.
 
-use runyard_errors::{Error, Kind};
+use runyard_errors::{CliError, CliErrorKind};
 use runyard_output::Printer;
 use runyard_transport::{ClusterTarget, DialError, TrustAnchor};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::retry::{Backoff, RETRY_POLICY};
-use crate::connection::Connection;
+use super::retry::{RETRY_POLICY, RetryBackoff};
+use crate::connection::ConnectionConfig;
 
 /// A connection, and whom to dial when it is lost.
-pub(super) type Dialled = (Channel, ClusterTarget);
+pub(super) type DialedChannel = (Channel, ClusterTarget);
 
 /// Connects to the first of the addresses that answers.
-pub(super) async fn dial(connection: &Connection) -> Result<Dialled, Error> {
+pub(super) async fn dial(connection: &ConnectionConfig) -> Result<DialedChannel, CliError> {
     try_dial(connection).await.map_err(|error| explain(connection, error))
 }
 
 /// The same for as long as calls are repeated, where a coordinator may be about to start, or others about to take over.
 pub(super) async fn dial_with_retry(
-    connection: &Connection,
+    connection: &ConnectionConfig,
     printer: &Printer,
-) -> Result<Dialled, Error> {
+) -> Result<DialedChannel, CliError> {
     let give_up = Instant::now() + RETRY_POLICY.budget;
-    let (mut backoff, mut has_warned) = (Backoff::default(), false);
+    let (mut backoff, mut has_warned) = (RetryBackoff::default(), false);
     loop {
         match try_dial(connection).await {
             Ok(dialled) => return Ok(dialled),
@@ -41,14 +41,14 @@ pub(super) async fn dial_with_retry(
     }
 }
 
-async fn try_dial(connection: &Connection) -> Result<Dialled, DialError> {
+async fn try_dial(connection: &ConnectionConfig) -> Result<DialedChannel, DialError> {
     let target =
         ClusterTarget::user(&connection.addresses, TrustAnchor::Any(connection.ca.clone()))?;
     Ok((target.connect().await?, target))
 }
 
 /// Whether somebody may answer later: also on this host a coordinator may be about to start.
-fn is_transient(connection: &Connection, error: &DialError) -> bool {
+fn is_transient(connection: &ConnectionConfig, error: &DialError) -> bool {
     match error {
         DialError::Timeout { .. } | DialError::Tls { .. } | DialError::Http(_) => true,
         DialError::Connect { .. } => !(connection.is_stopped && is_here(connection)),
@@ -57,16 +57,16 @@ fn is_transient(connection: &Connection, error: &DialError) -> bool {
     }
 }
 
-fn is_here(connection: &Connection) -> bool {
+fn is_here(connection: &ConnectionConfig) -> bool {
     let here = |address: &String| address.starts_with("127.") || address.starts_with("localhost:");
     connection.addresses.iter().all(here)
 }
 
-fn explain(connection: &Connection, error: DialError) -> Error {
-    let error = Error::from(error);
+fn explain(connection: &ConnectionConfig, error: DialError) -> CliError {
+    let error = CliError::from(error);
     let told = format!("{} (from {})", error.message(), connection.origin);
     let error = error.with_message(told);
-    match error.kind == Kind::Unreachable && is_here(connection) {
+    match error.kind == CliErrorKind::Unreachable && is_here(connection) {
         true if connection.is_dev => error.help(
             "`runyard dev`, called where it was called before, starts it again; `runyard doctor` checks the way",
         ),

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::io;
 
-use runyard_errors::{Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_proto::v1::{
     Errand, OpenRequest, WorkerInput, WorkerOutput, errand::What, worker_input, worker_output,
 };
@@ -20,7 +20,7 @@ const OUTGOING_MAX: usize = 16;
 
 /// A command that was started in a worker, or a connection to one of its ports.
 #[derive(Debug)]
-pub struct Way {
+pub struct ExecStream {
     /// The worker's key.
     pub worker: String,
     requests: mpsc::Sender<OpenRequest>,
@@ -29,9 +29,9 @@ pub struct Way {
 
 /// Says something beside the bytes.
 #[derive(Debug, Clone)]
-pub struct Words(mpsc::Sender<OpenRequest>);
+pub struct ExecControlSender(mpsc::Sender<OpenRequest>);
 
-impl Words {
+impl ExecControlSender {
     pub async fn send(&self, part: worker_input::Part) {
         // Nobody hears it once the way is over.
         let _ = self.0.send(input_request(part)).await;
@@ -50,7 +50,7 @@ impl Client {
         target: &str,
         rank: Option<u32>,
         what: What,
-    ) -> Result<Way> {
+    ) -> Result<ExecStream> {
         let first = OpenRequest {
             project: self.project.clone(),
             target: target.to_owned(),
@@ -68,16 +68,19 @@ impl Client {
         .await?;
         match responses.message().await?.and_then(|message| message.part) {
             Some(worker_output::Part::Entered(entered)) => {
-                Ok(Way { worker: entered.worker, requests, responses })
+                Ok(ExecStream { worker: entered.worker, requests, responses })
             }
-            _ => Err(Error::new(Kind::Internal, "the coordinator does not say which worker it is")),
+            _ => Err(CliError::new(
+                CliErrorKind::Internal,
+                "the coordinator does not say which worker it is",
+            )),
         }
     }
 }
 
-impl Way {
-    pub fn control(&self) -> Words {
-        Words(self.requests.clone())
+impl ExecStream {
+    pub fn control(&self) -> ExecControlSender {
+        ExecControlSender(self.requests.clone())
     }
 
     /// Moves bytes both ways until it is over; the exit code. Dropped before, it ends what it was opened for.
@@ -143,17 +146,17 @@ impl Way {
     }
 }
 
-fn closed(error: io::Error) -> Error {
+fn closed(error: io::Error) -> CliError {
     match error.kind() {
-        io::ErrorKind::BrokenPipe => Error::new(Kind::OutputClosed, "output closed"),
-        _ => Error::failed("cannot write what came").because(error),
+        io::ErrorKind::BrokenPipe => CliError::new(CliErrorKind::OutputClosed, "output closed"),
+        _ => CliError::failed("cannot write what came").because(error),
     }
 }
 
-fn lost(worker: &str, status: Status) -> Error {
-    let error = Error::from(status);
+fn lost(worker: &str, status: Status) -> CliError {
+    let error = CliError::from(status);
     match error.kind {
-        Kind::Unreachable => {
+        CliErrorKind::Unreachable => {
             let told = format!(
                 "the way into {worker} was lost, and what ran there for you with it: {}",
                 error.message()

@@ -13,11 +13,11 @@ use runyard_transport::{Audience, listen, task};
 use tonic::{Request, Response, Status};
 
 use super::Client;
-use crate::connection::Connection;
+use crate::connection::ConnectionConfig;
 
 /// What it knows and what it was asked.
 #[derive(Debug, Default)]
-pub struct Script {
+pub struct FakeScript {
     /// The states of the one run, one an answer; the last stays.
     pub states: VecDeque<Run>,
     pub listed: Vec<Run>,
@@ -36,19 +36,19 @@ pub struct Script {
 
 /// A running fake and a client of it.
 #[derive(Debug)]
-pub struct Fake {
+pub struct FakeCoordinator {
     pub client: Client,
-    script: Arc<Mutex<Script>>,
+    script: Arc<Mutex<FakeScript>>,
 }
 
-impl Fake {
+impl FakeCoordinator {
     /// Starts one on a free port.
-    pub async fn start(script: Script) -> Self {
+    pub async fn start(script: FakeScript) -> Self {
         let script = Arc::new(Mutex::new(script));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let address = listener.local_addr().expect("is bound");
         let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-        let service = RunsServer::new(Service(script.clone()));
+        let service = RunsServer::new(FakeService(script.clone()));
         task::spawn(
             "fake",
             tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming),
@@ -59,20 +59,20 @@ impl Fake {
     }
 
     /// Serves the same over TLS, as a coordinator does; returns how to connect.
-    pub async fn over_tls(&self, token: &UserToken) -> Connection {
+    pub async fn over_tls(&self, token: &UserToken) -> ConnectionConfig {
         let now = std::time::SystemTime::now();
         let ca = Ca::create("test", now).expect("a CA");
         let identity = ca.issue_server(&["localhost".into()], now).expect("an identity");
         let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
         let listener = listen(any, Audience::UsersAndAgents, &identity).await.expect("listens");
         let address = listener.local_addr().to_string();
-        let service = RunsServer::new(Service(self.script.clone()));
+        let service = RunsServer::new(FakeService(self.script.clone()));
         let incoming = listener;
         task::spawn(
             "fake-tls",
             tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming),
         );
-        Connection {
+        ConnectionConfig {
             addresses: vec!["127.0.0.1:1".into(), address],
             ca: vec![ca.certificate().clone()],
             token: Some(token.clone()),
@@ -83,27 +83,27 @@ impl Fake {
         }
     }
 
-    pub fn script(&self) -> MutexGuard<'_, Script> {
+    pub fn script(&self) -> MutexGuard<'_, FakeScript> {
         self.script.lock().expect("no test panics while it holds this")
     }
 }
 
-struct Service(Arc<Mutex<Script>>);
+struct FakeService(Arc<Mutex<FakeScript>>);
 
-impl Service {
-    fn script(&self) -> MutexGuard<'_, Script> {
+impl FakeService {
+    fn script(&self) -> MutexGuard<'_, FakeScript> {
         self.0.lock().expect("nothing panics while it holds this")
     }
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 fn unused<T>() -> Result<Response<T>, Status> {
     Err(Status::unimplemented("not in this fake"))
 }
 
 #[tonic::async_trait]
-impl Runs for Service {
+impl Runs for FakeService {
     async fn submit(
         &self,
         request: Request<SubmitRequest>,
@@ -159,7 +159,7 @@ impl Runs for Service {
         Ok(Response::new(ListRunsResponse { index: 7, items, next_page_token }))
     }
 
-    type EventsStream = Answers<Event>;
+    type EventsStream = ResponseStream<Event>;
     async fn events(
         &self,
         request: Request<EventsRequest>,
@@ -172,7 +172,7 @@ impl Runs for Service {
         ))
     }
 
-    type LogsStream = Answers<LogRecord>;
+    type LogsStream = ResponseStream<LogRecord>;
     async fn logs(
         &self,
         _request: Request<LogsRequest>,

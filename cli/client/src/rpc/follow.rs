@@ -10,12 +10,12 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use super::retry::Backoff;
+use super::retry::RetryBackoff;
 use super::{Client, is_finished};
 
 /// What is seen of a run.
 #[derive(Debug)]
-pub enum Happening {
+pub enum RunUpdate {
     /// Its state, whole; the last one is over.
     Run(Box<v1::Run>),
     /// A record of its log.
@@ -38,22 +38,22 @@ const AGAIN: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(1_000
 
 /// A stream of happenings; it ends when the run is over and its log complete.
 #[derive(Debug)]
-pub struct Follow {
-    receiver: mpsc::Receiver<Result<Happening>>,
+pub struct RunUpdateStream {
+    receiver: mpsc::Receiver<Result<RunUpdate>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Follow {
+impl RunUpdateStream {
     /// The next happening; `None` at the end.
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
-    pub async fn next(&mut self) -> Option<Result<Happening>> {
+    pub async fn next(&mut self) -> Option<Result<RunUpdate>> {
         self.receiver.recv().await
     }
 }
 
-impl Drop for Follow {
+impl Drop for RunUpdateStream {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
     }
@@ -61,19 +61,19 @@ impl Drop for Follow {
 
 impl Client {
     /// Follows a run's state and log.
-    pub fn follow(&self, run: &str) -> Follow {
+    pub fn follow(&self, run: &str) -> RunUpdateStream {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let tasks = vec![self.spawn_state(run, sender.clone()), self.spawn_log(run, sender)];
-        Follow { receiver, tasks }
+        RunUpdateStream { receiver, tasks }
     }
 
     /// Follows a run's state only.
-    pub fn follow_state(&self, run: &str) -> Follow {
+    pub fn follow_state(&self, run: &str) -> RunUpdateStream {
         let (sender, receiver) = mpsc::channel(QUEUE);
-        Follow { receiver, tasks: vec![self.spawn_state(run, sender)] }
+        RunUpdateStream { receiver, tasks: vec![self.spawn_state(run, sender)] }
     }
 
-    fn spawn_state(&self, run: &str, sender: mpsc::Sender<Result<Happening>>) -> JoinHandle<()> {
+    fn spawn_state(&self, run: &str, sender: mpsc::Sender<Result<RunUpdate>>) -> JoinHandle<()> {
         let (client, run) = (self.clone(), run.to_owned());
         task::spawn("follow-state", async move {
             if let Err(error) = watch(&client, &run, &sender).await {
@@ -83,7 +83,7 @@ impl Client {
         })
     }
 
-    fn spawn_log(&self, run: &str, sender: mpsc::Sender<Result<Happening>>) -> JoinHandle<()> {
+    fn spawn_log(&self, run: &str, sender: mpsc::Sender<Result<RunUpdate>>) -> JoinHandle<()> {
         let target = run.to_owned();
         let request =
             v1::LogsRequest { target, follow: true, together: true, ..Default::default() };
@@ -92,7 +92,7 @@ impl Client {
             loop {
                 let happening = match logs.next().await {
                     Ok(None) => return,
-                    Ok(Some(record)) => Ok(Happening::Log(record)),
+                    Ok(Some(record)) => Ok(RunUpdate::Log(record)),
                     Err(error) => Err(error),
                 };
                 let failed = happening.is_err();
@@ -116,12 +116,12 @@ impl Client {
 
 /// When to ask why a run waits.
 #[derive(Debug, Default)]
-struct Asking {
+struct WaitReasonPoll {
     at: Option<Instant>,
     pause: Duration,
 }
 
-impl Asking {
+impl WaitReasonPoll {
     /// Whether it is time for it, of a run that `waits` or does not.
     fn is_due(&mut self, waits: bool, now: Instant) -> bool {
         if !waits {
@@ -151,16 +151,16 @@ pub fn waits(run: &v1::Run) -> bool {
 }
 
 /// Sends the run's state at first, after each event about it, and now and then.
-async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<Happening>>) -> Result<()> {
+async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdate>>) -> Result<()> {
     let mut events = None;
-    let mut backoff = Backoff::default();
-    let (mut last, mut asking) = (None, Asking::default());
+    let mut backoff = RetryBackoff::default();
+    let (mut last, mut asking) = (None, WaitReasonPoll::default());
     loop {
         let now = client.run(run).await?;
         let (over, waits) = (is_finished(&now.state), waits(&now));
         if last.as_ref() != Some(&now) {
             last = Some(now.clone());
-            if sender.send(Ok(Happening::Run(Box::new(now)))).await.is_err() {
+            if sender.send(Ok(RunUpdate::Run(Box::new(now)))).await.is_err() {
                 return Ok(());
             }
         }
@@ -170,7 +170,7 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<Happenin
         // Without the reason it waits all the same.
         if asking.is_due(waits, Instant::now())
             && let Ok(why) = client.why(run).await
-            && sender.send(Ok(Happening::Waits(Box::new(why)))).await.is_err()
+            && sender.send(Ok(RunUpdate::Waits(Box::new(why)))).await.is_err()
         {
             return Ok(());
         }
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn a_run_that_waits_is_asked_why_soon_and_then_seldom() {
         let begun = Instant::now();
-        let mut asking = Asking::default();
+        let mut asking = WaitReasonPoll::default();
         let asked: Vec<u64> = (0..4_000)
             .filter(|second| asking.is_due(true, begun + Duration::from_secs(*second)))
             .collect();

@@ -7,7 +7,7 @@ use runyard_proto::v1;
 use tonic::Streaming;
 
 use super::Client;
-use super::retry::{Backoff, is_retryable};
+use super::retry::{RetryBackoff, is_retryable};
 
 /// Consecutive failures without a record between them after which a reader gives up.
 const FAILURES_MAX: u32 = 40;
@@ -20,7 +20,7 @@ pub struct LogStream {
     stream: Option<Streaming<v1::LogRecord>>,
     /// For each worker, the offset behind what was handed out.
     seen: BTreeMap<String, u64>,
-    backoff: Backoff,
+    backoff: RetryBackoff,
     failures: u32,
 }
 
@@ -32,7 +32,7 @@ impl Client {
             request: v1::LogsRequest { project: self.project.clone(), ..request },
             stream: None,
             seen: BTreeMap::new(),
-            backoff: Backoff::default(),
+            backoff: RetryBackoff::default(),
             failures: 0,
         }
     }

@@ -1,6 +1,6 @@
 //! What people type for an entity, made the name that the coordinator knows.
 
-use runyard_errors::{Error, Result};
+use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
 use runyard_types::RunName;
 
@@ -8,14 +8,14 @@ use super::Client;
 
 /// A run, or something in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct RunTarget {
     /// The run's name.
     pub run: String,
     /// `train`, `train[3]`, `train[3].2`, `train[3].2:0`; empty for the run itself.
     pub rest: String,
 }
 
-impl Target {
+impl RunTarget {
     /// The whole key.
     pub fn key(&self) -> String {
         match self.rest.as_str() {
@@ -55,7 +55,7 @@ const PREFIX_MIN: usize = 4;
 
 impl Client {
     /// `digits-42`, `@last`, a unique prefix of a uid; each with `/STAGE`, `[INDEX]` or `[LABEL]`.
-    pub async fn target(&self, text: &str) -> Result<Target> {
+    pub async fn target(&self, text: &str) -> Result<RunTarget> {
         let (head, rest) = text.split_once('/').unwrap_or((text, ""));
         let run = self.run_named(head).await?;
         let rest = match label(rest) {
@@ -65,7 +65,7 @@ impl Client {
                 format!("{stage}[{index}]{tail}")
             }
         };
-        Ok(Target { run, rest })
+        Ok(RunTarget { run, rest })
     }
 
     async fn run_named(&self, head: &str) -> Result<String> {
@@ -76,12 +76,12 @@ impl Client {
             let (_, runs) = self.list(true, 1).await?;
             let last = runs.into_iter().max_by_key(|run| run.created_ms);
             return last.map(|run| run.name).ok_or_else(|| {
-                Error::not_found("there is no run yet").help("`runyard run` makes one")
+                CliError::not_found("there is no run yet").help("`runyard run` makes one")
             });
         }
         let prefix = head.to_ascii_uppercase();
         if prefix.len() < PREFIX_MIN || !prefix.bytes().all(|b| b.is_ascii_alphanumeric()) {
-            return Err(Error::usage(format!("`{head}` is not a run"))
+            return Err(CliError::usage(format!("`{head}` is not a run"))
                 .help("runs look like digits-42; `runyard ps -a` lists them"));
         }
         let (_, runs) = self.list(true, 0).await?;
@@ -95,12 +95,12 @@ impl Client {
                     Some(run) => format!("the newest of this pipeline is {}", run.name),
                     None => "`runyard ps -a` lists them, with -o wide their uids, too".to_owned(),
                 };
-                Err(Error::not_found(format!("there is no run `{head}`")).help(help))
+                Err(CliError::not_found(format!("there is no run `{head}`")).help(help))
             }
             several => {
                 let names: Vec<&str> =
                     several.iter().take(5).map(|run| run.name.as_str()).collect();
-                Err(Error::usage(format!("{} runs' uids begin with `{head}`", several.len()))
+                Err(CliError::usage(format!("{} runs' uids begin with `{head}`", several.len()))
                     .help(format!("write more of it, or the name: {}", names.join(", "))))
             }
         }
@@ -122,7 +122,7 @@ fn index_of(run: &v1::Run, stage: &str, label: &str) -> Result<u32> {
         axes.join(",")
     };
     let Some(found) = run.stages.iter().find(|s| s.name == stage) else {
-        return Err(Error::not_found(format!("{} has no stage `{stage}`", run.name)));
+        return Err(CliError::not_found(format!("{} has no stage `{stage}`", run.name)));
     };
     let wanted = sorted(label);
     let task = found.tasks.iter().find(|task| sorted(&task.label) == wanted);
@@ -130,7 +130,7 @@ fn index_of(run: &v1::Run, stage: &str, label: &str) -> Result<u32> {
     index.ok_or_else(|| {
         let labels: Vec<&str> =
             found.tasks.iter().take(5).map(|task| task.label.as_str()).collect();
-        Error::not_found(format!("{}/{stage} has no task `{label}`", run.name))
+        CliError::not_found(format!("{}/{stage} has no task `{label}`", run.name))
             .help(format!("its tasks are labelled {}", labels.join(" · ")))
     })
 }
@@ -139,8 +139,8 @@ fn index_of(run: &v1::Run, stage: &str, label: &str) -> Result<u32> {
 mod tests {
     use super::*;
 
-    fn target(rest: &str) -> Target {
-        Target { run: "digits-42".into(), rest: rest.into() }
+    fn target(rest: &str) -> RunTarget {
+        RunTarget { run: "digits-42".into(), rest: rest.into() }
     }
 
     #[test]
@@ -163,7 +163,9 @@ mod tests {
         assert!(target("train").covers("digits-42/train[3]"));
         assert!(target("train[3].2").covers("digits-42/train[3]"));
         assert!(!target("train").covers("digits-42/train2"));
-        assert!(!Target { run: "digits-4".into(), rest: String::new() }.covers("digits-42/train"));
+        assert!(
+            !RunTarget { run: "digits-4".into(), rest: String::new() }.covers("digits-42/train")
+        );
     }
 
     #[test]

@@ -84,7 +84,7 @@ where
     F: Future<Output = Result<Response<T>, Status>>,
 {
     let give_up = Instant::now() + budget;
-    let mut backoff = Backoff::default();
+    let mut backoff = RetryBackoff::default();
     loop {
         match with_deadline(call()).await {
             Ok(answer) => return Ok(answer.into_inner()),
@@ -107,11 +107,11 @@ pub fn is_retryable(status: &Status) -> bool {
 
 /// The delays of calls that are repeated. Whoever is sent away by a busy coordinator stays away for as long as that says.
 #[derive(Debug, Default)]
-pub(crate) struct Backoff {
+pub(crate) struct RetryBackoff {
     attempt: u32,
 }
 
-impl Backoff {
+impl RetryBackoff {
     /// Waits before the next try, of what failed with `status` if there is one.
     pub(crate) async fn sleep(&mut self, status: Option<&Status>) {
         let asked = match status.map(classify) {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_proto::v1;
 use tokio::time::Instant;
 
-use super::{Client, Happening, retry};
+use super::{Client, RunUpdate, retry};
 
 /// Items asked for in one page.
 const PAGE: u32 = 1_000;
@@ -84,7 +84,7 @@ impl Client {
         let waiting = async {
             let mut follow = self.follow_state(run);
             while let Some(happening) = follow.next().await {
-                if let Happening::Run(run) = happening?
+                if let RunUpdate::Run(run) = happening?
                     && is_finished(&run.state)
                 {
                     return Ok(*run);
@@ -95,26 +95,29 @@ impl Client {
         let Some(limit) = limit else { return waiting.await };
         match tokio::time::timeout_at(Instant::now() + limit, waiting).await {
             Ok(run) => run,
-            Err(_) => Err(Error::new(Kind::Pending, format!("{run} is not over after {limit:?}"))
-                .help(format!("it goes on; `runyard watch {run}` waits again"))),
+            Err(_) => Err(CliError::new(
+                CliErrorKind::Pending,
+                format!("{run} is not over after {limit:?}"),
+            )
+            .help(format!("it goes on; `runyard watch {run}` waits again"))),
         }
     }
 
     /// The exit code that a run's end deserves.
-    pub async fn exit_of(&self, run: &v1::Run) -> Result<Exit> {
+    pub async fn exit_of(&self, run: &v1::Run) -> Result<ExitOutcome> {
         Ok(match run.state.as_str() {
-            "succeeded" => Exit::OK,
-            "cancelled" => Exit::of(Kind::Cancelled),
+            "succeeded" => ExitOutcome::OK,
+            "cancelled" => ExitOutcome::of(CliErrorKind::Cancelled),
             "failed" | "error" => {
                 let gate = run.stages.iter().find(|s| s.kind == "gate" && s.state == "failed");
                 match gate {
                     Some(stage) => {
                         gate_exit(&self.gate(&format!("{}/{}", run.name, stage.name)).await?)
                     }
-                    None => Exit::of(Kind::Failed),
+                    None => ExitOutcome::of(CliErrorKind::Failed),
                 }
             }
-            _ => Exit::of(Kind::Pending),
+            _ => ExitOutcome::of(CliErrorKind::Pending),
         })
     }
 
@@ -130,13 +133,13 @@ impl Client {
 }
 
 /// The exit code of a gate's verdict: what can't be tested is rejected.
-pub fn gate_exit(gate: &v1::GateView) -> Exit {
+pub fn gate_exit(gate: &v1::GateView) -> ExitOutcome {
     match (gate.decision.as_str(), gate.verdict.as_str()) {
-        ("promoted" | "approved", _) | (_, "pass") => Exit::OK,
-        ("waiting", _) => Exit::of(Kind::Pending),
-        ("refused", _) => Exit::of(Kind::GateRejected),
-        (_, "inconclusive") => Exit::of(Kind::GateInconclusive),
-        (_, "fail" | "cannot_test") => Exit::of(Kind::GateRejected),
-        _ => Exit::of(Kind::Failed),
+        ("promoted" | "approved", _) | (_, "pass") => ExitOutcome::OK,
+        ("waiting", _) => ExitOutcome::of(CliErrorKind::Pending),
+        ("refused", _) => ExitOutcome::of(CliErrorKind::GateRejected),
+        (_, "inconclusive") => ExitOutcome::of(CliErrorKind::GateInconclusive),
+        (_, "fail" | "cannot_test") => ExitOutcome::of(CliErrorKind::GateRejected),
+        _ => ExitOutcome::of(CliErrorKind::Failed),
     }
 }

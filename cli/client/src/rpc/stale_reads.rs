@@ -19,7 +19,7 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where to tell that answers are old, and whether they are from now on.
 #[derive(Debug, Clone)]
-pub(super) struct Old {
+pub(super) struct StaleReads {
     printer: Printer,
     is_active: Arc<AtomicBool>,
 }
@@ -28,7 +28,7 @@ impl Client {
     /// The same for a command that only reads: when nobody has led for some seconds, an old answer will do, and is told as
     /// one.
     pub(crate) fn with_stale_fallback(self, printer: &Printer) -> Self {
-        let stale_reads = Old { printer: printer.clone(), is_active: Arc::default() };
+        let stale_reads = StaleReads { printer: printer.clone(), is_active: Arc::default() };
         Self { stale_reads: Some(stale_reads), ..self }
     }
 
@@ -65,7 +65,7 @@ impl Client {
     }
 
     /// Takes old answers from now on if nobody leads; the others may only be busy.
-    async fn activate_if_leaderless(&self, stale_reads: &Old) {
+    async fn activate_if_leaderless(&self, stale_reads: &StaleReads) {
         let mut fleet = self.clone().stale().fleet();
         // Whoever can't say this knows nothing else either.
         let Ok(status) = once(fleet.status(v1::StatusRequest {})).await else { return };

@@ -1,13 +1,13 @@
 use std::time::Duration;
 
-use runyard_errors::{Exit, Kind};
-use runyard_output::Choices;
+use runyard_errors::{CliErrorKind, ExitOutcome};
+use runyard_output::PrinterOptions;
 use runyard_transport::retry::not_executed;
 use runyard_transport::task;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Status};
 
-use super::fake::{Fake, Script};
+use super::fake::{FakeCoordinator, FakeScript};
 use super::*;
 
 fn run(name: &str, state: &str) -> v1::Run {
@@ -22,8 +22,8 @@ fn record(offset: u64, data: &str) -> Result<v1::LogRecord, Status> {
 #[tokio::test]
 async fn a_submission_that_is_tried_again_keeps_its_key() {
     let failures = [Status::unavailable("no leader"), Status::unavailable("no leader")];
-    let script = Script { submit_failures: failures.into(), ..Script::default() };
-    let fake = Fake::start(script).await;
+    let script = FakeScript { submit_failures: failures.into(), ..FakeScript::default() };
+    let fake = FakeCoordinator::start(script).await;
     let request = v1::SubmitRequest { idempotency_key: new_key(), ..Default::default() };
     let answer = fake.client.submit(request.clone()).await.expect("third time lucky");
     assert_eq!(answer.run, "d-1");
@@ -40,7 +40,11 @@ async fn submit(client: Client) -> Result<tonic::Response<v1::SubmitResponse>, S
 #[tokio::test]
 async fn f17_all_tries_of_a_change_have_one_key() {
     let lost = [Status::unavailable("its leader was lost")];
-    let fake = Fake::start(Script { submit_failures: lost.into(), ..Script::default() }).await;
+    let fake = FakeCoordinator::start(FakeScript {
+        submit_failures: lost.into(),
+        ..FakeScript::default()
+    })
+    .await;
     for _ in 0..2 {
         fake.client.write(submit).await.expect("answered");
     }
@@ -52,7 +56,11 @@ async fn f17_all_tries_of_a_change_have_one_key() {
 #[tokio::test]
 async fn what_must_not_be_done_twice_is_repeated_only_where_nothing_was_done() {
     let failures = [not_executed("nobody leads"), Status::unavailable("its leader was lost")];
-    let fake = Fake::start(Script { submit_failures: failures.into(), ..Script::default() }).await;
+    let fake = FakeCoordinator::start(FakeScript {
+        submit_failures: failures.into(),
+        ..FakeScript::default()
+    })
+    .await;
     let failed =
         retry_if_not_executed(|| submit(fake.client.clone())).await.expect_err("it may be done");
     assert!(failed.message().contains("was lost"), "{failed}");
@@ -62,17 +70,17 @@ async fn what_must_not_be_done_twice_is_repeated_only_where_nothing_was_done() {
 #[tokio::test]
 async fn a_refusal_is_not_tried_again() {
     let refused = Status::new(Code::InvalidArgument, "stage `train` asks for 8 GPUs");
-    let script = Script { submit_failures: [refused].into(), ..Script::default() };
-    let fake = Fake::start(script).await;
+    let script = FakeScript { submit_failures: [refused].into(), ..FakeScript::default() };
+    let fake = FakeCoordinator::start(script).await;
     let error = fake.client.submit(v1::SubmitRequest::default()).await.expect_err("is refused");
-    assert_eq!(error.kind, Kind::Usage);
+    assert_eq!(error.kind, CliErrorKind::Usage);
     assert!(error.message().contains("8 GPUs"));
     assert_eq!(fake.script().submissions.len(), 1);
 }
 
 #[tokio::test]
 async fn the_token_goes_with_each_call() {
-    let fake = Fake::start(Script::default()).await;
+    let fake = FakeCoordinator::start(FakeScript::default()).await;
     let token = UserToken::generate();
     let client = Client::over(fake.client.channel.clone(), Some(&token), "default");
     client.submit(v1::SubmitRequest::default()).await.expect("works");
@@ -86,7 +94,8 @@ async fn a_log_goes_on_where_it_broke() {
         vec![Err(Status::unavailable("still none"))],
         vec![record(0, "one\ntwo\n"), record(8, "three\n")],
     ];
-    let fake = Fake::start(Script { logs: logs.into(), ..Script::default() }).await;
+    let fake =
+        FakeCoordinator::start(FakeScript { logs: logs.into(), ..FakeScript::default() }).await;
     let mut log = fake.client.logs(v1::LogsRequest { target: "d-1".into(), ..Default::default() });
     let mut text = String::new();
     while let Some(record) = log.next().await.expect("survives breaks") {
@@ -98,24 +107,25 @@ async fn a_log_goes_on_where_it_broke() {
 #[tokio::test]
 async fn a_log_that_may_not_be_read_is_an_error_at_once() {
     let logs = [vec![Err(Status::permission_denied("needs the role viewer"))]];
-    let fake = Fake::start(Script { logs: logs.into(), ..Script::default() }).await;
+    let fake =
+        FakeCoordinator::start(FakeScript { logs: logs.into(), ..FakeScript::default() }).await;
     let mut log = fake.client.logs(v1::LogsRequest::default());
-    assert_eq!(log.next().await.expect_err("is refused").kind, Kind::Auth);
+    assert_eq!(log.next().await.expect_err("is refused").kind, CliErrorKind::Auth);
 }
 
 #[tokio::test]
 async fn following_tells_states_and_log_and_ends() {
     let states = [run("d-1", "queued"), run("d-1", "running"), run("d-1", "succeeded")];
     let logs = [vec![record(0, "hello\n")]];
-    let script = Script { states: states.into(), logs: logs.into(), ..Script::default() };
-    let fake = Fake::start(script).await;
+    let script = FakeScript { states: states.into(), logs: logs.into(), ..FakeScript::default() };
+    let fake = FakeCoordinator::start(script).await;
     let (mut seen, mut text) = (Vec::new(), String::new());
     let mut follow = fake.client.follow("d-1");
     while let Some(happening) = follow.next().await {
         match happening.expect("no error") {
-            Happening::Run(run) => seen.push(run.state),
-            Happening::Log(record) => text.push_str(&String::from_utf8_lossy(&record.data)),
-            Happening::Waits(_) => panic!("it begins at once"),
+            RunUpdate::Run(run) => seen.push(run.state),
+            RunUpdate::Log(record) => text.push_str(&String::from_utf8_lossy(&record.data)),
+            RunUpdate::Waits(_) => panic!("it begins at once"),
         }
     }
     assert_eq!(seen, ["queued", "running", "succeeded"]);
@@ -128,12 +138,12 @@ async fn a_run_that_waits_long_says_why() {
     let stage = v1::Stage { name: "t".into(), tasks: vec![task], ..Default::default() };
     let queued = v1::Run { stages: vec![stage], ..run("d-1", "queued") };
     let why = v1::WhyResponse { task: "d-1/t".into(), ..Default::default() };
-    let script = Script { states: [queued].into(), why: Some(why), ..Script::default() };
-    let fake = Fake::start(script).await;
+    let script = FakeScript { states: [queued].into(), why: Some(why), ..FakeScript::default() };
+    let fake = FakeCoordinator::start(script).await;
     let mut follow = fake.client.follow_state("d-1");
     let told = async {
         loop {
-            if let Happening::Waits(why) = follow.next().await.expect("more").expect("no error") {
+            if let RunUpdate::Waits(why) = follow.next().await.expect("more").expect("no error") {
                 return why.task;
             }
         }
@@ -144,15 +154,21 @@ async fn a_run_that_waits_long_says_why() {
 
 #[tokio::test]
 async fn waiting_too_long_is_pending_and_an_end_is_an_exit_code() {
-    let fake =
-        Fake::start(Script { states: [run("d-1", "running")].into(), ..Script::default() }).await;
+    let fake = FakeCoordinator::start(FakeScript {
+        states: [run("d-1", "running")].into(),
+        ..FakeScript::default()
+    })
+    .await;
     let limit = Some(Duration::from_millis(200));
     let error = fake.client.wait("d-1", limit).await.expect_err("is not over");
-    assert_eq!(error.kind, Kind::Pending);
+    assert_eq!(error.kind, CliErrorKind::Pending);
     for (state, code) in
         [("succeeded", 0), ("failed", 1), ("error", 1), ("cancelled", 2), ("running", 8)]
     {
-        assert_eq!(fake.client.exit_of(&run("d-1", state)).await.expect("known"), Exit(code));
+        assert_eq!(
+            fake.client.exit_of(&run("d-1", state)).await.expect("known"),
+            ExitOutcome(code)
+        );
     }
 }
 
@@ -183,16 +199,16 @@ async fn names_last_and_prefixes() {
         listed("d-2", "01KBBBBBBBBBBBBBBBBBBBBBB2", 20),
         listed("d-1", "01KBBCCCCCCCCCCCCCCCCCCCC1", 10),
     ];
-    let fake = Fake::start(Script { listed: runs, ..Script::default() }).await;
+    let fake = FakeCoordinator::start(FakeScript { listed: runs, ..FakeScript::default() }).await;
     let key =
         |text: &'static str| async { fake.client.target(text).await.map(|target| target.key()) };
     assert_eq!(key("d-9/train[3].2").await.expect("is a name"), "d-9/train[3].2");
     assert_eq!(key("@last/train").await.expect("there is one"), "d-3/train");
     assert_eq!(key("01kbbc").await.expect("is unique, on the second page"), "d-1");
     let several = key("01KBB").await.expect_err("is not unique");
-    assert!(several.kind == Kind::Usage && several.render().contains("d-2, d-1"));
-    assert_eq!(key("01KZ").await.expect_err("is none").kind, Kind::NotFound);
-    assert_eq!(key("no run").await.expect_err("is none").kind, Kind::Usage);
+    assert!(several.kind == CliErrorKind::Usage && several.render().contains("d-2, d-1"));
+    assert_eq!(key("01KZ").await.expect_err("is none").kind, CliErrorKind::NotFound);
+    assert_eq!(key("no run").await.expect_err("is none").kind, CliErrorKind::Usage);
     let (_, two) = fake.client.list(true, 2).await.expect("lists");
     assert_eq!(two.len(), 2);
 }
@@ -206,12 +222,12 @@ async fn nobody_there_is_unreachable() {
         async move { runs.get(v1::GetRunRequest::default()).await }
     })
     .await;
-    assert_eq!(answer.expect_err("nobody is there").kind, Kind::Unreachable);
+    assert_eq!(answer.expect_err("nobody is there").kind, CliErrorKind::Unreachable);
 }
 
 #[tokio::test]
 async fn a_lone_coordinator_of_this_host_that_is_started_again_is_waited_for() {
-    let fake = Fake::start(Script::default()).await;
+    let fake = FakeCoordinator::start(FakeScript::default()).await;
     let connection = fake.over_tls(&UserToken::generate()).await;
     let served = connection.addresses[1].clone();
     // No other test takes a port of this address.
@@ -227,8 +243,8 @@ async fn a_lone_coordinator_of_this_host_that_is_started_again_is_waited_for() {
             drop(task::spawn("relay", relay));
         }
     }));
-    let connection = Connection { addresses: vec![address.to_string()], ..connection };
-    let printer = Printer::new(Choices::default());
+    let connection = ConnectionConfig { addresses: vec![address.to_string()], ..connection };
+    let printer = Printer::new(PrinterOptions::default());
     let client =
         Client::connect_with_retry(&connection, "default", &printer).await.expect("it is back");
     client.submit(v1::SubmitRequest::default()).await.expect("works");
@@ -236,7 +252,7 @@ async fn a_lone_coordinator_of_this_host_that_is_started_again_is_waited_for() {
 
 #[tokio::test]
 async fn a_connection_trusts_its_group_only_and_tries_all_addresses() {
-    let fake = Fake::start(Script::default()).await;
+    let fake = FakeCoordinator::start(FakeScript::default()).await;
     let token = UserToken::generate();
     let connection = fake.over_tls(&token).await;
     let client = Client::connect(&connection, "default").await.expect("the second address answers");
@@ -246,8 +262,9 @@ async fn a_connection_trusts_its_group_only_and_tries_all_addresses() {
     let now = std::time::SystemTime::now();
     let other = runyard_transport::ca::Ca::create("other", now).expect("a CA");
     let addresses = connection.addresses[1..].to_vec();
-    let stranger = Connection { addresses, ca: vec![other.certificate().clone()], ..connection };
+    let stranger =
+        ConnectionConfig { addresses, ca: vec![other.certificate().clone()], ..connection };
     let error = Client::connect(&stranger, "default").await.expect_err("another group");
-    assert_eq!(error.kind, Kind::Auth, "{}", error.render());
+    assert_eq!(error.kind, CliErrorKind::Auth, "{}", error.render());
     assert_eq!(fake.script().authorization.len(), 1, "a19: the token was not sent");
 }

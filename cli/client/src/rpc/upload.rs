@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use runyard_blobs::{Downloader, PublishedTree, RelPath, RemoteStore, TransferError, Uploader};
-use runyard_errors::{Context as _, Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::Progress;
 use runyard_proto::PROGRAMS_PROJECT;
 use runyard_types::{Digest, ProjectName};
@@ -12,11 +12,11 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 
 use super::Client;
-use crate::paths::Paths;
+use crate::paths::CliPaths;
 
 /// A tree that the store has now.
 #[derive(Debug, Clone)]
-pub struct Sent {
+pub struct UploadedTree {
     /// Its digest.
     pub root: String,
     pub files: u64,
@@ -25,7 +25,7 @@ pub struct Sent {
     pub sent_bytes: u64,
 }
 
-impl From<PublishedTree> for Sent {
+impl From<PublishedTree> for UploadedTree {
     fn from(published: PublishedTree) -> Self {
         Self {
             root: published.root.to_string(),
@@ -41,9 +41,9 @@ impl Client {
     pub async fn send_code(
         &self,
         folder: &Path,
-        paths: &Paths,
+        paths: &CliPaths,
         progress: &Progress,
-    ) -> Result<Sent> {
+    ) -> Result<UploadedTree> {
         let folder = whole(folder)?;
         let uploader = self.uploader("sending", "code", &folder, "code", paths, progress)?;
         let sent = uploader.1.snapshot_code(&folder).await;
@@ -63,9 +63,9 @@ impl Client {
         &self,
         folder: &Path,
         path: &str,
-        paths: &Paths,
+        paths: &CliPaths,
         progress: &Progress,
-    ) -> Result<Sent> {
+    ) -> Result<UploadedTree> {
         let folder = whole(folder)?;
         let named = named(&folder, path)?;
         if let Ok(real) = fs_err::canonicalize(&named)
@@ -85,12 +85,12 @@ impl Client {
     pub async fn send_program(
         &self,
         file: &Path,
-        paths: &Paths,
+        paths: &CliPaths,
         progress: &Progress,
-    ) -> Result<Sent> {
+    ) -> Result<UploadedTree> {
         let client = Self { project: PROGRAMS_PROJECT.to_owned(), ..self.clone() };
         let file = fs_err::canonicalize(file)
-            .context(Kind::NotFound, || format!("there is no file `{}`", file.display()))?;
+            .context(CliErrorKind::NotFound, || format!("there is no file `{}`", file.display()))?;
         let uploader = client.uploader("sending", "program", &file, "", paths, progress)?;
         let sent = uploader.1.publish_named(&file).await;
         uploader.0.finish();
@@ -107,8 +107,9 @@ impl Client {
         replace: bool,
         progress: &Progress,
     ) -> Result<()> {
-        let root = Digest::parse(root)
-            .context(Kind::Internal, || format!("the coordinator names no digest: `{root}`"))?;
+        let root = Digest::parse(root).context(CliErrorKind::Internal, || {
+            format!("the coordinator names no digest: `{root}`")
+        })?;
         let name = place.file_name().unwrap_or_default().to_string_lossy();
         let part = place.with_file_name(format!(".{name}.{}.part", std::process::id()));
         let bar = progress.bytes("fetching");
@@ -134,9 +135,9 @@ impl Client {
         kind: &str,
         folder: &Path,
         what: &str,
-        paths: &Paths,
+        paths: &CliPaths,
         progress: &Progress,
-    ) -> Result<(runyard_output::Bytes, Uploader)> {
+    ) -> Result<(runyard_output::ByteProgress, Uploader)> {
         let bar = progress.bytes(doing);
         let told = bar.clone();
         // One cache for each folder and input: it remembers what of it was read.
@@ -150,7 +151,7 @@ impl Client {
 
     fn remote(&self) -> Result<RemoteStore> {
         let project =
-            ProjectName::new(&self.project).map_err(|error| Error::usage(error.to_string()))?;
+            ProjectName::new(&self.project).map_err(|error| CliError::usage(error.to_string()))?;
         let request = self.reader().auth.call(tonic::Request::new(()))?;
         let metadata: MetadataMap = request.metadata().clone();
         Ok(RemoteStore::new(self.channel.clone(), project).with_metadata(metadata))
@@ -160,13 +161,14 @@ impl Client {
 /// The folder's own path, without links, so that each is known by one name.
 pub(super) fn whole(folder: &Path) -> Result<PathBuf> {
     fs_err::canonicalize(folder)
-        .context(Kind::NotFound, || format!("there is no folder `{}`", folder.display()))
+        .context(CliErrorKind::NotFound, || format!("there is no folder `{}`", folder.display()))
 }
 
 /// The place of a `file:` input.
 pub(super) fn named(folder: &Path, path: &str) -> Result<PathBuf> {
-    let within = RelPath::parse(path)
-        .context(Kind::Usage, || format!("`file:{path}` is no path beside the pipeline file"))?;
+    let within = RelPath::parse(path).context(CliErrorKind::Usage, || {
+        format!("`file:{path}` is no path beside the pipeline file")
+    })?;
     let place = folder.join(within.as_str());
     // Who clones a repository has not asked to send what its links name on their host.
     if let Ok(real) = fs_err::canonicalize(&place)
@@ -175,7 +177,7 @@ pub(super) fn named(folder: &Path, path: &str) -> Result<PathBuf> {
     {
         let error = format!("`file:{path}` is a link to {}, and {whose}", real.display());
         let help = "where that is meant, remove it from git: `git rm --cached` keeps the link";
-        return Err(Error::new(Kind::Usage, error).help(help));
+        return Err(CliError::new(CliErrorKind::Usage, error).help(help));
     }
     Ok(place)
 }
@@ -203,31 +205,32 @@ fn put_in_place(part: &Path, place: &Path, replace: bool) -> Result<()> {
     if let Ok(there) = place.symlink_metadata() {
         if !replace {
             let error = format!("`{}` is there already", place.display());
-            return Err(Error::new(Kind::Conflict, error).help("--force replaces it"));
+            return Err(CliError::new(CliErrorKind::Conflict, error).help("--force replaces it"));
         }
         let removed = match there.is_dir() {
             true => fs_err::remove_dir_all(place),
             false => fs_err::remove_file(place),
         };
-        removed.context(Kind::Failed, || format!("cannot replace `{}`", place.display()))?;
+        removed
+            .context(CliErrorKind::Failed, || format!("cannot replace `{}`", place.display()))?;
     }
     fs_err::rename(part, place)
-        .context(Kind::Failed, || format!("cannot put `{}` in its place", place.display()))
+        .context(CliErrorKind::Failed, || format!("cannot put `{}` in its place", place.display()))
 }
 
 /// A transfer's error as one of ours.
-pub(super) fn transfer(error: TransferError, tried: &str) -> Error {
+pub(super) fn transfer(error: TransferError, tried: &str) -> CliError {
     match error {
         TransferError::Remote { source, .. } => {
-            let error = Error::from(source);
+            let error = CliError::from(source);
             let told = format!("{tried}: {}", error.message());
             error.with_message(told)
         }
         TransferError::File(_) | TransferError::Tree(_) => {
             let help = "what is a link elsewhere can be named by `mount:`; .runyardignore leaves files out of the code";
-            Error::usage(tried).because(error).help(help)
+            CliError::usage(tried).because(error).help(help)
         }
-        other => Error::failed(tried).because(other),
+        other => CliError::failed(tried).because(other),
     }
 }
 

@@ -9,7 +9,7 @@ use runyard_output::Progress;
 
 use super::Client;
 use super::upload::{named, transfer, whole};
-use crate::paths::Paths;
+use crate::paths::CliPaths;
 
 /// Bytes of the code in a folder and of `file:` inputs, by a look at their sizes alone.
 pub fn source_size<'p>(folder: &Path, inputs: impl IntoIterator<Item = &'p String>) -> Result<u64> {
@@ -33,7 +33,7 @@ impl Client {
     pub async fn measure_code(
         &self,
         folder: &Path,
-        paths: &Paths,
+        paths: &CliPaths,
         progress: &Progress,
     ) -> Result<MeasuredTree> {
         let folder = whole(folder)?;
@@ -50,7 +50,7 @@ impl Client {
         &self,
         folder: &Path,
         path: &str,
-        paths: &Paths,
+        paths: &CliPaths,
         progress: &Progress,
     ) -> Result<MeasuredTree> {
         let folder = whole(folder)?;

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use crate::options::Opt;
-use crate::python::Value;
+use crate::options::ScriptOption;
+use crate::python::PyValue;
 use crate::repository::{Script, is_relative};
 
 /// A script's command as it grows: options with flags as they come, the others in the script's order.
 #[derive(Debug, Clone)]
-pub(super) struct Line {
+pub(super) struct ScriptCommandLine {
     parts: Vec<String>,
     by_place: BTreeMap<usize, String>,
 }
 
-impl Line {
+impl ScriptCommandLine {
     pub(super) fn new(script: &Script) -> Self {
         Self { parts: vec![script.launch.clone()], by_place: BTreeMap::new() }
     }
 
     /// Gives an option a value.
-    pub(super) fn give(&mut self, script: &Script, option: &Opt, value: &str) {
+    pub(super) fn give(&mut self, script: &Script, option: &ScriptOption, value: &str) {
         if !option.flag.is_empty() {
             self.parts.push(format!("{} {value}", option.flag));
             return;
@@ -47,12 +47,12 @@ impl Line {
     }
 }
 
-fn literal(value: &Value) -> String {
+fn literal(value: &PyValue) -> String {
     match value {
-        Value::Bool(value) => value.to_string(),
-        Value::Int(value) => value.to_string(),
-        Value::Float(value) => format!("{value:?}"),
-        Value::Text(text) if is_relative(text) => text.clone(),
+        PyValue::Bool(value) => value.to_string(),
+        PyValue::Int(value) => value.to_string(),
+        PyValue::Float(value) => format!("{value:?}"),
+        PyValue::Text(text) if is_relative(text) => text.clone(),
         _ => "\"\"".into(),
     }
 }

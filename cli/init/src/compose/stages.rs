@@ -10,17 +10,17 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::yaml;
-use crate::options::Opt;
-use crate::python::Value;
+use crate::options::ScriptOption;
+use crate::python::PyValue;
 use crate::repository::{Repository, Script, within};
-use crate::role::{Role, role};
+use crate::role::{OptionRole, role};
 
 /// What is known of the file so far.
-pub(super) struct Plan<'a> {
+pub(super) struct PipelineComposer<'a> {
     repository: &'a Repository,
     name: &'a str,
     root: &'a Path,
-    params: Vec<Opt>,
+    params: Vec<ScriptOption>,
     text: String,
     notes: Vec<String>,
     /// The folder that the training fills, if it is known.
@@ -30,7 +30,7 @@ pub(super) struct Plan<'a> {
     /// What the stage `prepare` makes: names of outputs, and their paths.
     made: Vec<(String, String)>,
     /// Whether the evaluation hands over rows.
-    rows: Rows,
+    rows: ResultsFormat,
     /// The stage at hand is written as a comment.
     commented: bool,
 }
@@ -40,7 +40,7 @@ const OUT: &str = "out";
 
 /// What the evaluation hands over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rows {
+enum ResultsFormat {
     /// A row per example.
     Examples,
     /// Flat metrics only.
@@ -48,10 +48,10 @@ enum Rows {
     Nothing,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> PipelineComposer<'a> {
     pub(super) fn new(repository: &'a Repository, name: &'a str, root: &'a Path) -> Self {
         let (params, text, notes) = (Vec::new(), String::new(), Vec::new());
-        let (model, file, made, rows) = (None, None, Vec::new(), Rows::Nothing);
+        let (model, file, made, rows) = (None, None, Vec::new(), ResultsFormat::Nothing);
         Self {
             repository,
             name,
@@ -66,7 +66,7 @@ impl<'a> Plan<'a> {
             commented: false,
         }
     }
-    pub(super) fn params(&self) -> &[Opt] {
+    pub(super) fn params(&self) -> &[ScriptOption] {
         &self.params
     }
     pub(super) fn text(&self) -> String {
@@ -162,8 +162,8 @@ impl<'a> Plan<'a> {
             false => format!("mkdir -p {} && ", folders.into_iter().collect::<Vec<_>>().join(" ")),
         };
         let mut line = self.command(script, false);
-        for option in script.options.iter().filter(|option| role(option, true) == Role::Out) {
-            if let (Some(Value::Text(path)), true) = (&option.default, option.told) {
+        for option in script.options.iter().filter(|option| role(option, true) == OptionRole::Out) {
+            if let (Some(PyValue::Text(path)), true) = (&option.default, option.told) {
                 line.give(script, option, path);
             }
         }

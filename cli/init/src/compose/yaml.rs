@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use runyard_types::Name;
 
-use crate::options::{Kind, Opt};
-use crate::python::Value;
+use crate::options::{OptionType, ScriptOption};
+use crate::python::PyValue;
 
 /// A string as YAML: plain where that is safe, else in double quotes (JSON's are YAML's).
 pub(super) fn text(value: &str) -> String {
@@ -22,28 +22,28 @@ pub(super) fn text(value: &str) -> String {
 }
 
 /// A literal of Python as YAML, if it is a scalar.
-pub(super) fn scalar(value: &Value) -> Option<String> {
+pub(super) fn scalar(value: &PyValue) -> Option<String> {
     Some(match value {
-        Value::Bool(value) => value.to_string(),
-        Value::Int(value) => value.to_string(),
-        Value::Float(value) => format!("{value:?}"),
-        Value::Text(value) => text(value),
-        Value::None | Value::List(_) | Value::Code(_) => return None,
+        PyValue::Bool(value) => value.to_string(),
+        PyValue::Int(value) => value.to_string(),
+        PyValue::Float(value) => format!("{value:?}"),
+        PyValue::Text(value) => text(value),
+        PyValue::None | PyValue::List(_) | PyValue::Code(_) => return None,
     })
 }
 
 /// The `params:` block; nothing without parameters.
-pub(super) fn params(options: &[Opt]) -> String {
+pub(super) fn params(options: &[ScriptOption]) -> String {
     if options.is_empty() {
         return String::new();
     }
     let mut out = "\n# Set them with `runyard run -p NAME=VALUE`; stages see them as $RUNYARD_PARAM_NAME.\nparams:\n".to_owned();
     for option in options {
         let kind = match option.kind {
-            Kind::Bool => "bool",
-            Kind::Int => "int",
-            Kind::Float => "float",
-            Kind::Text => "string",
+            OptionType::Bool => "bool",
+            OptionType::Int => "int",
+            OptionType::Float => "float",
+            OptionType::Text => "string",
         };
         let mut fields = vec![format!("type: {kind}")];
         if let Some(default) = option.default.as_ref().and_then(|value| typed(value, option.kind)) {
@@ -69,13 +69,13 @@ pub(super) fn params(options: &[Opt]) -> String {
 }
 
 /// A value in the form of its parameter's type; an int serves as a float and any scalar as a string.
-fn typed(value: &Value, kind: Kind) -> Option<String> {
+fn typed(value: &PyValue, kind: OptionType) -> Option<String> {
     match (kind, value) {
-        (Kind::Int, Value::Int(_)) | (Kind::Bool, Value::Bool(_)) => scalar(value),
-        (Kind::Float, Value::Int(number)) => Some(format!("{number}.0")),
-        (Kind::Float, Value::Float(_)) => scalar(value),
-        (Kind::Text, Value::Text(value)) => Some(text(value)),
-        (Kind::Text, Value::Int(_) | Value::Float(_) | Value::Bool(_)) => {
+        (OptionType::Int, PyValue::Int(_)) | (OptionType::Bool, PyValue::Bool(_)) => scalar(value),
+        (OptionType::Float, PyValue::Int(number)) => Some(format!("{number}.0")),
+        (OptionType::Float, PyValue::Float(_)) => scalar(value),
+        (OptionType::Text, PyValue::Text(value)) => Some(text(value)),
+        (OptionType::Text, PyValue::Int(_) | PyValue::Float(_) | PyValue::Bool(_)) => {
             Some(serde_json::Value::from(scalar(value)?).to_string())
         }
         _ => None,
@@ -83,7 +83,7 @@ fn typed(value: &Value, kind: Kind) -> Option<String> {
 }
 
 /// Whether a default fits its option's type, so that a parameter can have it.
-pub(super) fn fits(option: &Opt) -> bool {
+pub(super) fn fits(option: &ScriptOption) -> bool {
     option.default.as_ref().is_some_and(|value| typed(value, option.kind).is_some())
 }
 

@@ -1,7 +1,7 @@
 //! Python's text as names, literals and marks.
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Token {
+pub(super) enum PyToken {
     /// A dotted name, or a number.
     Name(String),
     Text(String),
@@ -9,7 +9,7 @@ pub(super) enum Token {
 }
 
 /// The tokens; comments and white space are dropped.
-pub(super) fn tokens(text: &str) -> Vec<Token> {
+pub(super) fn tokens(text: &str) -> Vec<PyToken> {
     let chars: Vec<char> = text.chars().collect();
     let mut tokens = Vec::new();
     let mut at = 0;
@@ -18,7 +18,7 @@ pub(super) fn tokens(text: &str) -> Vec<Token> {
             '#' => at += chars[at..].iter().take_while(|c| **c != '\n').count(),
             '\'' | '"' => {
                 let (text, next) = string(&chars, at, false);
-                tokens.push(Token::Text(text));
+                tokens.push(PyToken::Text(text));
                 at = next;
             }
             c if is_word(c) || c == '.' && chars.get(at + 1).is_some_and(char::is_ascii_digit) => {
@@ -32,21 +32,21 @@ pub(super) fn tokens(text: &str) -> Vec<Token> {
                         // A formatted literal is not known before it runs.
                         let formatted = word.contains(['f', 'F']) && text.contains('{');
                         tokens.push(if formatted {
-                            Token::Name("f-string".into())
+                            PyToken::Name("f-string".into())
                         } else {
-                            Token::Text(text)
+                            PyToken::Text(text)
                         });
                         at = next;
                     }
                     _ => {
-                        tokens.push(Token::Name(word));
+                        tokens.push(PyToken::Name(word));
                         at = next;
                     }
                 }
             }
             c if c.is_whitespace() || c == '\\' => at += 1,
             c => {
-                tokens.push(Token::Mark(c));
+                tokens.push(PyToken::Mark(c));
                 at += 1;
             }
         }

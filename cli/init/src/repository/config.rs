@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use super::files::{Files, folder_of, joined};
+use super::files::{RepositoryFiles, folder_of, joined};
 use super::script::{Script, is_relative, read_text};
-use crate::python::{Value, calls};
+use crate::python::{PyValue, calls};
 
 /// Paths that configuration names.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Configured {
+pub(super) struct ConfiguredPaths {
     /// Where a model or all output goes.
     pub(super) written: Vec<String>,
     /// All of them.
@@ -56,13 +56,13 @@ pub(crate) const MODEL_ENDINGS: &[&str] = &[
 /// Reads the configuration of a script: files that its text, its defaults or its arguments name, and hydra's.
 pub(super) fn of(
     root: &Path,
-    files: &Files,
+    files: &RepositoryFiles,
     script: &Script,
     text: &str,
     given: &[String],
-) -> Configured {
+) -> ConfiguredPaths {
     let defaults = script.options.iter().filter_map(|option| match &option.default {
-        Some(Value::Text(path)) => Some(path.as_str()),
+        Some(PyValue::Text(path)) => Some(path.as_str()),
         _ => None,
     });
     let named = script
@@ -79,7 +79,7 @@ pub(super) fn of(
     paths.extend(of_hydra(files, &script.path, text));
     paths.sort();
     paths.dedup();
-    let mut configured = Configured::default();
+    let mut configured = ConfiguredPaths::default();
     for text in paths.iter().filter_map(|path| read_text(root, path)) {
         read(&text, files, &mut configured);
     }
@@ -87,11 +87,11 @@ pub(super) fn of(
 }
 
 /// The main file of `@hydra.main(config_path="conf", config_name="config")`.
-fn of_hydra(files: &Files, script: &str, text: &str) -> Option<String> {
+fn of_hydra(files: &RepositoryFiles, script: &str, text: &str) -> Option<String> {
     let calls = calls(text);
     let main = calls.iter().find(|call| call.name == "hydra.main")?;
     let word = |name: &str| match main.keyword(name) {
-        Some(Value::Text(text)) => Some(text.as_str()),
+        Some(PyValue::Text(text)) => Some(text.as_str()),
         _ => None,
     };
     let mut folder = folder_of(script).to_owned();
@@ -107,7 +107,7 @@ fn of_hydra(files: &Files, script: &str, text: &str) -> Option<String> {
 }
 
 /// Takes the paths among the values, line by line: what a file includes or puts together stays unknown.
-fn read(text: &str, files: &Files, configured: &mut Configured) {
+fn read(text: &str, files: &RepositoryFiles, configured: &mut ConfiguredPaths) {
     for line in text.lines() {
         let Some((key, value)) = line.split_once(':') else { continue };
         let value = value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);
@@ -139,8 +139,8 @@ mod tests {
     fn places_among_the_values() {
         let text = "model: google/flan-t5\nname: x\ndata:\n  path: data/raw.csv\ntrain:\n  output_dir: 'outputs/run'  # all\n  \
                     save_every: 10\nlog_dir: logs\nmodel_path: models/net.pt\nbase_dir: ${root}/x\npretrained_model: base/a.pt\n";
-        let mut found = Configured::default();
-        read(text, &Files::of(["base/a.pt"]), &mut found);
+        let mut found = ConfiguredPaths::default();
+        read(text, &RepositoryFiles::of(["base/a.pt"]), &mut found);
         assert_eq!(found.written, ["outputs/run", "models/net.pt"]);
         assert!(found.paths.contains(&"data/raw.csv".to_owned()), "{found:?}");
     }
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn the_file_of_hydra_lies_beside_its_script() {
         let text = "@hydra.main(version_base=None, config_path='../conf', config_name='config')\ndef main(cfg): ...\n";
-        let files = Files::of(["conf/config.yaml", "src/train.py"]);
+        let files = RepositoryFiles::of(["conf/config.yaml", "src/train.py"]);
         assert_eq!(of_hydra(&files, "src/train.py", text).as_deref(), Some("conf/config.yaml"));
     }
 }

@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use super::config::MODEL_ENDINGS;
 use super::files::folder_of;
 use super::script::is_relative;
-use super::{Absent, Data, Repository};
-use crate::python::Value;
-use crate::role::{Role, role};
+use super::{DataPath, MissingData, Repository};
+use crate::python::PyValue;
+use crate::role::{OptionRole, role};
 
 /// Folders that are no data, ignored or not.
 const NO_DATA: &[&str] = &[
@@ -73,7 +73,7 @@ pub(super) fn find(
     ignored: Option<&[String]>,
     links: &[String],
     repository: &Repository,
-) -> Vec<Data> {
+) -> Vec<DataPath> {
     let mut candidates: Vec<String> = match ignored {
         Some(paths) => paths.iter().map(|path| path.trim_end_matches('/').to_owned()).collect(),
         None => DATA_NAMES.iter().map(|name| (*name).to_owned()).collect(),
@@ -85,7 +85,7 @@ pub(super) fn find(
 }
 
 /// Takes out the files of folders that have too many for an input each; answers with these folders.
-pub(super) fn scattered(data: &mut Vec<Data>) -> Vec<(String, usize)> {
+pub(super) fn scattered(data: &mut Vec<DataPath>) -> Vec<(String, usize)> {
     let mut files: BTreeMap<String, usize> = BTreeMap::new();
     for one in data.iter().filter(|one| !one.folder) {
         *files.entry(folder_of(&one.path).to_owned()).or_default() += 1;
@@ -95,7 +95,7 @@ pub(super) fn scattered(data: &mut Vec<Data>) -> Vec<(String, usize)> {
     files.into_iter().collect()
 }
 
-fn data(root: &Path, path: String, repository: &Repository) -> Option<Data> {
+fn data(root: &Path, path: String, repository: &Repository) -> Option<DataPath> {
     let name = path.rsplit('/').next().unwrap_or_default();
     let own = |script: &super::Script| script.writes.iter().any(|write| within(write, &path));
     let is_made =
@@ -123,7 +123,7 @@ fn data(root: &Path, path: String, repository: &Repository) -> Option<Data> {
     // A folder that git ignores is there for something; a link may lead to anything.
     let meant = named || usual || metadata.is_dir() && !is_link;
     let link = is_link.then(|| real.display().to_string());
-    (bytes > 0 && like_data && meant).then_some(Data {
+    (bytes > 0 && like_data && meant).then_some(DataPath {
         path,
         bytes,
         folder: metadata.is_dir(),
@@ -132,8 +132,8 @@ fn data(root: &Path, path: String, repository: &Repository) -> Option<Data> {
 }
 
 /// Data that scripts read and that is not there: by their defaults, and by the paths that they open.
-pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<Absent> {
-    let mut found: Vec<Absent> = Vec::new();
+pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
+    let mut found: Vec<MissingData> = Vec::new();
     let written = |path: &str| {
         let scripts =
             [&repository.train, &repository.eval, &repository.serve].into_iter().flatten();
@@ -143,7 +143,7 @@ pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<Absent> {
     };
     for script in [&repository.train, &repository.eval].into_iter().flatten() {
         let defaults = script.options.iter().filter_map(|option| match &option.default {
-            Some(Value::Text(path)) if role(option, false) == Role::Data => Some(path),
+            Some(PyValue::Text(path)) if role(option, false) == OptionRole::Data => Some(path),
             _ => None,
         });
         for path in defaults.chain(&script.reads) {
@@ -158,7 +158,7 @@ pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<Absent> {
                 && !written(path)
                 && !found.iter().any(|known| known.path == path)
             {
-                found.push(Absent { path: path.to_owned(), script: script.path.clone() });
+                found.push(MissingData { path: path.to_owned(), script: script.path.clone() });
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::files::Files;
+use super::files::RepositoryFiles;
 
 /// What `python:` will name, and what that brings.
 #[derive(Debug, Clone, Default)]
@@ -42,7 +42,7 @@ impl Environment {
         Self { file: Some(file.into()), sources, ..Self::default() }
     }
 
-    pub(super) fn read(root: &Path, files: &Files) -> Self {
+    pub(super) fn read(root: &Path, files: &RepositoryFiles) -> Self {
         let text = |name: &str| fs_err::read_to_string(root.join(name)).unwrap_or_default();
         let project = text("pyproject.toml");
         let is_project = project.lines().any(|line| line.trim() == "[project]");
@@ -112,7 +112,7 @@ mod tests {
             fs_err::create_dir_all(path.parent().expect("a parent")).expect("mkdir");
             fs_err::write(path, text).expect("write");
         }
-        Environment::read(dir.path(), &Files::read(dir.path()))
+        Environment::read(dir.path(), &RepositoryFiles::read(dir.path()))
     }
 
     #[test]

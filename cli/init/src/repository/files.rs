@@ -7,7 +7,7 @@ use runyard_blobs::files::{ScanLimits, scan_code};
 
 /// Paths relative to the repository.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Files {
+pub(super) struct RepositoryFiles {
     paths: BTreeSet<String>,
     /// Links that are no part of it.
     pub(super) links: Vec<String>,
@@ -16,7 +16,7 @@ pub(super) struct Files {
 /// Folders in which a module of the repository may begin.
 const SOURCES: [&str; 2] = ["", "src"];
 
-impl Files {
+impl RepositoryFiles {
     /// Lists them; none where the folder can't be read.
     pub(super) fn read(root: &Path) -> Self {
         let Ok(listing) = scan_code(root, ScanLimits::default()) else { return Self::default() };

@@ -3,23 +3,23 @@
 use std::path::Path;
 
 use super::environment::Environment;
-use super::files::{Files, folder_of};
-use super::invocations::{Told, invocations};
+use super::files::{RepositoryFiles, folder_of};
+use super::invocations::{DocumentedCommand, invocations};
 use super::launch::{for_shell, launch};
 use super::script::{Script, read_text};
 use crate::python::calls;
-use crate::subcommands::{Subcommand, subcommands};
+use crate::subcommands::{ScriptSubcommand, subcommands};
 
 /// What a script is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Job {
+pub(super) enum ScriptPurpose {
     Prepare,
     Train,
     Eval,
     Serve,
 }
 
-impl Job {
+impl ScriptPurpose {
     /// Names of scripts, the likeliest first.
     fn names(self) -> &'static [&'static str] {
         match self {
@@ -70,54 +70,58 @@ const READ_MAX: usize = 300;
 
 /// What is needed to find scripts and to understand them.
 #[derive(Debug)]
-pub(super) struct Search<'a> {
+pub(super) struct ScriptFinder<'a> {
     pub(super) root: &'a Path,
-    pub(super) files: &'a Files,
+    pub(super) files: &'a RepositoryFiles,
     pub(super) environment: &'a Environment,
-    invocations: Vec<Told>,
+    invocations: Vec<DocumentedCommand>,
 }
 
-impl<'a> Search<'a> {
-    pub(super) fn new(root: &'a Path, files: &'a Files, environment: &'a Environment) -> Self {
+impl<'a> ScriptFinder<'a> {
+    pub(super) fn new(
+        root: &'a Path,
+        files: &'a RepositoryFiles,
+        environment: &'a Environment,
+    ) -> Self {
         Self { root, files, environment, invocations: invocations(root, files) }
     }
 
     /// The script for a job: what the repository calls so itself, else the shallowest and best named
     /// script, else a command of a script that has several.
-    pub(super) fn find(&self, job: Job) -> Option<Script> {
+    pub(super) fn find(&self, job: ScriptPurpose) -> Option<Script> {
         let called = self.invocations.iter().filter(|invocations| job.is_named(&invocations.name));
         let by_call = called.filter_map(|invocations| self.called(job, invocations)).next();
         by_call
             .or_else(|| self.named(job))
             .or_else(|| self.with_commands(job))
-            .or_else(|| (job == Job::Train).then(|| self.main()).flatten())
+            .or_else(|| (job == ScriptPurpose::Train).then(|| self.main()).flatten())
     }
 
-    fn called(&self, job: Job, invocations: &Told) -> Option<Script> {
+    fn called(&self, job: ScriptPurpose, invocations: &DocumentedCommand) -> Option<Script> {
         let text = read_text(self.root, &invocations.script)?;
         let function = invocations.function.as_deref();
         let launch = self.launch(&invocations.script, &text, function)?;
         let commands = subcommands(&text);
-        let is_meant = |command: &Subcommand| match invocations.arguments.first() {
+        let is_meant = |command: &ScriptSubcommand| match invocations.arguments.first() {
             Some(first) => command.name == *first,
             None => job.is_named(&command.name),
         };
         let command = match (commands.is_empty(), function) {
             (false, _) => Some(commands.into_iter().find(is_meant)?),
-            (true, Some(function)) => Subcommand::of_function(&text, function),
+            (true, Some(function)) => ScriptSubcommand::of_function(&text, function),
             (true, None) => None,
         };
         Some(self.understood(&invocations.script, text, launch, command, &invocations.arguments))
     }
 
-    fn named(&self, job: Job) -> Option<Script> {
+    fn named(&self, job: ScriptPurpose) -> Option<Script> {
         let mut found: Vec<(usize, usize, &str)> = Vec::new();
         for path in self.files.python().into_iter().filter(|path| !is_aside(path)) {
             let stem = stem(path);
             let exact = job.names().iter().position(|name| *name == stem);
             // `train_resnet.py`, `01-train.py`; data has many words in its scripts' names.
             let Some(rank) = exact.or_else(|| {
-                (job != Job::Prepare && job.is_named(stem)).then_some(job.names().len())
+                (job != ScriptPurpose::Prepare && job.is_named(stem)).then_some(job.names().len())
             }) else {
                 continue;
             };
@@ -132,7 +136,7 @@ impl<'a> Search<'a> {
                 return self.command_of(job, path, text);
             }
             let application =
-                || (job == Job::Serve).then(|| self.application(path, &text)).flatten();
+                || (job == ScriptPurpose::Serve).then(|| self.application(path, &text)).flatten();
             let launch = self.launch(path, &text, None).or_else(application)?;
             Some(self.understood(path, text, launch, None, &[]))
         })
@@ -153,12 +157,12 @@ impl<'a> Search<'a> {
         Some(format!("{} -m {server} --host \"$HOST\" --port \"$PORT\"", launch.python))
     }
 
-    fn with_commands(&self, job: Job) -> Option<Script> {
+    fn with_commands(&self, job: ScriptPurpose) -> Option<Script> {
         let files = self.files.python().into_iter().filter(|path| !is_aside(path)).take(READ_MAX);
         files.into_iter().find_map(|path| self.command_of(job, path, read_text(self.root, path)?))
     }
 
-    fn command_of(&self, job: Job, path: &str, text: String) -> Option<Script> {
+    fn command_of(&self, job: ScriptPurpose, path: &str, text: String) -> Option<Script> {
         let command = subcommands(&text).into_iter().find(|command| job.is_named(&command.name))?;
         let launch = self.launch(path, &text, None)?;
         Some(self.understood(path, text, launch, Some(command), &[]))
@@ -198,12 +202,12 @@ impl<'a> Search<'a> {
         path: &str,
         text: String,
         mut launch: String,
-        command: Option<Subcommand>,
+        command: Option<ScriptSubcommand>,
         arguments: &[String],
     ) -> Script {
         let name =
             command.as_ref().map(|command| command.name.clone()).filter(|name| !name.is_empty());
-        let fits = |invocations: &&Told| {
+        let fits = |invocations: &&DocumentedCommand| {
             invocations.script == path
                 && (name.is_none() || invocations.arguments.first() == name.as_ref())
                 && !invocations

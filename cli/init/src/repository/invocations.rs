@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use super::files::Files;
+use super::files::RepositoryFiles;
 
 /// A script with the arguments that somebody gives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct DocumentedCommand {
     /// Relative to the repository.
     pub(super) script: String,
     /// The function that is called, where it is a script of the project.
@@ -21,7 +21,7 @@ pub(super) struct Told {
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 
 /// All of them, those with a name first.
-pub(super) fn invocations(root: &Path, files: &Files) -> Vec<Told> {
+pub(super) fn invocations(root: &Path, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let read = |names: &[&str]| {
         let path = names.iter().map(|name| root.join(name)).find(|path| path.is_file())?;
         let small = path.metadata().is_ok_and(|metadata| metadata.len() <= TEXT_BYTES_MAX);
@@ -36,7 +36,7 @@ pub(super) fn invocations(root: &Path, files: &Files) -> Vec<Told> {
     invocations
 }
 
-fn of_make(text: &str, files: &Files) -> Vec<Told> {
+fn of_make(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let (mut invocations, mut target) = (Vec::new(), "");
     for line in text.lines() {
         match line.strip_prefix('\t') {
@@ -53,7 +53,7 @@ fn of_make(text: &str, files: &Files) -> Vec<Told> {
 }
 
 /// `[project.scripts]`, and poetry's own.
-fn of_project(text: &str, files: &Files) -> Vec<Told> {
+fn of_project(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let table: toml::Table = toml::from_str(text).unwrap_or_default();
     let at = |path: &[&str]| path.iter().try_fold(&table, |table, key| table.get(*key)?.as_table());
     let scripts = at(&["project", "scripts"]).or_else(|| at(&["tool", "poetry", "scripts"]));
@@ -61,13 +61,13 @@ fn of_project(text: &str, files: &Files) -> Vec<Told> {
         let (module, function) = value.as_str()?.split_once(':')?;
         let script = files.module(module)?;
         let function = Some(function.trim().to_owned());
-        Some(Told { script, function, arguments: Vec::new(), name: name.clone() })
+        Some(DocumentedCommand { script, function, arguments: Vec::new(), name: name.clone() })
     });
     invocations.collect()
 }
 
 /// Lines and quoted pieces of a text that are commands.
-fn of_text(text: &str, files: &Files) -> Vec<Told> {
+fn of_text(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let pieces = text.lines().flat_map(|line| line.split('`'));
     pieces
         .filter_map(|piece| command(piece.trim().trim_start_matches(['$', '>', ' ']), "", files))
@@ -75,7 +75,7 @@ fn of_text(text: &str, files: &Files) -> Vec<Told> {
 }
 
 /// Understands `… python [-m MODULE | FILE] ARGUMENTS`.
-fn command(line: &str, name: &str, files: &Files) -> Option<Told> {
+fn command(line: &str, name: &str, files: &RepositoryFiles) -> Option<DocumentedCommand> {
     let words = words(line);
     let python = |word: &String| {
         let word = word.rsplit('/').next().unwrap_or_default();
@@ -93,7 +93,7 @@ fn command(line: &str, name: &str, files: &Files) -> Option<Told> {
             && !word.starts_with("2>")
     };
     let arguments = rest.take_while(ends).map(str::to_owned).collect();
-    Some(Told { script, function: None, arguments, name: name.to_owned() })
+    Some(DocumentedCommand { script, function: None, arguments, name: name.to_owned() })
 }
 
 /// The words of a line of shell, without their quotes.
@@ -119,11 +119,16 @@ fn words(line: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn files() -> Files {
-        Files::of(["train.py", "src/churn/__init__.py", "src/churn/train.py", "tools/eval.py"])
+    fn files() -> RepositoryFiles {
+        RepositoryFiles::of([
+            "train.py",
+            "src/churn/__init__.py",
+            "src/churn/train.py",
+            "tools/eval.py",
+        ])
     }
 
-    fn shown(invocations: &[Told]) -> Vec<String> {
+    fn shown(invocations: &[DocumentedCommand]) -> Vec<String> {
         invocations
             .iter()
             .map(|one| format!("{}:{} {}", one.name, one.script, one.arguments.join(",")))

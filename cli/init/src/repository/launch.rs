@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use super::environment::Environment;
-use super::files::{Files, folder_of, joined};
+use super::files::{RepositoryFiles, folder_of, joined};
 
 /// The parts of `PYTHONPATH=src python -m churn.train`.
-pub(super) struct Launch {
+pub(super) struct ScriptLaunch {
     /// The interpreter, with what stands before it.
     pub(super) python: String,
     /// What it is given.
@@ -15,7 +15,7 @@ pub(super) struct Launch {
     pub(super) module: String,
 }
 
-impl Launch {
+impl ScriptLaunch {
     pub(super) fn command(&self) -> String {
         format!("{} {}", self.python, self.script)
     }
@@ -28,7 +28,12 @@ impl Launch {
 }
 
 /// `python train.py`, `python -m churn.train`, or with a `PYTHONPATH` where nothing else would provide it.
-pub(super) fn launch(path: &str, text: &str, files: &Files, environment: &Environment) -> Launch {
+pub(super) fn launch(
+    path: &str,
+    text: &str,
+    files: &RepositoryFiles,
+    environment: &Environment,
+) -> ScriptLaunch {
     let folder = folder_of(path);
     let python = environment.interpreter();
     // A module of a package is run as one: only so do `from .x import y` and its like work.
@@ -60,7 +65,7 @@ pub(super) fn launch(path: &str, text: &str, files: &Files, environment: &Enviro
         }
         _ => python.to_owned(),
     };
-    Launch { python, script, module }
+    ScriptLaunch { python, script, module }
 }
 
 /// A path as one word of the command, whatever its folders are called.
@@ -73,7 +78,7 @@ pub(super) fn for_shell(path: &str) -> Cow<'_, str> {
 }
 
 /// The folder that holds the topmost package around a folder.
-fn package_source<'f>(folder: &'f str, files: &Files) -> &'f str {
+fn package_source<'f>(folder: &'f str, files: &RepositoryFiles) -> &'f str {
     let mut source = folder;
     while !source.is_empty() && files.has(&joined(source, "__init__.py")) {
         source = folder_of(source);
@@ -104,7 +109,7 @@ mod tests {
 
     #[test]
     fn each_layout_has_its_way() {
-        let files = Files::of([
+        let files = RepositoryFiles::of([
             "train.py",
             "src/churn/__init__.py",
             "src/churn/train.py",

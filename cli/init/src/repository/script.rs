@@ -5,13 +5,13 @@ use std::path::Path;
 
 use super::config;
 use super::data::within;
-use super::files::{Files, folder_of, joined};
-use super::find::Search;
+use super::files::{RepositoryFiles, folder_of, joined};
+use super::find::ScriptFinder;
 use crate::argv::arguments;
-use crate::options::{Kind, Opt};
-use crate::python::{Call, Value, calls, constants, path, strings};
+use crate::options::{OptionType, ScriptOption};
+use crate::python::{PyCall, PyValue, calls, constants, path, strings};
 use crate::role::is_of_output;
-use crate::subcommands::{Subcommand, body, own_options};
+use crate::subcommands::{ScriptSubcommand, body, own_options};
 
 /// A script, with what its text tells.
 #[derive(Debug, Clone, Default)]
@@ -20,7 +20,7 @@ pub(crate) struct Script {
     pub(crate) path: String,
     /// How it is started, without options: `python -m churn.train`.
     pub(crate) launch: String,
-    pub(crate) options: Vec<Opt>,
+    pub(crate) options: Vec<ScriptOption>,
     /// String literals, for the paths among them.
     pub(crate) literals: BTreeSet<String>,
     /// Relative paths that it writes, as far as they are known.
@@ -48,11 +48,11 @@ pub(super) fn read_text(root: &Path, path: &str) -> Option<String> {
 impl Script {
     /// Understands a script, or one command of it; `given` is what somebody gives it.
     pub(super) fn read(
-        search: &Search<'_>,
+        search: &ScriptFinder<'_>,
         path: &str,
         text: String,
         launch: String,
-        command: Option<Subcommand>,
+        command: Option<ScriptSubcommand>,
         given: &[String],
     ) -> Self {
         let own = command.as_ref().map_or(text.as_str(), |command| body(&text, &command.function));
@@ -87,7 +87,7 @@ impl Script {
         };
         // What somebody gives stands in no text of the script.
         script.literals.extend(script.options.iter().filter_map(|option| match &option.default {
-            Some(Value::Text(text)) if option.told => Some(text.clone()),
+            Some(PyValue::Text(text)) if option.told => Some(text.clone()),
             _ => None,
         }));
         for module in &modules {
@@ -122,7 +122,7 @@ impl Script {
 
 /// Takes the values that somebody gives as defaults. Where a script's options are not known, its arguments stay as
 /// they are given: overrides of hydra, for one.
-fn tell(options: &mut [Opt], given: &[String]) -> Vec<String> {
+fn tell(options: &mut [ScriptOption], given: &[String]) -> Vec<String> {
     let tame = |word: &str| {
         !word.is_empty()
             && word.chars().all(|c| c.is_ascii_alphanumeric() || "_-./=+,:".contains(c))
@@ -154,10 +154,10 @@ fn tell(options: &mut [Opt], given: &[String]) -> Vec<String> {
         if let (Some(at), Some(value)) = (at, value.filter(|value| tame(value))) {
             let option = &mut options[at];
             let literal = match option.kind {
-                Kind::Int => value.parse().map(Value::Int).ok(),
-                Kind::Float => value.parse().map(Value::Float).ok(),
-                Kind::Bool => None,
-                Kind::Text => Some(Value::Text(value.to_owned())),
+                OptionType::Int => value.parse().map(PyValue::Int).ok(),
+                OptionType::Float => value.parse().map(PyValue::Float).ok(),
+                OptionType::Bool => None,
+                OptionType::Text => Some(PyValue::Text(value.to_owned())),
             };
             if let Some(literal) =
                 literal.filter(|literal| Some(literal) != option.default.as_ref())
@@ -170,7 +170,7 @@ fn tell(options: &mut [Opt], given: &[String]) -> Vec<String> {
 }
 
 /// The texts of the repository's modules that a script imports, and of those that they do.
-fn modules(root: &Path, files: &Files, path: &str, text: &str) -> Vec<String> {
+fn modules(root: &Path, files: &RepositoryFiles, path: &str, text: &str) -> Vec<String> {
     let mut seen: BTreeSet<String> = BTreeSet::from([path.to_owned()]);
     let mut texts: Vec<String> = Vec::new();
     let mut todo = imported(files, folder_of(path), text);
@@ -186,7 +186,7 @@ fn modules(root: &Path, files: &Files, path: &str, text: &str) -> Vec<String> {
 }
 
 /// The files behind `import a.b` and `from a import b`.
-fn imported(files: &Files, folder: &str, text: &str) -> Vec<String> {
+fn imported(files: &RepositoryFiles, folder: &str, text: &str) -> Vec<String> {
     let mut found = Vec::new();
     for line in text.lines().map(str::trim_start) {
         let (module, names) = match (line.strip_prefix("import "), line.strip_prefix("from ")) {
@@ -271,21 +271,21 @@ fn writes(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
 }
 
 /// The path whose method is called: `Path("x").open()`, `OUT.write_text(…)`.
-fn receiver(call: &Call, known: &BTreeMap<String, String>) -> Option<String> {
+fn receiver(call: &PyCall, known: &BTreeMap<String, String>) -> Option<String> {
     let variable =
         call.name.rsplit_once('.').and_then(|(variable, _)| known.get(variable).cloned());
     variable.or_else(|| path(call.receiver.as_ref()?, known))
 }
 
 /// Whether an `open` has a mode that writes: its second argument, or the first of a path's own method.
-fn opens_to_write(call: &Call) -> bool {
+fn opens_to_write(call: &PyCall) -> bool {
     let mode = call.positional.get(1).or(call.keyword("mode")).or(
         match call.name == "open" && call.receiver.is_none() {
             true => None,
             false => call.positional.first(),
         },
     );
-    matches!(mode, Some(Value::Text(mode)) if mode.len() <= 3 && mode.contains(['w', 'a', 'x']))
+    matches!(mode, Some(PyValue::Text(mode)) if mode.len() <= 3 && mode.contains(['w', 'a', 'x']))
 }
 
 /// Whether a text can be a path within the repository.

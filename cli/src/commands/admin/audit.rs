@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
-use runyard_output::{Cell, Column, Look, Table, json_of, plain};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, RenderOptions, Table, json_of, plain};
 use runyard_proto::v1;
 
 use super::user::named_project;
-use crate::commands::list::{List, Listed};
+use crate::commands::list::{IndexedList, ListItem};
 use crate::commands::runs::logs::past;
 
 /// Flags of `audit`.
@@ -34,7 +34,7 @@ pub(crate) struct Args {
     about: String,
     /// Only those that ended so
     #[arg(long, value_enum)]
-    result: Option<Outcome>,
+    result: Option<OutcomeFilter>,
     /// The newest so many; all if 0
     ///
     /// [default: 200]
@@ -44,7 +44,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum Outcome {
+enum OutcomeFilter {
     Ok,
     /// For want of a role, or of a good token
     Refused,
@@ -67,14 +67,14 @@ fn noted(address: IpAddr) -> String {
 }
 
 /// Does what the verb says. Each coordinator has notes of its own: whichever is asked has those of the others, too.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let now_ms = env.printer.look().now_ms;
     let at = |flag, text: Option<String>| text.map_or(Ok(0), |text| past(flag, &text, now_ms));
     let result = args.result.map_or("", |result| match result {
-        Outcome::Ok => "ok",
-        Outcome::Refused => "refused",
-        Outcome::Failed => "failed",
-        Outcome::Left => "left",
+        OutcomeFilter::Ok => "ok",
+        OutcomeFilter::Refused => "refused",
+        OutcomeFilter::Failed => "failed",
+        OutcomeFilter::Left => "left",
     });
     let request = v1::AuditRequest {
         since_ms: at("--since", args.since)?,
@@ -112,19 +112,19 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     }
     match items.wanted() {
         true => env.printer.data(items.end().as_bytes())?,
-        false => env.printer.show(&List { index: 0, items: rows })?,
+        false => env.printer.show(&IndexedList { index: 0, items: rows })?,
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-impl Listed for v1::AuditEntry {
+impl ListItem for v1::AuditEntry {
     const MESSAGE: &'static str = "AuditEntry";
 
     fn name(&self) -> String {
         self.request.clone()
     }
 
-    fn table(items: &[Self], look: &Look) -> Table {
+    fn table(items: &[Self], look: &RenderOptions) -> Table {
         let columns = [
             Column::whole("TIME"),
             Column::new("USER"),

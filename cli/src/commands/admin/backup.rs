@@ -5,25 +5,25 @@ mod save;
 
 use std::path::PathBuf;
 
-use runyard_client::Env;
-use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{bytes, count, time};
 use runyard_proto::v1::ScheduleBackupsRequest;
 use runyard_server::{BackupError, BackupSummary, InitError, RestoreCa, VerifiedBackup};
 use runyard_types::DurationMs;
 use serde_json::{Value, json};
 
-use crate::commands::host::server::{Dir, Given};
+use crate::commands::host::server::{ExternalCaArgs, ServerDirArgs};
 
 /// Flags of `backup`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: BackupCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum BackupCommand {
     /// Save the group's state to a file, while the group works on
     Save {
         /// Where to; a file that is there is replaced once the new one is whole
@@ -69,7 +69,7 @@ enum Verb {
         /// The backup
         file: PathBuf,
         #[command(flatten)]
-        dir: Dir,
+        dir: ServerDirArgs,
         /// The group's sealing key, a copy of a coordinator's sealing.key
         #[arg(long, value_name = "FILE", required_unless_present = "new_authority")]
         key: Option<PathBuf>,
@@ -78,7 +78,7 @@ enum Verb {
         #[arg(long)]
         new_authority: bool,
         #[command(flatten)]
-        given: Given,
+        given: ExternalCaArgs,
     },
 }
 
@@ -87,9 +87,9 @@ fn duration(text: &str) -> std::result::Result<DurationMs, String> {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
-        Verb::Save { file } => {
+        BackupCommand::Save { file } => {
             let saved = save::save(&file, env).await?;
             let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
             let age = match saved.age_ms {
@@ -99,21 +99,21 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.note(&format!("saved {} to {}{age}", bytes(size), file.display()));
             show(&saved, json!({ "file": file, "bytes": size }), env)?;
         }
-        Verb::Ls { dir } => ls::list(dir.as_deref(), env).await?,
-        Verb::Schedule { every, keep, off } => {
+        BackupCommand::Ls { dir } => ls::list(dir.as_deref(), env).await?,
+        BackupCommand::Schedule { every, keep, off } => {
             let every_ms = every.map(DurationMs::get);
             ls::schedule(ScheduleBackupsRequest { every_ms, keep, off }, env).await?;
         }
-        Verb::Inspect { file } => {
+        BackupCommand::Inspect { file } => {
             let summary = runyard_server::inspect(&file).map_err(explain)?;
             let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
             show(&summary, json!({ "file": file, "bytes": size }), env)?;
         }
-        Verb::Verify { file, key, blobs } => {
+        BackupCommand::Verify { file, key, blobs } => {
             let verified = runyard_server::verify(&file, key.as_deref(), blobs.as_deref());
             return verdict(&verified.map_err(explain)?, env);
         }
-        Verb::Restore { file, dir, key, given, new_authority } => {
+        BackupCommand::Restore { file, dir, key, given, new_authority } => {
             let dir = dir.resolve()?;
             let given = given.authority();
             let authority = match key.as_deref() {
@@ -165,7 +165,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             }
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// What was changed since is changed no more in a group that has gone back; and what changes it again.
@@ -207,7 +207,7 @@ fn unknown(pin: &str, is_open: bool) -> String {
 }
 
 /// Prints what a backup is, with `more` for programs.
-fn show(summary: &BackupSummary, more: Value, env: &Env) -> Result<()> {
+fn show(summary: &BackupSummary, more: Value, env: &CommandContext) -> Result<()> {
     if env.printer.structured() {
         let mut value = json!(summary);
         if let (Some(fields), Value::Object(more)) = (value.as_object_mut(), more) {
@@ -247,7 +247,7 @@ fn text(summary: &BackupSummary) -> String {
 }
 
 /// Prints how a backup did; exit code 1 if blobs are missing.
-fn verdict(verified: &VerifiedBackup, env: &Env) -> Result<Exit> {
+fn verdict(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcome> {
     let missing = verified.blobs.as_ref().map_or(0, |blobs| blobs.missing);
     if env.printer.structured() {
         env.printer.answer(&json!(verified))?;
@@ -266,43 +266,43 @@ fn verdict(verified: &VerifiedBackup, env: &Env) -> Result<Exit> {
             blobs.examples.iter().for_each(|one| env.printer.note(&format!("  {one}")));
         }
     }
-    Ok(if missing == 0 { Exit::OK } else { Exit::of(Kind::Failed) })
+    Ok(if missing == 0 { ExitOutcome::OK } else { ExitOutcome::of(CliErrorKind::Failed) })
 }
 
 /// What to do about a backup that can't be used, or a group that can't begin anew.
-pub(super) fn explain(error: BackupError) -> Error {
+pub(super) fn explain(error: BackupError) -> CliError {
     let (kind, help) = match &error {
         BackupError::Init(InitError::Exists { .. }) => (
-            Kind::Conflict,
+            CliErrorKind::Conflict,
             "the group that is there is untouched; --dir names another directory".to_owned(),
         ),
         BackupError::Init(InitError::Missing { .. }) => {
-            (Kind::NotFound, "--dir names the coordinator's directory".into())
+            (CliErrorKind::NotFound, "--dir names the coordinator's directory".into())
         }
         BackupError::Damaged { .. } | BackupError::State { .. } | BackupError::Changed { .. } => {
-            (Kind::Failed, "nothing was changed; take an older backup".into())
+            (CliErrorKind::Failed, "nothing was changed; take an older backup".into())
         }
         BackupError::OtherKey { .. } | BackupError::NoKey { .. } | BackupError::Key { .. } => (
-            Kind::Auth,
+            CliErrorKind::Auth,
             "the key is the file sealing.key in the directory of any coordinator of that group"
                 .into(),
         ),
         BackupError::OtherUser { owner, .. } => {
             let call: Vec<String> = std::env::args().skip(1).collect();
-            (Kind::Conflict, format!("sudo -u '{owner}' runyard {}", call.join(" ")))
+            (CliErrorKind::Conflict, format!("sudo -u '{owner}' runyard {}", call.join(" ")))
         }
         BackupError::Alone { dir } => {
-            (Kind::Conflict, format!("runyard server --dir {}", dir.display()))
+            (CliErrorKind::Conflict, format!("runyard server --dir {}", dir.display()))
         }
         BackupError::Directory { .. } => {
-            (Kind::Conflict, "the coordinator must be stopped; nothing was changed".into())
+            (CliErrorKind::Conflict, "the coordinator must be stopped; nothing was changed".into())
         }
         BackupError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
-            (Kind::NotFound, String::new())
+            (CliErrorKind::NotFound, String::new())
         }
-        _ => (Kind::Failed, String::new()),
+        _ => (CliErrorKind::Failed, String::new()),
     };
     let message = error.to_string();
-    let shown = Error::new(kind, message).because(error);
+    let shown = CliError::new(kind, message).because(error);
     if help.is_empty() { shown } else { shown.help(help) }
 }

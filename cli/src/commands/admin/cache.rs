@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use runyard_client::{Client, Env, retry};
-use runyard_errors::{Error, Exit, Kind, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, bytes, json_of, plain};
+use runyard_client::{Client, CommandContext, retry};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes, json_of, plain};
 use runyard_proto::v1;
 use runyard_types::ByteSize;
 use serde_json::{Value, json};
@@ -16,17 +16,17 @@ use crate::commands::value_parsers::{parse_duration, parse_size};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: CacheCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum CacheCommand {
     /// List code, inputs, Python environments and images that nodes keep, and who needs them now
-    Ls(Nodes),
+    Ls(CacheNodeArgs),
     /// Remove what nobody needs now, the least recently used first
     Prune {
         #[command(flatten)]
-        nodes: Nodes,
+        nodes: CacheNodeArgs,
         /// Only what nobody has used for so long, such as 7d
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         older_than: Option<Duration>,
@@ -40,18 +40,18 @@ enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-struct Nodes {
+struct CacheNodeArgs {
     /// Only this node; may be repeated [default: all that are ready]
     #[arg(long = "node", value_name = "NAME")]
     nodes: Vec<String>,
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let (nodes, prune) = match args.verb {
-        Verb::Ls(nodes) => (nodes, None),
-        Verb::Prune { nodes, older_than, keep, dry_run } => {
+        CacheCommand::Ls(nodes) => (nodes, None),
+        CacheCommand::Prune { nodes, older_than, keep, dry_run } => {
             let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let (unused_ms, keep_bytes) = (older_than.map(ms), keep.map(ByteSize::get));
             if unused_ms.is_none() && keep_bytes.is_none() && !dry_run {
@@ -80,9 +80,9 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     let troubles = found.iter().flat_map(|(node, found)| stays(node, &found.items));
     let troubles: Vec<String> = troubles.chain(silent.iter().map(ToString::to_string)).collect();
     let is_pruned = prune.is_some();
-    env.printer.show(&Caches { found, is_pruned })?;
+    env.printer.show(&NodeCacheList { found, is_pruned })?;
     troubles.iter().for_each(|trouble| env.printer.warn(trouble));
-    Ok(if troubles.is_empty() { Exit::OK } else { Exit::of(Kind::Failed) })
+    Ok(if troubles.is_empty() { ExitOutcome::OK } else { ExitOutcome::of(CliErrorKind::Failed) })
 }
 
 /// What could not be removed from a node, with the reason.
@@ -103,7 +103,7 @@ async fn ready(client: &Client) -> Result<Vec<String>> {
     let ready: Vec<String> =
         nodes.filter(|node| node.liveness == "ready").map(|node| node.name).collect();
     match ready.is_empty() {
-        true => Err(Error::not_found("no node is ready").help("`runyard nodes ls` says why")),
+        true => Err(CliError::not_found("no node is ready").help("`runyard nodes ls` says why")),
         false => Ok(ready),
     }
 }
@@ -122,12 +122,12 @@ async fn ask(
     .await
 }
 
-struct Caches {
+struct NodeCacheList {
     found: Vec<(String, v1::NodeCacheResponse)>,
     is_pruned: bool,
 }
 
-impl Output for Caches {
+impl Printable for NodeCacheList {
     fn json(&self) -> Result<Value> {
         let one = |(name, found): &(String, v1::NodeCacheResponse)| {
             let mut value = json_of("NodeCacheResponse", found)?;
@@ -143,7 +143,7 @@ impl Output for Caches {
         items.filter(|item| !item.name.is_empty()).map(|item| item.name.clone()).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::new("NODE"),
             Column::new("KIND"),

@@ -4,9 +4,9 @@ mod rotate_ca;
 
 use std::time::{Duration, Instant};
 
-use runyard_client::{Client, Env, authorities, retry};
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table};
+use runyard_client::{Client, CommandContext, authorities, retry};
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
@@ -20,11 +20,11 @@ const SHORT: usize = 12;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: CertCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum CertCommand {
     /// List those of the authority, the coordinators (for users and agents, and for each other) and the nodes; all but the first
     /// renew by themselves
     Ls,
@@ -33,11 +33,11 @@ enum Verb {
     Ca,
     /// Have nodes and coordinators renew their certificates now, or put another authority in the place of the group's; what runs
     /// goes on
-    Rotate(Rotate),
+    Rotate(RotateArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Rotate {
+struct RotateArgs {
     /// Names of nodes
     #[arg(value_name = "NODE", required_unless_present_any = ["all", "coordinators", "authority"])]
     nodes: Vec<String>,
@@ -52,13 +52,13 @@ struct Rotate {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
-        Verb::Ls => {
+        CertCommand::Ls => {
             let listed = list(env, &env.reader().await?).await?;
             env.printer.show(&listed)?;
         }
-        Verb::Ca => {
+        CertCommand::Ca => {
             let (known, client) = (env.connection()?.ca, env.reader().await?);
             let status = client.read(|client| {
                 let mut fleet = client.fleet();
@@ -68,16 +68,16 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             let pem: String = trusted.iter().map(runyard_transport::certificate_to_pem).collect();
             env.printer.data(pem.as_bytes())?;
         }
-        Verb::Rotate(Rotate { authority, .. }) if authority.is_meant() => {
+        CertCommand::Rotate(RotateArgs { authority, .. }) if authority.is_meant() => {
             rotate_ca::rotate(env, authority).await?;
         }
-        Verb::Rotate(rotate) => renew(env, rotate).await?,
+        CertCommand::Rotate(rotate) => renew(env, rotate).await?,
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// All that there are. Coordinators that can't tell are named on stderr.
-async fn list(env: &Env, client: &Client) -> Result<Certificates> {
+async fn list(env: &CommandContext, client: &Client) -> Result<CertificateList> {
     let answer = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.list_certificates(v1::ListCertificatesRequest {}).await }
@@ -88,12 +88,12 @@ async fn list(env: &Env, client: &Client) -> Result<Certificates> {
     for one in silent {
         env.printer.warn(&format!("coordinator {} at {}: {}", one.peer, one.name, one.trouble));
     }
-    Ok(Certificates { index, all })
+    Ok(CertificateList { index, all })
 }
 
-async fn renew(env: &Env, rotate: Rotate) -> Result<()> {
+async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
     let client = env.client().await?;
-    let Rotate { mut nodes, mut coordinators, all, .. } = rotate;
+    let RotateArgs { mut nodes, mut coordinators, all, .. } = rotate;
     if all {
         coordinators = heard(env, &client).await?;
     }
@@ -131,7 +131,7 @@ async fn renew(env: &Env, rotate: Rotate) -> Result<()> {
 }
 
 /// The ids of the coordinators that are heard; the others are named on stderr.
-async fn heard(env: &Env, client: &Client) -> Result<Vec<String>> {
+async fn heard(env: &CommandContext, client: &Client) -> Result<Vec<String>> {
     let status = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.status(v1::StatusRequest {}).await }
@@ -168,19 +168,19 @@ async fn wait_renewed(client: &Client, name: &str, before_ms: u64, give_up: Inst
             return Ok(());
         }
         if Instant::now() >= give_up {
-            return Err(Error::failed(format!("{name} was asked, and has not renewed yet"))
+            return Err(CliError::failed(format!("{name} was asked, and has not renewed yet"))
                 .help(format!("its log says why: `runyard logs {name} --system`")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-struct Certificates {
+struct CertificateList {
     index: u64,
     all: Vec<v1::Certificate>,
 }
 
-impl Output for Certificates {
+impl Printable for CertificateList {
     fn json(&self) -> Result<Value> {
         let items = self.all.iter().map(|one| {
             json!({
@@ -200,7 +200,7 @@ impl Output for Certificates {
         self.all.iter().map(|one| one.name.clone()).filter(|name| !name.is_empty()).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let are_alike = self.all.iter().filter(|one| one.kind == "authority").count() < 2;
         let columns = [
             Column::new("KIND"),
@@ -238,8 +238,8 @@ mod tests {
             fingerprint: pin.clone(),
             ..Default::default()
         };
-        let look = Look { now_ms: 0, wide: false, width: Some(80), color: false };
-        let shown = Certificates { index: 0, all: vec![authority] }.table(&look).render(&look);
+        let look = RenderOptions { now_ms: 0, wide: false, width: Some(80), color: false };
+        let shown = CertificateList { index: 0, all: vec![authority] }.table(&look).render(&look);
         assert!(shown.contains(&pin), "{shown}");
     }
 }

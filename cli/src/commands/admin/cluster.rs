@@ -10,14 +10,14 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use runyard_client::{Client, Env, retry};
-use runyard_errors::{Error, Exit, Result};
+use runyard_client::{Client, CommandContext, retry};
+use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{age, time};
 use runyard_proto::v1;
 use runyard_server::RecoveryReport;
 use serde_json::json;
 
-use crate::commands::host::server::Dir;
+use crate::commands::host::server::ServerDirArgs;
 
 /// How long the coordinator that is named may take to lead: an election, on however busy a host.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -27,11 +27,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: ClusterCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum ClusterCommand {
     /// The coordinators of the group, and who leads
     Status,
     /// Let one more coordinator in: prints what to run on its host
@@ -109,16 +109,16 @@ enum Verb {
     )]
     Recover {
         #[command(flatten)]
-        dir: Dir,
+        dir: ServerDirArgs,
     },
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         // It asks no coordinator: there is no group that could answer.
-        Verb::Recover { dir } => return recover(&dir.resolve()?, env),
-        Verb::Status => {
+        ClusterCommand::Recover { dir } => return recover(&dir.resolve()?, env),
+        ClusterCommand::Status => {
             let status = status(&env.reader().await?).await?;
             let (version, known) = (status.state_version, status.known_state_version);
             let backups = status.backups.clone().unwrap_or_default();
@@ -134,7 +134,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                 env.printer.next("runyard cluster finalize");
             }
         }
-        Verb::Finalize { oldest_agent } => {
+        ClusterCommand::Finalize { oldest_agent } => {
             env.confirm("end the upgrade? an older version can't be started any more after that")?;
             let client = env.client().await?;
             let status = retry(|| {
@@ -149,8 +149,8 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                 env.printer.note(&format!("agents older than {oldest} get no new work"));
             }
         }
-        Verb::MoveBlobs { dir } => return move_blobs::move_to(env, dir).await,
-        Verb::Add { host, two } => {
+        ClusterCommand::MoveBlobs { dir } => return move_blobs::move_to(env, dir).await,
+        ClusterCommand::Add { host, two } => {
             let client = env.client().await?;
             let made = client
                 .write(|client| {
@@ -164,7 +164,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             }
             invite::show(env, &made)?;
         }
-        Verb::Replace { id, host } => {
+        ClusterCommand::Replace { id, host } => {
             env.confirm(&format!(
                 "put another coordinator in the place of {id}, which leaves for ever then?"
             ))?;
@@ -180,7 +180,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             }
             invite::show(env, &made)?;
         }
-        Verb::Remove { id, two } => {
+        ClusterCommand::Remove { id, two } => {
             env.confirm(&format!("take coordinator {id} out of the group for ever?"))?;
             let client = env.client().await?;
             let status = retry(|| {
@@ -191,12 +191,12 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             peers::show(env, status)?;
             env.printer.note(&format!("{id} has left; stop its process and remove its directory"));
         }
-        Verb::TransferLeader { id } => transfer_leader(env, id).await?,
+        ClusterCommand::TransferLeader { id } => transfer_leader(env, id).await?,
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-async fn transfer_leader(env: &Env, to: String) -> Result<()> {
+async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
     // As `cluster status` writes it.
     let to = u64::from_str_radix(&to, 16).map_or(to, |id| format!("{id:016x}"));
     let client = env.client().await?;
@@ -221,7 +221,7 @@ async fn transfer_leader(env: &Env, to: String) -> Result<()> {
         }
         if Instant::now() >= give_up {
             let leader = if leader.is_empty() { "nobody" } else { &leader };
-            return Err(Error::failed(format!("{to} was asked to lead, and {leader} leads"))
+            return Err(CliError::failed(format!("{to} was asked to lead, and {leader} leads"))
                 .help("`runyard cluster status` says how each of them is; the log of that one says why it did not take over"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -234,13 +234,13 @@ async fn leader(client: &Client) -> Result<String> {
     Ok(leader.map(|leader| leader.id).unwrap_or_default())
 }
 
-fn recover(dir: &Path, env: &Env) -> Result<Exit> {
+fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
     let recovery = runyard_server::recover(dir).map_err(super::backup::explain)?;
     env.printer.warn(&losses(&recovery.found, env.printer.look().now_ms));
     let (global, _) = env.settings();
     let can_ask = std::io::stdin().is_terminal() && env.printer.stderr_tty;
     if !global.yes && !can_ask {
-        return Err(Error::usage(
+        return Err(CliError::usage(
             "nothing was changed: this gives up the other coordinators for ever",
         )
         .help("--yes says that they are lost, and that you know what is lost with them"));
@@ -260,7 +260,7 @@ fn recover(dir: &Path, env: &Env) -> Result<Exit> {
     let (group, peer) = (&recovered.group, &recovered.peer);
     env.printer.note(&format!("coordinator {peer} is all of group {group} now"));
     env.printer.next(&format!("runyard server --dir {}", dir.display()));
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// What is known here, and what therefore may be lost.

@@ -6,14 +6,14 @@ mod upgrade;
 
 use std::time::Duration;
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Error, Exit, Kind, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, Tone, bytes, cpus, plain};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, Tone, bytes, cpus, plain};
 use runyard_proto::v1;
 use runyard_types::Taint;
 use serde_json::Value;
 
-use crate::commands::list::List;
+use crate::commands::list::IndexedList;
 use crate::commands::value_parsers::parse_duration;
 
 /// Between two looks at a node that is drained.
@@ -23,11 +23,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: NodesCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum NodesCommand {
     /// List nodes
     Ls,
     /// All of a node: devices, workers, isolation
@@ -112,20 +112,20 @@ enum Verb {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
-        Verb::Ls | Verb::Get { .. } => env.reader().await?,
-        Verb::Maintenance(args) if args.only_reads() => env.reader().await?,
-        Verb::Upgrade(args) if args.only_reads() => env.reader().await?,
+        NodesCommand::Ls | NodesCommand::Get { .. } => env.reader().await?,
+        NodesCommand::Maintenance(args) if args.only_reads() => env.reader().await?,
+        NodesCommand::Upgrade(args) if args.only_reads() => env.reader().await?,
         _ => env.client().await?,
     };
     match args.verb {
-        Verb::Ls => env.printer.show(&Nodes(list(&client).await?))?,
-        Verb::Get { name } => {
+        NodesCommand::Ls => env.printer.show(&NodeList(list(&client).await?))?,
+        NodesCommand::Get { name } => {
             let node = get(&client, &name).await?;
             env.printer.show(&crate::commands::inspect::describe::NodeView(node))?;
         }
-        Verb::Cordon { name, reason } => {
+        NodesCommand::Cordon { name, reason } => {
             let node = set(&client, request(&name, "cordoned", &reason, None)).await?;
             if env.printer.structured() {
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
@@ -133,14 +133,14 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.note(&format!("{} is cordoned: nothing more is placed there", node.name));
             env.printer.next(&format!("runyard nodes uncordon {}", node.name));
         }
-        Verb::Drain { name, deadline, wait, reason } => {
+        NodesCommand::Drain { name, deadline, wait, reason } => {
             let whole =
                 |deadline: Duration| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
             let request = request(&name, "draining", &reason, deadline.map(whole));
             return drain(&client, env, request, wait).await;
         }
-        Verb::Upgrade(args) => return upgrade::run(*args, &client, env).await,
-        Verb::Uncordon { name } => {
+        NodesCommand::Upgrade(args) => return upgrade::run(*args, &client, env).await,
+        NodesCommand::Uncordon { name } => {
             let node = set(&client, request(&name, "open", "", None)).await?;
             if env.printer.structured() {
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
@@ -148,9 +148,9 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.note(&format!("{} is open", node.name));
             env.printer.next("runyard nodes ls");
         }
-        Verb::Label(args) => labels::run(args, &client, env).await?,
-        Verb::Maintenance(args) => return maintenance::run(args, &client, env).await,
-        Verb::Taint { name, taints } => {
+        NodesCommand::Label(args) => labels::run(args, &client, env).await?,
+        NodesCommand::Maintenance(args) => return maintenance::run(args, &client, env).await,
+        NodesCommand::Taint { name, taints } => {
             let request = tainting(name, &taints)?;
             let taints = |node: &v1::Node| node.taints.clone();
             check_there(&client, &request.name, "taint", taints, &request.remove).await?;
@@ -170,7 +170,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             });
             env.printer.next(&format!("runyard nodes get {}", node.name));
         }
-        Verb::Rm { name, force } => {
+        NodesCommand::Rm { name, force } => {
             let lost = if force { ", with all that it runs" } else { "" };
             env.confirm(&format!("take {name} out of the group{lost}?"))?;
             client
@@ -184,7 +184,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.note(&format!("{name} is removed: it needs a new join token to come back"));
             env.printer.next("runyard nodes ls");
         }
-        Verb::StopOrphan { node, worker, reason } => {
+        NodesCommand::StopOrphan { node, worker, reason } => {
             env.confirm(&format!("stop {worker} on {node}? what it did is lost"))?;
             let request = v1::StopOrphanRequest { node, worker, reason };
             let node = client
@@ -200,16 +200,16 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.next(&format!("runyard nodes get {}", node.name));
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-async fn list(client: &Client) -> Result<List<v1::Node>> {
+async fn list(client: &Client) -> Result<IndexedList<v1::Node>> {
     let read = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
     });
     let answer = read.await?;
-    Ok(List { index: answer.index, items: answer.items })
+    Ok(IndexedList { index: answer.index, items: answer.items })
 }
 
 /// One node.
@@ -242,9 +242,9 @@ async fn set(client: &Client, request: v1::SetEligibilityRequest) -> Result<v1::
 }
 
 /// Whoever names a node that is not there is told who lists them.
-fn unknown(error: Error) -> Error {
+fn unknown(error: CliError) -> CliError {
     match error.kind {
-        Kind::NotFound => error.help("`runyard nodes ls` lists them"),
+        CliErrorKind::NotFound => error.help("`runyard nodes ls` lists them"),
         _ => error,
     }
 }
@@ -265,10 +265,10 @@ async fn check_there(
     lacks(name, what, &all, keys).map_or(Ok(()), Err)
 }
 
-fn lacks(name: &str, what: &str, all: &[String], keys: &[String]) -> Option<Error> {
+fn lacks(name: &str, what: &str, all: &[String], keys: &[String]) -> Option<CliError> {
     let has = |key: &String| all.iter().any(|one| one.split('=').next() == Some(key.as_str()));
     let missing = keys.iter().find(|key| !has(key))?;
-    let error = Error::not_found(format!("{name} has no {what} `{}`", plain(missing)));
+    let error = CliError::not_found(format!("{name} has no {what} `{}`", plain(missing)));
     Some(match all {
         [] => error.help("it has none"),
         all => error.help(format!("it has {}", all.join(", "))),
@@ -285,7 +285,7 @@ fn tainting(name: String, taints: &[String]) -> Result<v1::TaintNodeRequest> {
             continue;
         }
         let taint: Taint = plain(text).parse().map_err(|error| {
-            Error::usage(format!("{text} can't be put on a node")).because(error).help(
+            CliError::usage(format!("{text} can't be put on a node")).because(error).help(
                 "a taint keeps new work away and has no other effect; `runyard nodes drain` moves what runs",
             )
         })?;
@@ -296,10 +296,10 @@ fn tainting(name: String, taints: &[String]) -> Result<v1::TaintNodeRequest> {
 
 async fn drain(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     request: v1::SetEligibilityRequest,
     wait: bool,
-) -> Result<Exit> {
+) -> Result<ExitOutcome> {
     let mut node = set(client, request).await?;
     let name = node.name.clone();
     env.printer.note(&format!("{name} is draining: nothing more is placed there"));
@@ -312,7 +312,7 @@ async fn drain(
         told = now;
         // Another may have opened it again.
         if !wait || is_empty(&node) || node.eligibility != "draining" {
-            break Exit::OK;
+            break ExitOutcome::OK;
         }
         let look = async {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -323,7 +323,7 @@ async fn drain(
             found = look => node = found?,
             _ = &mut interrupted => {
                 env.printer.note(&format!("{name} goes on draining"));
-                break Exit::of(Kind::Interrupted);
+                break ExitOutcome::of(CliErrorKind::Interrupted);
             }
         }
     };
@@ -356,9 +356,9 @@ fn is_empty(node: &v1::Node) -> bool {
     node.workers.is_empty() && node.orphans.is_empty()
 }
 
-struct Nodes(List<v1::Node>);
+struct NodeList(IndexedList<v1::Node>);
 
-impl Output for Nodes {
+impl Printable for NodeList {
     fn json(&self) -> Result<Value> {
         self.0.to_json("Node")
     }
@@ -367,7 +367,7 @@ impl Output for Nodes {
         self.0.items.iter().map(|node| node.name.clone()).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let is_narrow = look.width.is_some_and(|width| width < 100);
         // While agents are upgraded, it is of interest who is what.
         let mut versions = self.0.items.iter().map(|node| &node.version);

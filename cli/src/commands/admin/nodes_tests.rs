@@ -1,7 +1,7 @@
 use super::*;
 
-fn look() -> Look {
-    Look { now_ms: 100_000, wide: false, width: None, color: false }
+fn look() -> RenderOptions {
+    RenderOptions { now_ms: 100_000, wide: false, width: None, color: false }
 }
 
 fn device(index: u32, held_by: &str) -> v1::Device {
@@ -50,7 +50,7 @@ fn node() -> v1::Node {
 
 #[test]
 fn liveness_eligibility_and_health_are_three_columns() {
-    let nodes = Nodes(List { index: 3, items: vec![node()] });
+    let nodes = NodeList(IndexedList { index: 3, items: vec![node()] });
     insta::assert_snapshot!(nodes.table(&look()).render(&look()));
 }
 
@@ -71,8 +71,8 @@ fn what_a_narrow_terminal_has_no_room_for_stands_below_its_node() {
         reason: String::new(),
         ..ill.clone()
     };
-    let nodes = Nodes(List { index: 3, items: vec![ill, well] });
-    let look = Look { width: Some(80), ..look() };
+    let nodes = NodeList(IndexedList { index: 3, items: vec![ill, well] });
+    let look = RenderOptions { width: Some(80), ..look() };
     let shown = nodes.table(&look).render(&look);
     assert!(
         shown.lines().all(|line| line.chars().count() <= 80) && !shown.contains('…'),
@@ -85,7 +85,7 @@ fn what_a_narrow_terminal_has_no_room_for_stands_below_its_node() {
 fn a_node_whose_devices_ask_for_an_operator_says_which() {
     let mut node = node();
     node.devices[1].sign = "XID 63: a bad row of its memory will be replaced".into();
-    let nodes = Nodes(List { index: 3, items: vec![node] });
+    let nodes = NodeList(IndexedList { index: 3, items: vec![node] });
     let listed = nodes.table(&look()).render(&look());
     assert!(listed.contains("! see GPU 1 "), "{listed}");
 }
@@ -95,7 +95,8 @@ fn a_node_whose_clock_is_wrong_is_warned_of_and_not_ill() {
     let node = v1::Node { warning: "its clock is 12s behind".into(), ..node() };
     let shown =
         crate::commands::inspect::describe::NodeView(node.clone()).text(&look()).expect("text");
-    let listed = Nodes(List { index: 3, items: vec![node] }).table(&look()).render(&look());
+    let listed =
+        NodeList(IndexedList { index: 3, items: vec![node] }).table(&look()).render(&look());
     assert!(listed.contains("! its clock is 12s behind"), "{listed}");
     assert!(shown.contains("what is wrong\n  its clock is 12s behind"), "{shown}");
 }
@@ -143,7 +144,7 @@ fn how_devices_are_linked_is_told_in_wide_tables() {
     node.devices[1].topology = [(0, "PIX".to_owned())].into();
     node.devices[0].nvlink_peers = vec!["00000000:11:00.0".into()];
     node.devices[1].pci = "00000000:11:00.0".into();
-    let look = Look { wide: true, ..look() };
+    let look = RenderOptions { wide: true, ..look() };
     let shown = |node: &v1::Node| {
         crate::commands::inspect::describe::NodeView(node.clone()).table(&look).render(&look)
     };

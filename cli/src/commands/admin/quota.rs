@@ -2,23 +2,23 @@
 
 use std::str::FromStr;
 
-use runyard_client::Env;
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Look, Table, Tone, bytes};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, RenderOptions, Table, Tone, bytes};
 use runyard_proto::v1;
 use runyard_types::ByteSize;
 
-use crate::commands::list::{List, Listed};
+use crate::commands::list::{IndexedList, ListItem};
 
 /// Flags of `quota`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: QuotaCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum QuotaCommand {
     /// List what projects hold, and what they may
     Ls,
     /// Bound what a project may hold; what it has already goes on
@@ -27,24 +27,24 @@ enum Verb {
         project: String,
         /// Runs that are not at their end; `none` takes the bound away
         #[arg(long, value_name = "N", required_unless_present_any = ["tasks", "gpus", "stored"])]
-        runs: Option<Bound>,
+        runs: Option<QuotaLimit>,
         /// Tasks that are not at their end, waiting ones included; `none` takes the bound away
         #[arg(long, value_name = "N")]
-        tasks: Option<Bound>,
+        tasks: Option<QuotaLimit>,
         /// GPUs that it has at one time; what would take more waits. `none` takes the bound away
         #[arg(long, value_name = "N")]
-        gpus: Option<Bound>,
+        gpus: Option<QuotaLimit>,
         /// What it may have in the blob store before it is given nothing new to store, such as 2TB; `none` takes the bound
         /// away. What it runs may always store its logs and results
         #[arg(long, value_name = "SIZE")]
-        stored: Option<Bound<ByteSize>>,
+        stored: Option<QuotaLimit<ByteSize>>,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Bound<T = u32>(Option<T>);
+struct QuotaLimit<T = u32>(Option<T>);
 
-impl FromStr for Bound {
+impl FromStr for QuotaLimit {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "none" {
@@ -54,7 +54,7 @@ impl FromStr for Bound {
     }
 }
 
-impl FromStr for Bound<ByteSize> {
+impl FromStr for QuotaLimit<ByteSize> {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "none" {
@@ -67,22 +67,22 @@ impl FromStr for Bound<ByteSize> {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let list = match args.verb {
-        Verb::Ls => {
+        QuotaCommand::Ls => {
             let client = env.reader().await?;
             let read = client.read(|client| {
                 let mut fleet = client.fleet();
                 async move { fleet.list_quotas(v1::ListQuotasRequest {}).await }
             });
             let answer = read.await?;
-            List { index: answer.index, items: answer.items }
+            IndexedList { index: answer.index, items: answer.items }
         }
-        Verb::Set { project, runs, tasks, gpus, stored } => {
+        QuotaCommand::Set { project, runs, tasks, gpus, stored } => {
             if project.is_empty() {
-                return Err(Error::usage("say of which project the quota is"));
+                return Err(CliError::usage("say of which project the quota is"));
             }
-            let is_unbound = |bound: Option<Bound>| bound == Some(Bound(None));
+            let is_unbound = |bound: Option<QuotaLimit>| bound == Some(QuotaLimit(None));
             let request = v1::SetQuotaRequest {
                 name: project,
                 runs: runs.and_then(|bound| bound.0),
@@ -90,7 +90,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                 unlimited_runs: is_unbound(runs),
                 unlimited_tasks: is_unbound(tasks),
                 stored_bytes: stored.and_then(|bound| bound.0).map(ByteSize::get),
-                unlimited_stored: stored == Some(Bound(None)),
+                unlimited_stored: stored == Some(QuotaLimit(None)),
                 gpus: gpus.and_then(|bound| bound.0),
                 unlimited_gpus: is_unbound(gpus),
             };
@@ -101,12 +101,12 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                     async move { fleet.set_quota(request).await }
                 })
                 .await?;
-            List { index: 0, items: vec![quota] }
+            IndexedList { index: 0, items: vec![quota] }
         }
     };
     env.printer.show(&list)?;
     list.items.iter().filter_map(slip).for_each(|slip| env.printer.warn(&slip));
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// What is said of a quota whose project's name may be a slip. Scripts set quotas before anybody comes, so it is no error.
@@ -120,14 +120,14 @@ fn slip(quota: &v1::Quota) -> Option<String> {
     })
 }
 
-impl Listed for v1::Quota {
+impl ListItem for v1::Quota {
     const MESSAGE: &'static str = "Quota";
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn table(items: &[Self], _look: &Look) -> Table {
+    fn table(items: &[Self], _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("PROJECT"),
             Column::new("RUNS"),
@@ -181,12 +181,12 @@ mod tests {
 
     #[test]
     fn a_bound_is_a_number_or_none() {
-        assert_eq!("0".parse(), Ok(Bound(Some(0))));
-        assert_eq!("none".parse::<Bound>(), Ok(Bound(None)));
-        assert_eq!("2TB".parse(), Ok(Bound(Some(ByteSize(2_000_000_000_000)))));
-        assert_eq!("none".parse(), Ok(Bound::<ByteSize>(None)));
+        assert_eq!("0".parse(), Ok(QuotaLimit(Some(0))));
+        assert_eq!("none".parse::<QuotaLimit>(), Ok(QuotaLimit(None)));
+        assert_eq!("2TB".parse(), Ok(QuotaLimit(Some(ByteSize(2_000_000_000_000)))));
+        assert_eq!("none".parse(), Ok(QuotaLimit::<ByteSize>(None)));
         for text in ["", "-1", "all", "4294967296"] {
-            assert!(text.parse::<Bound>().is_err(), "{text}");
+            assert!(text.parse::<QuotaLimit>().is_err(), "{text}");
         }
     }
 }

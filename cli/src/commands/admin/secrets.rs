@@ -2,25 +2,25 @@
 
 use std::io::IsTerminal as _;
 
-use runyard_client::Env;
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
-use runyard_output::{Cell, Column, Look, Table};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
+use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_pipeline::SecretName;
 use runyard_proto::v1;
 use serde_json::json;
 
-use crate::commands::list::{List, Listed};
+use crate::commands::list::{IndexedList, ListItem};
 use crate::commands::stdin;
 
 /// Flags of `secrets`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: SecretsCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum SecretsCommand {
     /// Set a secret of the project; its value comes from stdin or a prompt, and is never shown again
     Set {
         /// Also the variable in which stages find it, such as HF_TOKEN
@@ -38,11 +38,11 @@ enum Verb {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
-        Verb::Set { name } => {
+        SecretsCommand::Set { name } => {
             // Before the value is asked for.
-            SecretName::new(&name).context(Kind::Usage, || "the name is refused".into())?;
+            SecretName::new(&name).context(CliErrorKind::Usage, || "the name is refused".into())?;
             let value = value(env, &name)?;
             let client = env.client().await?;
             let set = client
@@ -53,21 +53,21 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                     async move { fleet.set_secret(request).await }
                 })
                 .await?;
-            env.printer.show(&List { index: 0, items: vec![set] })?;
+            env.printer.show(&IndexedList { index: 0, items: vec![set] })?;
             env.printer.next(&format!(
                 "`secrets: [{name}]` at the top of runyard.yaml, and at each stage that needs it"
             ));
         }
-        Verb::Ls => {
+        SecretsCommand::Ls => {
             let client = env.reader().await?;
             let read = client.read(|client| {
                 let (mut fleet, project) = (client.fleet(), client.project);
                 async move { fleet.list_secrets(v1::ListSecretsRequest { project }).await }
             });
             let answer = read.await?;
-            env.printer.show(&List { index: answer.index, items: answer.items })?;
+            env.printer.show(&IndexedList { index: answer.index, items: answer.items })?;
         }
-        Verb::Rm { name } => {
+        SecretsCommand::Rm { name } => {
             env.confirm(&format!("remove the secret {name} of project {}?", env.project))?;
             let client = env.client().await?;
             client
@@ -78,13 +78,13 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                 })
                 .await
                 .map_err(|error| match error.kind {
-                    Kind::NotFound => error.help("`runyard secrets ls` lists them"),
+                    CliErrorKind::NotFound => error.help("`runyard secrets ls` lists them"),
                     _ => error,
                 })?;
             env.printer.note(&format!("the secret {name} is removed"));
             env.printer.answer(&json!({ "name": name, "removed": true }))?;
         }
-        Verb::RotateKey => {
+        SecretsCommand::RotateKey => {
             let client = env.client().await?;
             let rotated = client.write(|client| {
                 let mut fleet = client.fleet();
@@ -98,11 +98,11 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.answer(&json!({ "key": key }))?;
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// The value, without the line's end that an editor or `echo` puts behind it.
-fn value(env: &Env, name: &str) -> Result<String> {
+fn value(env: &CommandContext, name: &str) -> Result<String> {
     let mut value = if std::io::stdin().is_terminal() {
         stdin::hidden(env, &format!("the value of {name}"))?
     } else {
@@ -111,20 +111,20 @@ fn value(env: &Env, name: &str) -> Result<String> {
     let end = value.strip_suffix('\n').map(|text| text.strip_suffix('\r').unwrap_or(text).len());
     value.truncate(end.unwrap_or(value.len()));
     if value.is_empty() {
-        return Err(Error::usage("the secret is empty")
+        return Err(CliError::usage("the secret is empty")
             .help(format!("`runyard secrets set {name} < FILE`, or paste it when asked")));
     }
     Ok(value)
 }
 
-impl Listed for v1::SecretInfo {
+impl ListItem for v1::SecretInfo {
     const MESSAGE: &'static str = "SecretInfo";
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn table(items: &[Self], look: &Look) -> Table {
+    fn table(items: &[Self], look: &RenderOptions) -> Table {
         let columns =
             [Column::new("NAME"), Column::whole("SET"), Column::new("BY"), Column::new("REVISION")];
         let mut table = Table::new(columns, "No secrets.");

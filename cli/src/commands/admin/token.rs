@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, json_of, plain, time};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, plain, time};
 use runyard_proto::v1;
 use runyard_transport::token::{JoinToken, UserToken};
 use runyard_types::{Price, Taint};
 use serde_json::{Value, json};
 
-use super::user::{Role, named_project};
-use crate::commands::list::List;
+use super::user::{RoleArg, named_project};
+use crate::commands::list::IndexedList;
 use crate::commands::value_parsers::parse_duration;
 
 /// Flags of `token`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: TokenCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum TokenCommand {
     /// Make a token; it is printed once and stored hashed
     Create {
         /// For a user, or for one agent or coordinator to join with
         #[arg(value_enum, default_value = "user")]
-        kind: Kind,
+        kind: TokenKindArg,
         /// The user whose it is; for others a note
         #[arg(default_value = "")]
         name: String,
@@ -36,12 +36,12 @@ enum Verb {
         user: Option<String>,
         /// The most that it opens, whatever its user may; with --project in that project alone
         #[arg(long, value_enum)]
-        role: Option<Role>,
+        role: Option<RoleArg>,
         /// How long it is good for; a user's token for ever, if not given
         #[arg(long, alias = "ttl", value_name = "DURATION", value_parser = parse_duration)]
         expires: Option<Duration>,
         #[command(flatten)]
-        binding: Binding,
+        binding: NodeBindingArgs,
     },
     /// List tokens (never their secrets)
     Ls,
@@ -54,7 +54,7 @@ enum Verb {
 
 /// What is true of the node that joins with the token, whatever its agent says.
 #[derive(Debug, clap::Args)]
-struct Binding {
+struct NodeBindingArgs {
     /// For an agent: a label that the node has, whatever it says; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
@@ -76,7 +76,7 @@ fn label(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-impl Binding {
+impl NodeBindingArgs {
     /// As the coordinators take it; `None` if it says nothing.
     fn asked(self) -> Option<v1::NodeBinding> {
         let Self { labels, networks, gpus: devices, taints } = self;
@@ -88,14 +88,14 @@ impl Binding {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Kind {
+enum TokenKindArg {
     User,
     Agent,
     /// A further coordinator
     Peer,
 }
 
-impl Kind {
+impl TokenKindArg {
     fn as_str(self) -> &'static str {
         match self {
             Self::User => "user",
@@ -106,34 +106,39 @@ impl Kind {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match args.verb {
-        Verb::Ls => env.reader().await?,
-        Verb::Create { .. } | Verb::Revoke { .. } => env.client().await?,
+        TokenCommand::Ls => env.reader().await?,
+        TokenCommand::Create { .. } | TokenCommand::Revoke { .. } => env.client().await?,
     };
     match args.verb {
-        Verb::Create { kind, name, user, role, expires, binding } => {
-            if user.is_some() && kind != Kind::User {
-                return Err(Error::usage("--user is for the token of a user"));
+        TokenCommand::Create { kind, name, user, role, expires, binding } => {
+            if user.is_some() && kind != TokenKindArg::User {
+                return Err(CliError::usage("--user is for the token of a user"));
             }
-            if matches!(role, Some(Role::None)) {
-                return Err(Error::usage("a token without a role would open nothing"));
+            if matches!(role, Some(RoleArg::None)) {
+                return Err(CliError::usage("a token without a role would open nothing"));
             }
             let request = v1::CreateTokenRequest {
                 kind: kind.as_str().to_owned(),
                 name: user.unwrap_or(name),
                 ttl_ms: expires.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
-                project: if kind == Kind::User { named_project(env) } else { String::new() },
-                role: role.map_or("", Role::as_str).to_owned(),
+                project: if kind == TokenKindArg::User {
+                    named_project(env)
+                } else {
+                    String::new()
+                },
+                role: role.map_or("", RoleArg::as_str).to_owned(),
                 binding: binding.asked(),
             };
             create(&client, env, kind, request).await?;
         }
-        Verb::Ls => {
+        TokenCommand::Ls => {
             let answer = list(&client, named_project(env)).await?;
-            env.printer.show(&Tokens(List { index: answer.index, items: answer.items }))?;
+            env.printer
+                .show(&TokenList(IndexedList { index: answer.index, items: answer.items }))?;
         }
-        Verb::Revoke { id } => {
+        TokenCommand::Revoke { id } => {
             let listed = list(&client, named_project(env)).await?.items;
             let id = whole(id_of(&id), &listed)?;
             env.confirm(&format!("make token {id} worthless, for whoever uses it?"))?;
@@ -142,14 +147,16 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                 async move { fleet.revoke_token(v1::RevokeTokenRequest { id, project }).await }
             });
             revoked.await.map_err(|error| match error.kind {
-                runyard_errors::Kind::NotFound => error.help("`runyard token ls` lists them"),
+                runyard_errors::CliErrorKind::NotFound => {
+                    error.help("`runyard token ls` lists them")
+                }
                 _ => error,
             })?;
             env.printer.note(&format!("token {id} is revoked"));
             env.printer.answer(&json!({ "id": id, "revoked": true }))?;
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 async fn list(client: &Client, project: String) -> Result<v1::ListTokensResponse> {
@@ -171,15 +178,17 @@ fn whole(text: String, tokens: &[v1::TokenInfo]) -> Result<String> {
         [] => Ok(text),
         all if all.contains(&text.as_str()) || text.len() < PREFIX_MIN => Ok(text),
         [one] => Ok((*one).to_owned()),
-        several => Err(Error::usage(format!("{} tokens' ids begin with `{text}`", several.len()))
-            .help(format!("write more of it: {}", several[..several.len().min(5)].join(", ")))),
+        several => {
+            Err(CliError::usage(format!("{} tokens' ids begin with `{text}`", several.len()))
+                .help(format!("write more of it: {}", several[..several.len().min(5)].join(", "))))
+        }
     }
 }
 
 async fn create(
     client: &Client,
-    env: &Env,
-    kind: Kind,
+    env: &CommandContext,
+    kind: TokenKindArg,
     request: v1::CreateTokenRequest,
 ) -> Result<()> {
     let created = client.write(|client| {
@@ -187,10 +196,12 @@ async fn create(
         async move { fleet.create_token(request).await }
     });
     let created = created.await.map_err(|error| match error.kind {
-        runyard_errors::Kind::NotFound if kind == Kind::User => error.help(format!(
-            "`runyard user set {} --role submitter --project NAME` makes the user known",
-            plain(&request.name)
-        )),
+        runyard_errors::CliErrorKind::NotFound if kind == TokenKindArg::User => {
+            error.help(format!(
+                "`runyard user set {} --role submitter --project NAME` makes the user known",
+                plain(&request.name)
+            ))
+        }
         _ => error,
     })?;
     if is_narrowed(&request) {
@@ -206,9 +217,9 @@ async fn create(
     };
     env.printer.note(&format!("token {}{until}; it is not shown again", created.id));
     match kind {
-        Kind::Agent => env.printer.next("runyard agent --join TOKEN@HOST:PORT"),
-        Kind::Peer => env.printer.next("runyard server join TOKEN@HOST:PORT"),
-        Kind::User => env.printer.next("runyard login HOST:PORT --pin SHA256 (paste it when asked; `runyard cert ls` has the pin)"),
+        TokenKindArg::Agent => env.printer.next("runyard agent --join TOKEN@HOST:PORT"),
+        TokenKindArg::Peer => env.printer.next("runyard server join TOKEN@HOST:PORT"),
+        TokenKindArg::User => env.printer.next("runyard login HOST:PORT --pin SHA256 (paste it when asked; `runyard cert ls` has the pin)"),
     }
     Ok(())
 }
@@ -227,7 +238,7 @@ async fn check_narrowed(client: &Client, request: &v1::CreateTokenRequest, id: &
         {
             return Ok(());
         }
-        Ok(_) => Error::failed(
+        Ok(_) => CliError::failed(
             "the coordinator is too old to keep a token to less, and made one that opens everything",
         )
         .help("upgrade all coordinators first"),
@@ -256,9 +267,9 @@ fn id_of(text: &str) -> String {
     id.map_or_else(|_| text.to_owned(), |id| id.to_string())
 }
 
-struct Tokens(List<v1::TokenInfo>);
+struct TokenList(IndexedList<v1::TokenInfo>);
 
-impl Output for Tokens {
+impl Printable for TokenList {
     fn json(&self) -> Result<Value> {
         self.0.to_json("TokenInfo")
     }
@@ -267,7 +278,7 @@ impl Output for Tokens {
         self.0.items.iter().map(|token| token.id.clone()).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::whole("ID"),
             Column::new("KIND"),

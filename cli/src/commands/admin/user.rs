@@ -1,22 +1,22 @@
 //! `runyard user`: who may do what.
 
-use runyard_client::Env;
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Look, Table};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_proto::v1;
 use serde_json::json;
 
-use crate::commands::list::{List, Listed};
+use crate::commands::list::{IndexedList, ListItem};
 
 /// Flags of `user`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: UserCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum UserCommand {
     /// List users and their roles; with --project those of one project
     Ls,
     /// Make a user known, or change what one may do
@@ -25,7 +25,7 @@ enum Verb {
         name: String,
         /// The role, in the project of --project or in all of them; `none` takes it away
         #[arg(long, value_enum)]
-        role: Option<Role>,
+        role: Option<RoleArg>,
         /// The role is for all projects, those to come included
         #[arg(long, requires = "role")]
         all_projects: bool,
@@ -45,7 +45,7 @@ enum Verb {
 
 /// What somebody may do. Each role may do all that those before it may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Role {
+pub(super) enum RoleArg {
     /// Reads
     Viewer,
     /// Submits, cancels and retries runs
@@ -58,7 +58,7 @@ pub(super) enum Role {
     None,
 }
 
-impl Role {
+impl RoleArg {
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -71,7 +71,7 @@ impl Role {
 }
 
 /// The project that was named by the flag. A setting of a folder or the environment gives nobody a role.
-pub(super) fn named_project(env: &Env) -> String {
+pub(super) fn named_project(env: &CommandContext) -> String {
     env.settings().0.project.clone().unwrap_or_default()
 }
 
@@ -85,28 +85,28 @@ pub(crate) fn roles(grants: &[v1::Grant]) -> String {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let project = named_project(env);
     match args.verb {
-        Verb::Ls => {
+        UserCommand::Ls => {
             let client = env.reader().await?;
             let read = client.read(|client| {
                 let (mut fleet, project) = (client.fleet(), project.clone());
                 async move { fleet.list_users(v1::ListUsersRequest { project }).await }
             });
             let answer = read.await?;
-            env.printer.show(&List { index: answer.index, items: answer.items })?;
+            env.printer.show(&IndexedList { index: answer.index, items: answer.items })?;
         }
-        Verb::Set { name, role, all_projects, disable, enable } => {
+        UserCommand::Set { name, role, all_projects, disable, enable } => {
             if role.is_some() && all_projects != project.is_empty() {
-                return Err(Error::usage("say where the role holds").help(
+                return Err(CliError::usage("say where the role holds").help(
                     "--project NAME, or --all-projects for every one, those to come included",
                 ));
             }
             let request = v1::SetUserRequest {
                 project,
                 name,
-                role: role.map_or("", Role::as_str).to_owned(),
+                role: role.map_or("", RoleArg::as_str).to_owned(),
                 disabled: (disable || enable).then_some(disable),
             };
             let client = env.client().await?;
@@ -118,12 +118,12 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                 .await?;
             let next = format!("runyard token create user {}", user.name);
             let opens_something = !user.disabled && !user.grants.is_empty();
-            env.printer.show(&List { index: 0, items: vec![user] })?;
+            env.printer.show(&IndexedList { index: 0, items: vec![user] })?;
             if opens_something {
                 env.printer.next(&next);
             }
         }
-        Verb::Rm { name } => {
+        UserCommand::Rm { name } => {
             env.confirm(&format!("forget user {name}, and make all its tokens worthless?"))?;
             let client = env.client().await?;
             client
@@ -136,17 +136,17 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.answer(&json!({ "name": name, "removed": true }))?;
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-impl Listed for v1::User {
+impl ListItem for v1::User {
     const MESSAGE: &'static str = "User";
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn table(items: &[Self], look: &Look) -> Table {
+    fn table(items: &[Self], look: &RenderOptions) -> Table {
         let columns =
             [Column::new("NAME"), Column::new("STATE"), Column::new("ROLES"), Column::new("AGE")];
         let mut table = Table::new(columns, "No users.");

@@ -12,19 +12,19 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use runyard_client::{Env, split_addresses};
+use runyard_client::{CommandContext, split_addresses};
 use runyard_daemon::{
     Account, AgentConfig, AgentError, AgentLogBuffer, AgentPhase, StageUsers, diagnostics,
 };
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_transport::task;
 use runyard_transport::token::JoinToken;
 use runyard_types::{ByteSize, CpuMilli, NodeName, Price, ProjectName, Taint};
 use tokio::sync::watch;
 
-use self::reexec::Again;
+use self::reexec::ReexecRequest;
 pub(super) use self::reexec::{current_binary, exec_binary};
-use self::status_file::Running;
+use self::status_file::AgentProcessInfo;
 pub(crate) use self::upgrade::version_of;
 use super::server::state_dir;
 use super::signals;
@@ -32,7 +32,7 @@ use crate::allocator::give_back_at_rest;
 use crate::commands::value_parsers::{parse_duration, parse_size};
 use crate::hardening::keep_memory_private;
 use crate::logging::start_daemon_logging;
-use crate::sd_notify::Manager;
+use crate::sd_notify::ServiceNotifier;
 
 /// Where the agent works that the packages and the install script set up for a whole host.
 const INSTALLED: &str = "/var/lib/runyard/agent";
@@ -44,25 +44,25 @@ const GPU_CHECKS_MIN: Duration = Duration::from_secs(10);
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<AgentCommand>,
     #[command(flatten)]
-    offer: Offer,
+    offer: AgentRunArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum AgentCommand {
     /// Put another version in place on this host; its workers run on, and the old one returns if that does not come up
     Upgrade(upgrade::Args),
 }
 
 #[derive(Debug, clap::Args)]
-struct Dir {
+struct AgentDirArgs {
     /// The agent's own directory [default: $XDG_STATE_HOME/runyard/agent]
     #[arg(long, value_name = "DIR", env = "RUNYARD_AGENT_DIR", hide_env_values = true)]
     dir: Option<PathBuf>,
 }
 
-impl Dir {
+impl AgentDirArgs {
     fn resolve(self) -> Result<PathBuf> {
         match self.dir {
             Some(dir) => Ok(dir),
@@ -72,9 +72,9 @@ impl Dir {
 }
 
 #[derive(Debug, clap::Args)]
-struct Offer {
+struct AgentRunArgs {
     #[command(flatten)]
-    dir: Dir,
+    dir: AgentDirArgs,
     /// Join a group; needed once (`runyard token create agent`)
     #[arg(long, value_name = "TOKEN@HOST:PORT", env = "RUNYARD_JOIN", hide_env_values = true)]
     join: Option<String>,
@@ -116,7 +116,7 @@ struct Offer {
     metrics: Option<SocketAddr>,
     /// How often GPUs that nobody uses compute for a moment, to see whether they are well: a duration, or `never`
     #[arg(long, value_name = "EVERY", value_parser = gpu_checks, default_value = "1h")]
-    gpu_checks: OrNever,
+    gpu_checks: OptionalDuration,
     /// Folders below which `mount:` inputs may lie; may be repeated
     #[arg(long = "mount", value_name = "DIR")]
     mounts: Vec<PathBuf>,
@@ -125,7 +125,7 @@ struct Offer {
     cache: ByteSize,
     /// Keep no code, input, Python environment or image of stages that nobody has used for so long: a duration, or `never`
     #[arg(long, value_name = "AGE", value_parser = or_never, default_value = "90d")]
-    cache_age: OrNever,
+    cache_age: OptionalDuration,
     /// Where Python environments are kept; agents of one host may share it [default: in the agent's directory]
     #[arg(long, value_name = "DIR", env = "RUNYARD_ENVIRONMENTS", hide_env_values = true)]
     environments: Option<PathBuf>,
@@ -161,18 +161,18 @@ fn cpus(text: &str) -> Result<CpuMilli, String> {
 
 /// After how long something is done; `None`: never.
 #[derive(Debug, Clone, Copy)]
-struct OrNever(Option<Duration>);
+struct OptionalDuration(Option<Duration>);
 
-fn or_never(text: &str) -> Result<OrNever, String> {
+fn or_never(text: &str) -> Result<OptionalDuration, String> {
     match text {
-        "never" => Ok(OrNever(None)),
-        text => parse_duration(text).map(|after| OrNever(Some(after))),
+        "never" => Ok(OptionalDuration(None)),
+        text => parse_duration(text).map(|after| OptionalDuration(Some(after))),
     }
 }
 
-fn gpu_checks(text: &str) -> Result<OrNever, String> {
+fn gpu_checks(text: &str) -> Result<OptionalDuration, String> {
     match or_never(text)? {
-        OrNever(Some(every)) if every < GPU_CHECKS_MIN => {
+        OptionalDuration(Some(every)) if every < GPU_CHECKS_MIN => {
             Err(format!("{GPU_CHECKS_MIN:?} at least, or `never`"))
         }
         every => Ok(every),
@@ -180,9 +180,9 @@ fn gpu_checks(text: &str) -> Result<OrNever, String> {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let offer = match args.verb {
-        Some(Verb::Upgrade(args)) => return upgrade::run(args, env).await,
+        Some(AgentCommand::Upgrade(args)) => return upgrade::run(args, env).await,
         None => args.offer,
     };
     let (global, _) = env.settings();
@@ -197,14 +197,14 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     keep_memory_private();
     // Its workers are not its children: they go on whatever becomes of it.
     let stop = signals::stop_on_signals(true)?;
-    let reexec_request = Again::on_signal(stop.clone())?;
+    let reexec_request = ReexecRequest::on_signal(stop.clone())?;
     let leave = supervise::leave_on_signal()?;
     let takes_upgrades = !offer.no_upgrades;
     let mut config = AgentConfig { log, leave, ..config(offer)? };
     config.upgrades = takes_upgrades.then(|| remote_upgrade::take(config.state_dir.clone()));
-    let manager = Manager::from_environment();
+    let manager = ServiceNotifier::from_environment();
     manager.show_life();
-    let running = Running::now(reexec_request.program());
+    let running = AgentProcessInfo::now(reexec_request.program());
     drop(task::spawn(
         "phase",
         tell(manager, running, config.phase.subscribe(), config.state_dir.clone()),
@@ -212,13 +212,13 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     give_back_at_rest();
     runyard_daemon::run(config, stop).await.map_err(explain)?;
     reexec_request.exec_if_requested()?;
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// Tells whoever looks after this process how far the agent is.
 async fn tell(
-    manager: Manager,
-    mut running: Option<Running>,
+    manager: ServiceNotifier,
+    mut running: Option<AgentProcessInfo>,
     mut phase: watch::Receiver<AgentPhase>,
     dir: PathBuf,
 ) {
@@ -242,19 +242,19 @@ pub(crate) fn own_dir() -> Option<PathBuf> {
     let usual = || [Some(INSTALLED.into()), state_dir("agent").ok()];
     let all = named.map_or_else(usual, |dir| [Some(dir.into()), None]);
     let is_at_work = |dir: &PathBuf| {
-        Running::read(dir).ok().flatten().is_some_and(|agent| agent.process.is_alive())
+        AgentProcessInfo::read(dir).ok().flatten().is_some_and(|agent| agent.process.is_alive())
     };
     all.into_iter().flatten().filter(|dir| diagnostics::is_agent(dir)).max_by_key(is_at_work)
 }
 
-fn config(args: Offer) -> Result<AgentConfig> {
+fn config(args: AgentRunArgs) -> Result<AgentConfig> {
     let dir = args.dir.resolve()?;
     let name = match args.node {
         Some(name) => name,
         None => host_name()?,
     };
     let node = NodeName::new(&name).map_err(|error| {
-        Error::usage(format!("--node: {error}")).help("give a name with --node NAME")
+        CliError::usage(format!("--node: {error}")).help("give a name with --node NAME")
     })?;
     let (join, addresses) = match &args.join {
         Some(text) => {
@@ -265,8 +265,11 @@ fn config(args: Offer) -> Result<AgentConfig> {
     };
     for mount in &args.mounts {
         if !mount.is_absolute() {
-            return Err(Error::usage(format!("--mount {}: the path is relative", mount.display()))
-                .help("name a folder of this host from its root"));
+            return Err(CliError::usage(format!(
+                "--mount {}: the path is relative",
+                mount.display()
+            ))
+            .help("name a folder of this host from its root"));
         }
     }
     let mut config = AgentConfig::new(dir, addresses, node);
@@ -298,10 +301,10 @@ pub(super) fn split_join(text: &str, who: &str) -> Result<(JoinToken, Vec<String
     let (token, addresses) = text
         .trim()
         .split_once('@')
-        .ok_or_else(|| Error::usage("the text to join with has no address").help(&help))?;
+        .ok_or_else(|| CliError::usage("the text to join with has no address").help(&help))?;
     let token: JoinToken = token
         .parse()
-        .context(Kind::Usage, || "the text to join with has no join token".into())
+        .context(CliErrorKind::Usage, || "the text to join with has no join token".into())
         .map_err(|e| e.help(&help))?;
     Ok((token, split_addresses(addresses)?))
 }
@@ -310,7 +313,7 @@ pub(super) fn split_join(text: &str, who: &str) -> Result<(JoinToken, Vec<String
 fn stage_users(given: &[String]) -> Result<StageUsers> {
     let mut users = BTreeMap::new();
     for text in given.iter().filter(|text| !text.is_empty()) {
-        let refused = |why: &str| Error::usage(format!("--stage-user {text}: {why}"));
+        let refused = |why: &str| CliError::usage(format!("--stage-user {text}: {why}"));
         let (project, name) = match text.split_once('=') {
             Some((project, name)) => {
                 let project = ProjectName::new(project);
@@ -327,7 +330,7 @@ fn stage_users(given: &[String]) -> Result<StageUsers> {
         users.into_iter().filter_map(|(project, user)| Some((project?, user))).collect();
     match (others, projects.is_empty()) {
         // Root is to be meant, not left over.
-        (None, false) => Err(Error::usage("--stage-user names no user for all other projects")
+        (None, false) => Err(CliError::usage("--stage-user names no user for all other projects")
             .help("name theirs as well, without a project: `--stage-user NAME`")),
         (others, _) => Ok(StageUsers { others: others.flatten(), projects }),
     }
@@ -335,9 +338,9 @@ fn stage_users(given: &[String]) -> Result<StageUsers> {
 
 /// The user that stages run as; `None`: it is this process's own.
 fn stage_user(name: &str) -> Result<Option<Account>> {
-    let refused = |why: &str| Error::usage(format!("--stage-user {name}: {why}"));
+    let refused = |why: &str| CliError::usage(format!("--stage-user {name}: {why}"));
     let found = Account::find(name)
-        .context(Kind::Failed, || "this host's users can't be asked for".into())?
+        .context(CliErrorKind::Failed, || "this host's users can't be asked for".into())?
         .ok_or_else(|| {
             refused("this host has no such user")
                 .help(format!(
@@ -359,60 +362,66 @@ fn cgroup_name(name: String) -> Result<String> {
     match name.is_empty() || name.contains('/') || name.starts_with('.') {
         false => Ok(name),
         true => {
-            Err(Error::usage(format!("--workers-cgroup {name}: this is no name of a neighbour"))
+            Err(CliError::usage(format!("--workers-cgroup {name}: this is no name of a neighbour"))
                 .help("name it without its path, as `runyard-workers.service`"))
         }
     }
 }
 
 fn labels(given: &[String]) -> Result<BTreeMap<String, String>> {
-    let pairs = given.iter().map(|text| match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => match Price::check_label(key, value) {
-            Ok(()) => Ok((key.to_owned(), value.to_owned())),
-            Err(error) => Err(Error::usage(format!("--label {text} says no price")).because(error)),
-        },
-        _ => {
-            Err(Error::usage(format!("--label {text} has no value"))
-                .help("write --label KEY=VALUE"))
-        }
-    });
+    let pairs =
+        given.iter().map(|text| match text.split_once('=') {
+            Some((key, value)) if !key.is_empty() => match Price::check_label(key, value) {
+                Ok(()) => Ok((key.to_owned(), value.to_owned())),
+                Err(error) => {
+                    Err(CliError::usage(format!("--label {text} says no price")).because(error))
+                }
+            },
+            _ => Err(CliError::usage(format!("--label {text} has no value"))
+                .help("write --label KEY=VALUE")),
+        });
     pairs.collect()
 }
 
 /// The host's name up to its first dot, in lower case.
 fn host_name() -> Result<String> {
     let name = nix::unistd::gethostname()
-        .context(Kind::Failed, || "this host's name is unknown".into())
+        .context(CliErrorKind::Failed, || "this host's name is unknown".into())
         .map_err(|error| error.help("give one with --node NAME"))?;
     let name = name.to_string_lossy().to_lowercase();
     Ok(name.split('.').next().unwrap_or_default().to_owned())
 }
 
-fn explain(error: AgentError) -> Error {
+fn explain(error: AgentError) -> CliError {
     let (kind, help) = match &error {
-        AgentError::Locked(_) => (Kind::Conflict, "--dir DIR names another directory"),
-        AgentError::Io { .. } => {
-            (Kind::Failed, "the directory must be writable by this user; --dir names another")
-        }
+        AgentError::Locked(_) => (CliErrorKind::Conflict, "--dir DIR names another directory"),
+        AgentError::Io { .. } => (
+            CliErrorKind::Failed,
+            "the directory must be writable by this user; --dir names another",
+        ),
         AgentError::NotJoined => {
-            (Kind::Auth, "an admin makes one with `runyard token create agent`")
+            (CliErrorKind::Auth, "an admin makes one with `runyard token create agent`")
         }
         AgentError::Refused(_) => (
-            Kind::Auth,
+            CliErrorKind::Auth,
             "a join token is good once and for a short time; make a new one with `runyard token create agent`",
         ),
         AgentError::NameTaken(_) => (
-            Kind::Auth,
+            CliErrorKind::Auth,
             "--node NAME gives this host another name; if that node is this host, and its directory was lost, `runyard nodes rm NODE` removes it first; the join token is still good",
         ),
-        AgentError::Gateway(_) => (Kind::Conflict, "--gateway IP:PORT names another address"),
-        AgentError::Metrics { .. } => (Kind::Conflict, "--metrics IP:PORT names another address"),
-        AgentError::Dial(_) => {
-            (Kind::Unreachable, "is the coordinator running, and the address right?")
+        AgentError::Gateway(_) => {
+            (CliErrorKind::Conflict, "--gateway IP:PORT names another address")
         }
-        _ => (Kind::Failed, "`runyard doctor` checks this host"),
+        AgentError::Metrics { .. } => {
+            (CliErrorKind::Conflict, "--metrics IP:PORT names another address")
+        }
+        AgentError::Dial(_) => {
+            (CliErrorKind::Unreachable, "is the coordinator running, and the address right?")
+        }
+        _ => (CliErrorKind::Failed, "`runyard doctor` checks this host"),
     };
-    Error::new(kind, error.to_string()).because(error).help(help)
+    CliError::new(kind, error.to_string()).because(error).help(help)
 }
 
 #[cfg(test)]

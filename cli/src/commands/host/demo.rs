@@ -13,20 +13,20 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use runyard_client::{Env, retry};
-use runyard_devcluster::{COORDINATOR, Cluster, Options};
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_client::{CommandContext, retry};
+use runyard_devcluster::{COORDINATOR, Cluster, ClusterOptions};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_output::{Cell, Column, Table, number, plain};
 use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
 use super::dev::agents;
-use super::dev::handle::{Handle, cluster_error, nodes_ready};
+use super::dev::handle::{DevClusterHandle, cluster_error, nodes_ready};
 use super::signals;
-use context::{MODEL, Scene};
-use narrator::Voice;
-use steps::Seen;
-use traffic::Asker;
+use context::{DemoContext, MODEL};
+use narrator::Narrator;
+use steps::StepSummary;
+use traffic::PredictionClient;
 
 const AGENTS: u64 = 2;
 const GPUS: u32 = 2;
@@ -47,7 +47,7 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let stop = signals::stop_on_signals(false)?;
     // Not in /tmp: workers get one of their own, and what it hides could not be shared with them.
     let parent = args.dir.clone().unwrap_or_else(|| env.paths.cache.join("demo"));
@@ -57,8 +57,8 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         sweep(&parent, env).await;
     }
     let dir = fresh(&parent)?;
-    let narrator = Voice::new(&env.printer);
-    let handle = match Handle::open(options(&dir, env)?).await {
+    let narrator = Narrator::new(&env.printer);
+    let handle = match DevClusterHandle::open(options(&dir, env)?).await {
         Ok(handle) => handle,
         Err(error) => {
             let _ = fs_err::remove_dir_all(&dir);
@@ -68,20 +68,20 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     let outcome = tokio::select! {
         // Boxed: the story is long. Dropping it is safe: what it started is stopped below.
         outcome = Box::pin(story(&handle, &dir, env, &narrator, &args, &stop)) => outcome,
-        () = stop.cancelled() => Err(Error::new(Kind::Interrupted, "interrupted")),
+        () = stop.cancelled() => Err(CliError::new(CliErrorKind::Interrupted, "interrupted")),
     };
     env.printer.note("stopping what the demo started");
     let stopped = handle.with(|cluster| cluster.stop(GRACE)).await?;
-    let interrupted = matches!(&outcome, Err(error) if error.kind == Kind::Interrupted);
+    let interrupted = matches!(&outcome, Err(error) if error.kind == CliErrorKind::Interrupted);
     if outcome.is_ok() || interrupted {
         let _ = fs_err::remove_dir_all(&dir);
     }
     stopped.map_err(cluster_error)?;
     match outcome {
-        Ok(()) => Ok(Exit::OK),
+        Ok(()) => Ok(ExitOutcome::OK),
         Err(error) if interrupted => {
             env.printer.warn(&format!("{}: nothing is left of the demo", error.message()));
-            Ok(Exit::of(Kind::Interrupted))
+            Ok(ExitOutcome::of(CliErrorKind::Interrupted))
         }
         Err(error) => Err(error.help(format!(
             "the logs of its processes are in `{}`",
@@ -92,7 +92,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
 
 /// Stops and removes what demos left that were killed, or that failed and kept their logs. A demo that
 /// runs holds its lock, and is passed over; so is what can't be removed, for it hinders nobody.
-async fn sweep(parent: &Path, env: &Env) {
+async fn sweep(parent: &Path, env: &CommandContext) {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
     for dir in entries.map(|entry| entry.path()) {
         let ours = dir.join("cluster").join("coordinator").join("admin.token").exists();
@@ -100,7 +100,7 @@ async fn sweep(parent: &Path, env: &Env) {
         if !ours {
             continue;
         }
-        let Ok(handle) = Handle::open(options).await else { continue };
+        let Ok(handle) = DevClusterHandle::open(options).await else { continue };
         if let Ok(Ok(())) = handle.with(|cluster| cluster.stop(GRACE)).await {
             let _ = fs_err::remove_dir_all(&dir);
         }
@@ -114,15 +114,16 @@ fn fresh(parent: &Path) -> Result<PathBuf> {
     std::fs::DirBuilder::new()
         .mode(0o700)
         .create(&dir)
-        .context(Kind::Failed, || format!("cannot make the folder `{}`", dir.display()))?;
-    fs_err::canonicalize(&dir).context(Kind::Failed, || "cannot find the demo's own folder".into())
+        .context(CliErrorKind::Failed, || format!("cannot make the folder `{}`", dir.display()))?;
+    fs_err::canonicalize(&dir)
+        .context(CliErrorKind::Failed, || "cannot find the demo's own folder".into())
 }
 
-fn options(dir: &Path, env: &Env) -> Result<Options> {
+fn options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
     let binary = std::env::current_exe()
-        .context(Kind::Failed, || "cannot find this program's own file".into())?;
+        .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?;
     let any_port = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-    Ok(Options {
+    Ok(ClusterOptions {
         binary,
         dir: dir.join("cluster"),
         listen: any_port,
@@ -134,10 +135,10 @@ fn options(dir: &Path, env: &Env) -> Result<Options> {
 }
 
 async fn story(
-    handle: &Handle,
+    handle: &DevClusterHandle,
     dir: &Path,
-    env: &Env,
-    narrator: &Voice,
+    env: &CommandContext,
+    narrator: &Narrator,
     args: &Args,
     stop: &CancellationToken,
 ) -> Result<()> {
@@ -153,13 +154,18 @@ async fn story(
     })
     .await?;
     introduce(handle, narrator, &nodes, &status).await?;
-    let gateway = handle
-        .with(|cluster| cluster.gateway())
-        .await?
-        .ok_or_else(|| Error::new(Kind::Internal, "the demo's cluster has no gateway"))?;
-    let asker = Asker::new(gateway, MODEL, files::request()?)?;
-    let scene =
-        Scene { env, handle: handle.clone(), client, narrator: narrator.clone(), asker, file };
+    let gateway = handle.with(|cluster| cluster.gateway()).await?.ok_or_else(|| {
+        CliError::new(CliErrorKind::Internal, "the demo's cluster has no gateway")
+    })?;
+    let asker = PredictionClient::new(gateway, MODEL, files::request()?)?;
+    let scene = DemoContext {
+        env,
+        handle: handle.clone(),
+        client,
+        narrator: narrator.clone(),
+        asker,
+        file,
+    };
     let seen = [
         Box::pin(steps::first(&scene)).await?,
         Box::pin(steps::better(&scene)).await?,
@@ -175,8 +181,8 @@ async fn story(
 }
 
 async fn introduce(
-    handle: &Handle,
-    narrator: &Voice,
+    handle: &DevClusterHandle,
+    narrator: &Narrator,
     nodes: &[v1::Node],
     status: &v1::StatusResponse,
 ) -> Result<()> {
@@ -209,7 +215,12 @@ async fn introduce(
     Ok(())
 }
 
-async fn finish(scene: &Scene<'_>, seen: &[Seen], page: &str, stay: bool) -> Result<()> {
+async fn finish(
+    scene: &DemoContext<'_>,
+    seen: &[StepSummary],
+    page: &str,
+    stay: bool,
+) -> Result<()> {
     let narrator = &scene.narrator;
     narrator.heading("What was seen")?;
     let mut table =

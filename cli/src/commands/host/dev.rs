@@ -7,15 +7,15 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use runyard_client::{Client, Env, is_finished, retry};
-use runyard_devcluster::{AgentOptions, Change, Cluster, Options};
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_client::{Client, CommandContext, is_finished, retry};
+use runyard_devcluster::{AgentOptions, Cluster, ClusterOptions, SupervisorEvent};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_output::plain;
 use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
 use super::signals;
-use handle::{Handle, nodes_ready};
+use handle::{DevClusterHandle, nodes_ready};
 
 /// How often the processes are looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -54,20 +54,25 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let stop = signals::stop_on_signals(false)?;
-    let handle = Handle::open(options(&args, env)?).await?;
+    let handle = DevClusterHandle::open(options(&args, env)?).await?;
     let outcome = keep(&handle, &args, env, &stop).await;
     // Whatever went wrong: what was started does not stay behind.
     let stopped = halt(&handle, env).await;
     outcome?;
     stopped?;
     env.printer.note("everything is stopped; the next `runyard dev` here goes on from this state");
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// Starts, tells where everything is, and watches until the signal.
-async fn keep(handle: &Handle, args: &Args, env: &Env, stop: &CancellationToken) -> Result<()> {
+async fn keep(
+    handle: &DevClusterHandle,
+    args: &Args,
+    env: &CommandContext,
+    stop: &CancellationToken,
+) -> Result<()> {
     let starting = handle.try_with(Cluster::start);
     let adopted = tokio::select! {
         adopted = starting => adopted?,
@@ -85,23 +90,25 @@ async fn keep(handle: &Handle, args: &Args, env: &Env, stop: &CancellationToken)
         }
         for change in handle.with(Cluster::watch).await? {
             env.printer.warn(&match change {
-                Change::Died { name, how, pause } => {
+                SupervisorEvent::Died { name, how, pause } => {
                     format!("✗ {name} died ({how}); starting it again in {} ms", pause.as_millis())
                 }
-                Change::Restarted { name } => format!("✓ {name} runs again"),
-                Change::Failed { name, error } => format!("✗ {name} did not start: {error}"),
+                SupervisorEvent::Restarted { name } => format!("✓ {name} runs again"),
+                SupervisorEvent::Failed { name, error } => {
+                    format!("✗ {name} did not start: {error}")
+                }
             });
         }
     }
 }
 
 /// Ends runs, then processes.
-async fn halt(handle: &Handle, env: &Env) -> Result<()> {
+async fn halt(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
     env.printer.note("\nstopping: runs, agents, replicas, coordinator");
     if let Ok(Ok(client)) = tokio::time::timeout(Duration::from_secs(2), handle.client(env)).await
         && let Err(error) = tokio::time::timeout(RUN_CANCEL_TIMEOUT, cancel_runs(&client, env))
             .await
-            .unwrap_or_else(|_| Err(Error::failed("runs did not end in time; they are killed")))
+            .unwrap_or_else(|_| Err(CliError::failed("runs did not end in time; they are killed")))
     {
         env.printer.warn(&format!("warning: {}", error.message()));
     }
@@ -110,10 +117,11 @@ async fn halt(handle: &Handle, env: &Env) -> Result<()> {
 }
 
 /// Cancels what is under way, and waits for its end.
-async fn cancel_runs(client: &Client, env: &Env) -> Result<()> {
-    let (_, runs) = tokio::time::timeout(Duration::from_secs(3), client.list(false, 0))
-        .await
-        .map_err(|_| Error::new(Kind::Unreachable, "the coordinator does not answer"))??;
+async fn cancel_runs(client: &Client, env: &CommandContext) -> Result<()> {
+    let (_, runs) =
+        tokio::time::timeout(Duration::from_secs(3), client.list(false, 0)).await.map_err(
+            |_| CliError::new(CliErrorKind::Unreachable, "the coordinator does not answer"),
+        )??;
     for run in runs.iter().filter(|run| !is_finished(&run.state)) {
         let cancelled = client.write(|client| {
             let mut runs = client.runs();
@@ -134,9 +142,9 @@ async fn cancel_runs(client: &Client, env: &Env) -> Result<()> {
 }
 
 async fn tell(
-    handle: &Handle,
+    handle: &DevClusterHandle,
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     nodes: &[v1::Node],
     adopted: &[String],
 ) -> Result<()> {
@@ -183,13 +191,14 @@ async fn tell(
     Ok(())
 }
 
-fn options(args: &Args, env: &Env) -> Result<Options> {
+fn options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
     let binary = std::env::current_exe()
-        .context(Kind::Failed, || "cannot find this program's own file".into())?;
+        .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?;
     let known = args.dir.join("ports.json").exists();
     let mounts = args.mounts.iter().map(|mount| {
-        fs_err::canonicalize(mount)
-            .context(Kind::NotFound, || format!("--mount: there is no `{}`", mount.display()))
+        fs_err::canonicalize(mount).context(CliErrorKind::NotFound, || {
+            format!("--mount: there is no `{}`", mount.display())
+        })
     });
     let mounts = mounts.collect::<Result<Vec<_>>>()?;
     let gateway = local_address(args.gateway_port, 7480, known);
@@ -197,7 +206,7 @@ fn options(args: &Args, env: &Env) -> Result<Options> {
     for agent in &mut agents {
         agent.cpu_milli = agent.cpu_milli.map(|milli| milli.max(CPU_LEAST));
     }
-    Ok(Options {
+    Ok(ClusterOptions {
         binary,
         dir: args.dir.clone(),
         listen: local_address(args.port, 7443, known),

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use runyard_client::Env;
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_server::{
     ExternalCa, InitError, JoinClusterError, NodeTimeouts, RunningServer, ServerConfig,
     ServerError, ShutdownReason,
@@ -17,31 +17,31 @@ use crate::allocator::give_back_at_rest;
 use crate::commands::value_parsers::parse_size;
 use crate::hardening::keep_memory_private;
 use crate::logging::start_daemon_logging;
-use crate::sd_notify::Manager;
+use crate::sd_notify::ServiceNotifier;
 
 /// Flags of `server`.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<ServerCommand>,
     #[command(flatten)]
-    serve: Serve,
+    serve: ServeArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum ServerCommand {
     /// Make a new group: its keys, its empty log, its first token
     Init {
         #[command(flatten)]
-        dir: Dir,
+        dir: ServerDirArgs,
         #[command(flatten)]
-        given: Given,
+        given: ExternalCaArgs,
     },
     /// Make the directory of a further coordinator of a group; then start it
     Join {
         #[command(flatten)]
-        dir: Dir,
+        dir: ServerDirArgs,
         /// What `runyard cluster add` prints: a token, and where the group is
         #[arg(value_name = "TOKEN@HOST:PORT", env = "RUNYARD_JOIN", hide_env_values = true)]
         join: String,
@@ -49,7 +49,7 @@ enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Dir {
+pub(crate) struct ServerDirArgs {
     /// The coordinator's own directory [default: $XDG_STATE_HOME/runyard/server]
     #[arg(long, value_name = "DIR", env = "RUNYARD_SERVER_DIR", hide_env_values = true)]
     dir: Option<PathBuf>,
@@ -57,7 +57,7 @@ pub(crate) struct Dir {
 
 /// A certificate authority of the operator's own.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Given {
+pub(crate) struct ExternalCaArgs {
     /// Your own certificate authority instead of a new one, as PEM; with those above it, if clients are to be shown them
     #[arg(long, value_name = "FILE", requires = "ca_key")]
     ca_cert: Option<PathBuf>,
@@ -66,7 +66,7 @@ pub(crate) struct Given {
     ca_key: Option<PathBuf>,
 }
 
-impl Given {
+impl ExternalCaArgs {
     pub(crate) fn is_given(&self) -> bool {
         self.ca_cert.is_some()
     }
@@ -77,9 +77,9 @@ impl Given {
 }
 
 #[derive(Debug, clap::Args)]
-struct Serve {
+struct ServeArgs {
     #[command(flatten)]
-    dir: Dir,
+    dir: ServerDirArgs,
     /// Where users and agents are answered; port 0 takes a free one
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7443")]
     listen: SocketAddr,
@@ -109,17 +109,19 @@ fn duration(text: &str) -> std::result::Result<DurationMs, String> {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let (global, _) = env.settings();
     start_daemon_logging(global.verbose, global.color, None);
     match args.verb {
-        Some(Verb::Init { dir, given }) => init(&dir.resolve()?, given.authority().as_ref(), env),
-        Some(Verb::Join { dir, join }) => enter(&dir.resolve()?, &join, env).await,
+        Some(ServerCommand::Init { dir, given }) => {
+            init(&dir.resolve()?, given.authority().as_ref(), env)
+        }
+        Some(ServerCommand::Join { dir, join }) => enter(&dir.resolve()?, &join, env).await,
         None => serve(args.serve, env).await,
     }
 }
 
-impl Dir {
+impl ServerDirArgs {
     pub(crate) fn resolve(self) -> Result<PathBuf> {
         match self.dir {
             Some(dir) => Ok(dir),
@@ -136,12 +138,12 @@ pub(super) fn state_dir(what: &str) -> Result<PathBuf> {
         .or_else(|| absolute("HOME").map(|home| home.join(".local/state")))
         .map(|state| state.join("runyard").join(what))
         .ok_or_else(|| {
-            Error::usage("neither XDG_STATE_HOME nor HOME is set")
+            CliError::usage("neither XDG_STATE_HOME nor HOME is set")
                 .help("name a directory with --dir DIR")
         })
 }
 
-fn init(dir: &Path, given: Option<&ExternalCa>, env: &Env) -> Result<Exit> {
+fn init(dir: &Path, given: Option<&ExternalCa>, env: &CommandContext) -> Result<ExitOutcome> {
     let made = runyard_server::init_under(dir, given).map_err(|error| explain(error.into()))?;
     let dir = dir.display();
     if env.printer.structured() {
@@ -154,7 +156,7 @@ fn init(dir: &Path, given: Option<&ExternalCa>, env: &Env) -> Result<Exit> {
             "ca_pem": made.ca_pem,
         });
         env.printer.answer(&value)?;
-        return Ok(Exit::OK);
+        return Ok(ExitOutcome::OK);
     }
     env.printer.data(
         format!(
@@ -172,10 +174,10 @@ fn init(dir: &Path, given: Option<&ExternalCa>, env: &Env) -> Result<Exit> {
         made.pin,
         made.admin_file.display()
     ));
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-async fn enter(dir: &Path, join: &str, env: &Env) -> Result<Exit> {
+async fn enter(dir: &Path, join: &str, env: &CommandContext) -> Result<ExitOutcome> {
     let (token, addresses) = split_join(join, "peer")?;
     let entered = runyard_server::enter(dir, &token, &addresses).await.map_err(refused)?;
     let (dir, peer) = (dir.display(), format!("{:016x}", entered.peer));
@@ -183,23 +185,23 @@ async fn enter(dir: &Path, join: &str, env: &Env) -> Result<Exit> {
         let value =
             serde_json::json!({ "group": entered.group, "peer": peer, "dir": dir.to_string() });
         env.printer.answer(&value)?;
-        return Ok(Exit::OK);
+        return Ok(ExitOutcome::OK);
     }
     let text = format!("group      {}\npeer       {peer}\ndirectory  {dir}\n", entered.group);
     env.printer.data(text.as_bytes())?;
     env.printer.next(&format!("runyard server --dir {dir} --host HOST"));
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-async fn serve(args: Serve, env: &Env) -> Result<Exit> {
+async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     keep_memory_private();
     let node_timeouts = NodeTimeouts::new(args.node_unreachable_after, args.node_lost_after)
-        .map_err(|error| Error::usage(error.to_string()).help(error.remedy()))?;
+        .map_err(|error| CliError::usage(error.to_string()).help(error.remedy()))?;
     let dir = args.dir.resolve()?;
     // Its log is whole at any moment, and agents are not its children.
     let stop = signals::stop_on_signals(true)?;
     let program = std::env::current_exe()
-        .context(Kind::Failed, || "cannot find this program's own file".into())?;
+        .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?;
     let next = current_binary()?;
     let mut hosts = args.hosts;
     if hosts.is_empty() {
@@ -216,7 +218,7 @@ async fn serve(args: Serve, env: &Env) -> Result<Exit> {
         peer_listen: args.peer_listen,
         node_timeouts,
     };
-    let manager = Manager::from_environment();
+    let manager = ServiceNotifier::from_environment();
     // One that begins anew is expected to live already.
     manager.show_life();
     let started = runyard_server::start(config, stop).await.map_err(explain)?;
@@ -228,7 +230,7 @@ async fn serve(args: Serve, env: &Env) -> Result<Exit> {
     let _ = fs_err::remove_file(address_file(&dir));
     match ended? {
         ShutdownReason::BeginsAnew => Err(exec_binary(&next)),
-        ShutdownReason::Stopped => Ok(Exit::OK),
+        ShutdownReason::Stopped => Ok(ExitOutcome::OK),
     }
 }
 
@@ -254,7 +256,9 @@ fn announce(dir: &Path, started: &RunningServer) -> Result<()> {
             tracing::warn!(%error, "there is no room to say where this server listens");
             Ok(())
         }
-        said => said.context(Kind::Failed, || "cannot say where this server listens".into()),
+        said => {
+            said.context(CliErrorKind::Failed, || "cannot say where this server listens".into())
+        }
     }
 }
 
@@ -277,51 +281,54 @@ fn own_hosts(listen: SocketAddr) -> Vec<String> {
 }
 
 /// What to do about a coordinator that is not let in.
-fn refused(error: JoinClusterError) -> Error {
+fn refused(error: JoinClusterError) -> CliError {
     let (kind, help) = match error {
         JoinClusterError::Init(error) => return explain(error.into()),
         JoinClusterError::Dial(error) => return error.into(),
         JoinClusterError::Refused(_) => (
-            Kind::Auth,
+            CliErrorKind::Auth,
             "a token is good once and for a short time; make a new one with `runyard cluster add`",
         ),
         JoinClusterError::Alone => {
-            (Kind::Conflict, "nothing was changed, and the token is good still")
+            (CliErrorKind::Conflict, "nothing was changed, and the token is good still")
         }
     };
-    Error::new(kind, error.to_string()).help(help)
+    CliError::new(kind, error.to_string()).help(help)
 }
 
 /// What to do where a coordinator's data is lost: an empty log would have forgotten what it acknowledged.
 const SUCCESSOR: &str = "a coordinator of a group that had its data here can't come back without it: `runyard cluster replace ID`, asked of the others, prints the `runyard server join` that puts a new one in its place (`runyard cluster status` lists the ids); one that was alone comes back by `runyard backup restore`";
 
 /// What to do about a coordinator that does not start.
-fn explain(error: ServerError) -> Error {
+fn explain(error: ServerError) -> CliError {
     let (kind, help) = match &error {
         ServerError::Init(InitError::Missing { dir }) => (
-            Kind::NotFound,
+            CliErrorKind::NotFound,
             format!("`runyard server init --dir {}` makes a new group; {SUCCESSOR}", dir.display()),
         ),
-        ServerError::Init(InitError::Exists { .. }) => {
-            (Kind::Conflict, "a group is made once; the one that is there is untouched".into())
+        ServerError::Init(InitError::Exists { .. }) => (
+            CliErrorKind::Conflict,
+            "a group is made once; the one that is there is untouched".into(),
+        ),
+        ServerError::Init(InitError::Authority { .. }) => {
+            (CliErrorKind::Usage, "nothing was made".into())
         }
-        ServerError::Init(InitError::Authority { .. }) => (Kind::Usage, "nothing was made".into()),
         ServerError::Init(InitError::Io { .. } | InitError::Log { .. }) => (
-            Kind::Failed,
+            CliErrorKind::Failed,
             "the directory must be writable by this user; --dir names another".into(),
         ),
         ServerError::Listen(_) => (
-            Kind::Conflict,
+            CliErrorKind::Conflict,
             "--listen IP:PORT names another address; port 0 takes a free one".into(),
         ),
-        lost if lost.has_lost_log() => (Kind::Failed, SUCCESSOR.into()),
+        lost if lost.has_lost_log() => (CliErrorKind::Failed, SUCCESSOR.into()),
         ServerError::Consensus { .. } => (
-            Kind::Conflict,
+            CliErrorKind::Conflict,
             "one server at a time works on a directory; --dir names another".into(),
         ),
-        _ => (Kind::Failed, String::new()),
+        _ => (CliErrorKind::Failed, String::new()),
     };
     let message = error.to_string();
-    let shown = Error::new(kind, message).because(error);
+    let shown = CliError::new(kind, message).because(error);
     if help.is_empty() { shown } else { shown.help(help) }
 }

@@ -1,6 +1,6 @@
 //! SIGINT, SIGTERM and SIGHUP as a token.
 
-use runyard_errors::{Context as _, Kind, Result};
+use runyard_errors::{CliErrorKind, ErrorContext as _, Result};
 use runyard_transport::task;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 /// somebody `impatient` to be served: then the third ends the process where it stands.
 pub(crate) fn stop_on_signals(impatient: bool) -> Result<CancellationToken> {
     let failed = || "cannot listen for signals".to_owned();
-    let mut interrupt = signal(SignalKind::interrupt()).context(Kind::Failed, failed)?;
-    let mut terminate = signal(SignalKind::terminate()).context(Kind::Failed, failed)?;
-    let mut hangup = signal(SignalKind::hangup()).context(Kind::Failed, failed)?;
+    let mut interrupt = signal(SignalKind::interrupt()).context(CliErrorKind::Failed, failed)?;
+    let mut terminate = signal(SignalKind::terminate()).context(CliErrorKind::Failed, failed)?;
+    let mut hangup = signal(SignalKind::hangup()).context(CliErrorKind::Failed, failed)?;
     let stop = CancellationToken::new();
     let told = stop.clone();
     drop(task::spawn("signals", async move {

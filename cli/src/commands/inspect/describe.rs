@@ -8,9 +8,9 @@ pub(crate) use node::NodeView;
 pub(crate) use run_view::{RunView, commit};
 pub(crate) use serving::{DeploymentView, ModelView, last_rollout};
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Error, Exit, Kind, Result};
-use runyard_output::Output;
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
+use runyard_output::Printable;
 use runyard_proto::v1;
 
 use crate::commands::stdin;
@@ -27,14 +27,14 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.reader().await?;
     let name = stdin::name(&args.name)?;
-    let mut parts: Vec<(&str, Box<dyn Output>)> = Vec::new();
+    let mut parts: Vec<(&str, Box<dyn Printable>)> = Vec::new();
     let found = async {
         let target = client.target(&name).await?;
         let run = client.run(&target.run).await?;
-        Ok::<_, Error>((target, run))
+        Ok::<_, CliError>((target, run))
     };
     let subject = match found.await {
         Ok((target, run)) => {
@@ -42,7 +42,10 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             target.key()
         }
         // `node-1` could have been a run.
-        Err(error) if matches!(error.kind, Kind::Usage | Kind::NotFound) && is_plain(&name) => {
+        Err(error)
+            if matches!(error.kind, CliErrorKind::Usage | CliErrorKind::NotFound)
+                && is_plain(&name) =>
+        {
             parts = other(&client, &name).await?;
             name
         }
@@ -50,12 +53,12 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     };
     if args.events {
         let events = super::events::collect(&client, &subject, 200).await?;
-        parts.push(("events", Box::new(super::events::Events(events))));
+        parts.push(("events", Box::new(super::events::EventList(events))));
     }
-    let parts: Vec<(&str, &dyn Output)> =
+    let parts: Vec<(&str, &dyn Printable)> =
         parts.iter().map(|(key, part)| (*key, part.as_ref())).collect();
     env.printer.show_parts(&parts)?;
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 fn is_plain(name: &str) -> bool {
@@ -64,8 +67,8 @@ fn is_plain(name: &str) -> bool {
 
 /// A node, a model, a deployment: whichever has the name; where several have it, all are shown. For
 /// programs each stands under what it is, so that a document has one form however many there are.
-async fn other(client: &Client, name: &str) -> Result<Vec<(&'static str, Box<dyn Output>)>> {
-    let mut found: Vec<(&'static str, Box<dyn Output>)> = Vec::new();
+async fn other(client: &Client, name: &str) -> Result<Vec<(&'static str, Box<dyn Printable>)>> {
+    let mut found: Vec<(&'static str, Box<dyn Printable>)> = Vec::new();
     if let Some(node) = present(crate::commands::admin::nodes::get(client, name).await)? {
         found.push(("node", Box::new(NodeView(node))));
     }
@@ -84,7 +87,7 @@ async fn other(client: &Client, name: &str) -> Result<Vec<(&'static str, Box<dyn
                 ),
                 None => "`runyard ps -a`, `runyard nodes ls`, `runyard models ls` and `runyard deploy ls` list what there is".to_owned(),
             };
-            Err(Error::not_found(format!("nothing is called `{name}`")).help(help))
+            Err(CliError::not_found(format!("nothing is called `{name}`")).help(help))
         }
     }
 }
@@ -92,7 +95,9 @@ async fn other(client: &Client, name: &str) -> Result<Vec<(&'static str, Box<dyn
 fn present<T>(answer: Result<T>) -> Result<Option<T>> {
     match answer {
         Ok(thing) => Ok(Some(thing)),
-        Err(error) if matches!(error.kind, Kind::NotFound | Kind::Usage) => Ok(None),
+        Err(error) if matches!(error.kind, CliErrorKind::NotFound | CliErrorKind::Usage) => {
+            Ok(None)
+        }
         Err(error) => Err(error),
     }
 }

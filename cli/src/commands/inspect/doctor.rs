@@ -3,13 +3,13 @@
 mod checks;
 mod node;
 
-use runyard_client::{Env, once};
-use runyard_errors::{Exit, Kind, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, glyph, plain, wrapped};
+use runyard_client::{CommandContext, once};
+use runyard_errors::{CliErrorKind, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, glyph, plain, wrapped};
 use runyard_proto::v1::{self, HostCheck};
 use serde_json::Value;
 
-use crate::commands::list::List;
+use crate::commands::list::IndexedList;
 
 /// Flags of `doctor`.
 #[derive(Debug, clap::Args)]
@@ -20,7 +20,7 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says; exit code 1 if something failed.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let checks = match &args.node {
         None => checks::all(env).await,
         Some(name) => {
@@ -33,13 +33,13 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         }
     };
     let failed = checks.iter().any(|check| check.state == "fail");
-    env.printer.show(&Checks(List { index: 0, items: checks }))?;
-    Ok(if failed { Exit::of(Kind::Failed) } else { Exit::OK })
+    env.printer.show(&HostCheckList(IndexedList { index: 0, items: checks }))?;
+    Ok(if failed { ExitOutcome::of(CliErrorKind::Failed) } else { ExitOutcome::OK })
 }
 
-struct Checks(List<HostCheck>);
+struct HostCheckList(IndexedList<HostCheck>);
 
-impl Output for Checks {
+impl Printable for HostCheckList {
     fn json(&self) -> Result<Value> {
         self.0.to_json("HostCheck")
     }
@@ -49,7 +49,7 @@ impl Output for Checks {
         bad.map(|check| check.name.clone()).collect()
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("CHECK"),
             Column::new("STATE"),
@@ -68,7 +68,7 @@ impl Output for Checks {
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let width = self.0.items.iter().map(|check| check.name.len()).max().unwrap_or(0);
         // What is said stands in a column of its own, however long it is.
         let room = look.width.map_or(usize::MAX, |all| usize::from(all).saturating_sub(width + 6));

@@ -1,8 +1,10 @@
 //! `runyard events`: what happened.
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Exit, Kind, Result};
-use runyard_output::{Cell, Column, Items, Look, Output, Table, json_of, plain, time};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliErrorKind, ExitOutcome, Result};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, StreamingList, Table, json_of, plain, time,
+};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
@@ -23,7 +25,7 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = if args.follow { env.client().await? } else { env.reader().await? };
     let mut request = v1::EventsRequest {
         from_index: args.from,
@@ -34,19 +36,19 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     };
     if !args.follow {
         let events = read(&client, request).await?;
-        env.printer.show(&Events(events))?;
-        return Ok(Exit::OK);
+        env.printer.show(&EventList(events))?;
+        return Ok(ExitOutcome::OK);
     }
     let mut items = env.printer.items();
     let exit = tokio::select! {
         // Both may be dropped: reading changes nothing.
         ended = follow(&client, env, &mut request, &mut items) => {
             ended?;
-            Exit::OK
+            ExitOutcome::OK
         }
         _ = tokio::signal::ctrl_c() => {
             env.printer.note(&format!("→ runyard events -f --from {}", request.from_index));
-            Exit::of(Kind::Interrupted)
+            ExitOutcome::of(CliErrorKind::Interrupted)
         }
     };
     env.printer.data(items.end().as_bytes())?;
@@ -56,9 +58,9 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
 /// Prints events as they come; after a break it goes on behind the last one, kept in `request`.
 async fn follow(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     request: &mut v1::EventsRequest,
-    items: &mut Items,
+    items: &mut StreamingList,
 ) -> Result<()> {
     let mut left = request.limit;
     loop {
@@ -118,9 +120,9 @@ async fn read(client: &Client, request: v1::EventsRequest) -> Result<Vec<v1::Eve
 
 /// A list of events.
 #[derive(Debug)]
-pub(crate) struct Events(pub(crate) Vec<v1::Event>);
+pub(crate) struct EventList(pub(crate) Vec<v1::Event>);
 
-impl Output for Events {
+impl Printable for EventList {
     fn json(&self) -> Result<Value> {
         let items: Vec<Value> =
             self.0.iter().map(|event| json_of("Event", event)).collect::<Result<_>>()?;
@@ -132,7 +134,7 @@ impl Output for Events {
         self.0.iter().map(|event| event.index.to_string()).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::wide("INDEX"),
             Column::new("AGE"),

@@ -4,10 +4,10 @@ mod fleet;
 
 use std::time::Duration;
 
-use self::fleet::Fleet;
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
-use runyard_output::{Look, Screen, age};
+use self::fleet::FleetSnapshot;
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{RenderOptions, Screen, age};
 
 /// Between two looks.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -21,19 +21,19 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let printer = &env.printer;
     if args.once || !printer.stdout_tty || printer.for_programs() || printer.quiet {
-        printer.show(&Fleet::read(&env.reader().await?).await?)?;
-        return Ok(Exit::OK);
+        printer.show(&FleetSnapshot::read(&env.reader().await?).await?)?;
+        return Ok(ExitOutcome::OK);
     }
     let client = env.client().await?;
-    let mut fleet = Fleet::read(&client).await?;
+    let mut fleet = FleetSnapshot::read(&client).await?;
     let mut screen = Screen::open(printer)?;
     let mut trouble = None;
     loop {
         let (columns, rows) = screen.size();
-        let look = Look { width: Some(columns), ..printer.look() };
+        let look = RenderOptions { width: Some(columns), ..printer.look() };
         let note = match &trouble {
             None => "q leaves".to_owned(),
             // The last answer stays in sight.
@@ -41,12 +41,12 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         };
         screen.draw(&fleet.screen(&look, rows.into(), &note))?;
         if !screen.wait(REFRESH_INTERVAL).await {
-            return Ok(Exit::OK);
+            return Ok(ExitOutcome::OK);
         }
         let read = tokio::select! {
             // Cancel-safe: it only reads.
-            read = Fleet::read(&client) => read,
-            () = screen.left() => return Ok(Exit::OK),
+            read = FleetSnapshot::read(&client) => read,
+            () = screen.left() => return Ok(ExitOutcome::OK),
         };
         trouble = match read {
             Ok(now) => {

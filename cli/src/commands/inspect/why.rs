@@ -4,13 +4,15 @@ mod lineage;
 
 use std::time::Duration;
 
-use runyard_client::{Client, Env, Target, is_run_name};
-use runyard_errors::{Exit, Kind, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, glyph, json_of, plain, wrapped};
+use runyard_client::{Client, CommandContext, RunTarget, is_run_name};
+use runyard_errors::{CliErrorKind, ExitOutcome, Result};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, glyph, json_of, plain, wrapped,
+};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use crate::commands::runs::logs::Tail;
+use crate::commands::runs::logs::TailFilter;
 use crate::commands::stdin;
 
 /// Flags of `why`.
@@ -22,7 +24,7 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.reader().await?;
     let name = stdin::name(&args.target)?;
     if let Some((model, selector)) = name.split_once('@')
@@ -30,23 +32,23 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         && !selector.contains('/')
     {
         let lineage = lineage(&client, model, selector).await?;
-        env.printer.show(&lineage::Lineage(lineage))?;
-        return Ok(Exit::OK);
+        env.printer.show(&lineage::LineageView(lineage))?;
+        return Ok(ExitOutcome::OK);
     }
     // A replica of a deployment belongs to no run.
     let mut asked = match name.split_once('@') {
-        Some((deployment, _)) if !deployment.is_empty() => vec![Asked { key: name, alike: 0 }],
+        Some((deployment, _)) if !deployment.is_empty() => vec![WhyQuery { key: name, alike: 0 }],
         _ => waiting(&client, &client.target(&name).await?).await?,
     };
     let left = asked.split_off(asked.len().min(ASKED_MAX));
     let mut answers = Vec::new();
-    for Asked { key, alike } in asked {
+    for WhyQuery { key, alike } in asked {
         let answer = client.why(&key).await?;
         let last_lines = last_lines(&client, &answer.log).await;
-        answers.push(Why { answer, last_lines, alike });
+        answers.push(TaskExplanation { answer, last_lines, alike });
     }
     let next = answers.iter().map(|why| why.answer.next.clone()).find(|next| !next.is_empty());
-    env.printer.show(&Whys(answers))?;
+    env.printer.show(&ExplanationList(answers))?;
     if let Some(first) = left.first() {
         let more: usize = left.iter().map(|one| one.alike + 1).sum();
         env.printer.note(&format!("… and {more} more; `runyard why {}` tells of one", first.key));
@@ -54,7 +56,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     if let Some(next) = next {
         env.printer.next(&plain(&next));
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// Lines of a failed worker's log that are shown.
@@ -72,7 +74,7 @@ async fn last_lines(client: &Client, worker: &str) -> Vec<String> {
         tail_lines: LINES,
         ..Default::default()
     });
-    let mut tail = Tail::new(LINES);
+    let mut tail = TailFilter::new(LINES);
     let reading = async {
         while let Ok(Some(record)) = logs.next().await {
             tail.push(record);
@@ -89,15 +91,15 @@ const ASKED_MAX: usize = 8;
 
 /// A task that stands for those that wait as it does.
 #[derive(Debug, PartialEq, Eq)]
-struct Asked {
+struct WhyQuery {
     key: String,
     /// How many others it stands for.
     alike: usize,
 }
 
 /// The tasks that wait, of a run or a stage; what was named itself where none does.
-async fn waiting(client: &Client, target: &Target) -> Result<Vec<Asked>> {
-    let itself = || vec![Asked { key: target.key(), alike: 0 }];
+async fn waiting(client: &Client, target: &RunTarget) -> Result<Vec<WhyQuery>> {
+    let itself = || vec![WhyQuery { key: target.key(), alike: 0 }];
     if target.rest.contains('[') || !is_run_name(&target.run) {
         return Ok(itself());
     }
@@ -107,8 +109,8 @@ async fn waiting(client: &Client, target: &Target) -> Result<Vec<Asked>> {
 
 /// Those that wait, one of each kind: tasks of a stage want the same, and what else there is to say of them is their reason and
 /// where they are.
-fn alike(run: &v1::Run, target: &Target) -> Vec<Asked> {
-    let mut kinds: Vec<(_, Asked)> = Vec::new();
+fn alike(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
+    let mut kinds: Vec<(_, WhyQuery)> = Vec::new();
     for stage in &run.stages {
         for task in stage.tasks.iter().filter(|task| target.covers(&task.key)) {
             let workers = match task.state.as_str() {
@@ -120,7 +122,7 @@ fn alike(run: &v1::Run, target: &Target) -> Vec<Asked> {
             let kind = (&stage.name, &task.state, &task.reason, nodes);
             match kinds.iter_mut().find(|(known, _)| *known == kind) {
                 Some((_, asked)) => asked.alike += 1,
-                None => kinds.push((kind, Asked { key: task.key.clone(), alike: 0 })),
+                None => kinds.push((kind, WhyQuery { key: task.key.clone(), alike: 0 })),
             }
         }
     }
@@ -140,7 +142,7 @@ async fn lineage(client: &Client, model: &str, selector: &str) -> Result<v1::Lin
         })
         .await;
     lineage.map_err(|error| match error.kind {
-        Kind::NotFound => {
+        CliErrorKind::NotFound => {
             error.help(format!("`runyard models get {model}` lists versions and aliases"))
         }
         _ => error,
@@ -149,10 +151,10 @@ async fn lineage(client: &Client, model: &str, selector: &str) -> Result<v1::Lin
 
 /// What is to be said of one task, or of several of a run.
 #[derive(Debug)]
-struct Whys(Vec<Why>);
+struct ExplanationList(Vec<TaskExplanation>);
 
 #[derive(Debug)]
-struct Why {
+struct TaskExplanation {
     answer: v1::WhyResponse,
     /// Of the log of the worker that decided it.
     last_lines: Vec<String>,
@@ -160,7 +162,7 @@ struct Why {
     alike: usize,
 }
 
-impl Output for Whys {
+impl Printable for ExplanationList {
     fn json(&self) -> Result<Value> {
         let mut items = Vec::new();
         for why in &self.0 {
@@ -178,13 +180,13 @@ impl Output for Whys {
         self.0.iter().map(|why| why.answer.task.clone()).collect()
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let mut table = Table::new(columns(), "");
         self.0.iter().for_each(|why| why.rows(&mut table));
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let parts: Vec<String> = self.0.iter().map(|why| why.text(look)).collect();
         Some(parts.join("\n"))
     }
@@ -200,7 +202,7 @@ fn columns() -> [Column; 5] {
     ]
 }
 
-impl Why {
+impl TaskExplanation {
     fn rows(&self, table: &mut Table) {
         let why = &self.answer;
         for reason in &why.reasons {
@@ -214,7 +216,7 @@ impl Why {
         }
     }
 
-    fn text(&self, look: &Look) -> String {
+    fn text(&self, look: &RenderOptions) -> String {
         let why = &self.answer;
         let more = match self.alike {
             0 => String::new(),

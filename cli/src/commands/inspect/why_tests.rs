@@ -1,7 +1,7 @@
 use super::*;
 
-fn look() -> Look {
-    Look { now_ms: 100_000, wide: false, width: None, color: false }
+fn look() -> RenderOptions {
+    RenderOptions { now_ms: 100_000, wide: false, width: None, color: false }
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn reasons_count_their_nodes() {
         cheapest_change: "2 GPUs in place of 4".into(),
         ..Default::default()
     };
-    let why = Whys(vec![Why { answer, last_lines: Vec::new(), alike: 57 }]);
+    let why = ExplanationList(vec![TaskExplanation { answer, last_lines: Vec::new(), alike: 57 }]);
     insta::assert_snapshot!(why.text(&look()).expect("text"));
 }
 
@@ -41,8 +41,8 @@ fn of_tasks_that_are_alike_one_is_asked_about() {
     tasks.extend((2..60).map(|index| task(index, "queued", "")));
     let stage = v1::Stage { name: "train".into(), tasks, ..Default::default() };
     let run = v1::Run { name: "d-1".into(), stages: vec![stage], ..Default::default() };
-    let asked = |index: usize, alike| Asked { key: format!("d-1/train[{index}]"), alike };
-    let target = Target { run: "d-1".into(), rest: String::new() };
+    let asked = |index: usize, alike| WhyQuery { key: format!("d-1/train[{index}]"), alike };
+    let target = RunTarget { run: "d-1".into(), rest: String::new() };
     assert_eq!(alike(&run, &target), [asked(1, 0), asked(2, 57)]);
 }
 
@@ -59,7 +59,7 @@ fn a_failure_shows_its_exit_and_its_last_lines() {
         ..Default::default()
     };
     let last_lines = vec!["Traceback".into(), "ValueError: \u{1b}[31mbad".into()];
-    let whys = Whys(vec![Why { answer, last_lines, alike: 0 }]);
+    let whys = ExplanationList(vec![TaskExplanation { answer, last_lines, alike: 0 }]);
     insta::assert_snapshot!(whys.text(&look()).expect("text"));
     let json = whys.json().expect("json");
     assert_eq!(json["items"][0]["last_lines"][0], "Traceback");
@@ -75,7 +75,7 @@ fn a_version_tells_where_it_comes_from() {
     };
     let record = r#"{"format":1,"checks":[{"name":"accuracy","verdict":"pass","difference":0.0123,
         "interval":[-0.004,0.0286],"margin":0.02,"n":899,"details":{"b":3}}]}"#;
-    let lineage = lineage::Lineage(v1::LineageResponse {
+    let lineage = lineage::LineageView(v1::LineageResponse {
         model: "digits".into(),
         version: 2,
         aliases: vec!["champion".into()],

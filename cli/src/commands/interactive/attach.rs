@@ -1,9 +1,9 @@
 //! `runyard attach`: what a stage writes from now on, and how it ends.
 
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
 
-use super::remote_command::Place;
+use super::remote_command::WorkerTargetArgs;
 use crate::commands::runs::logs;
 use crate::commands::runs::run::remote_code;
 use crate::commands::runs::watch::ended;
@@ -12,11 +12,11 @@ use crate::commands::runs::watch::ended;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    place: WorkerTargetArgs,
 }
 
 /// What is to be known before the first line. Who comes a moment too late gets the last lines and the exit status all the same.
-async fn opening(env: &Env, name: &str) -> Result<String> {
+async fn opening(env: &CommandContext, name: &str) -> Result<String> {
     let goes_on = format!(
         "stages read nothing that is typed here; `runyard shell {name}` goes in; Ctrl-C leaves it alone"
     );
@@ -39,11 +39,11 @@ async fn opening(env: &Env, name: &str) -> Result<String> {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let Place { target, rank } = args.place;
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let WorkerTargetArgs { target, rank } = args.place;
     env.printer.note(&opening(env, &target).await?);
     let exit = logs::run(logs::Args::from_now(target.clone(), rank), env).await?;
-    if exit != Exit::OK {
+    if exit != ExitOutcome::OK {
         return Ok(exit);
     }
     let client = env.client().await?;
@@ -52,5 +52,5 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     for stage in &mut run.stages {
         stage.tasks.retain(|task| target.covers(&task.key));
     }
-    Ok(remote_code(&run).map_or(Exit::OK, Exit))
+    Ok(remote_code(&run).map_or(ExitOutcome::OK, ExitOutcome))
 }

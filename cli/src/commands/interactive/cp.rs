@@ -6,13 +6,13 @@ mod location;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Context, Error, Exit, Kind, Result};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext, ExitOutcome, Result};
 use tokio::io::{empty, sink};
 
-use super::remote_command::{self, Ended, Place};
-use archive::Unpacked;
-use location::Side;
+use super::remote_command::{self, ExecOutcome, WorkerTargetArgs};
+use archive::UnpackedArchive;
+use location::CopyEndpoint;
 
 /// Flags of `cp`.
 #[derive(Debug, clap::Args)]
@@ -43,10 +43,10 @@ mv -f -- "$new/x" "$folder/$name"
 "#;
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let place = |target| Place { target, rank: args.rank };
-    match (Side::parse(&args.from), Side::parse(&args.to)) {
-        (Side::There { target, path }, Side::Here(to)) => {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let place = |target| WorkerTargetArgs { target, rank: args.rank };
+    match (CopyEndpoint::parse(&args.from), CopyEndpoint::parse(&args.to)) {
+        (CopyEndpoint::There { target, path }, CopyEndpoint::Here(to)) => {
             let client = env.client().await?;
             let (copy, warning) = fetch(&client, &place(target), &path, &to).await?;
             if let Some(warning) = warning {
@@ -54,21 +54,21 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             }
             env.printer.note(&format!("{} -> {}", args.from, copy.display()));
         }
-        (Side::Here(from), Side::There { target, path }) => {
+        (CopyEndpoint::Here(from), CopyEndpoint::There { target, path }) => {
             let client = env.client().await?;
             send(&client, &place(target), &from, &path).await?;
             env.printer.note(&format!("{} -> {}", from.display(), args.to));
         }
-        (Side::Here(_), Side::Here(_)) => {
-            return Err(Error::usage("neither path is in a worker")
+        (CopyEndpoint::Here(_), CopyEndpoint::Here(_)) => {
+            return Err(CliError::usage("neither path is in a worker")
                 .help("write one as NAME:PATH, e.g. digits-42/train:out/model.pt"));
         }
-        (Side::There { .. }, Side::There { .. }) => {
-            return Err(Error::usage("both paths are in workers")
+        (CopyEndpoint::There { .. }, CopyEndpoint::There { .. }) => {
+            return Err(CliError::usage("both paths are in workers")
                 .help("copy to a folder here first, and from there"));
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// The two ends of a pipe: one for a thread that blocks, one for the worker.
@@ -77,13 +77,13 @@ fn pipe() -> Result<(UnixStream, tokio::net::UnixStream)> {
         there.set_nonblocking(true)?;
         Ok((here, tokio::net::UnixStream::from_std(there)?))
     });
-    made.context(Kind::Failed, || "cannot make a pipe".to_owned())
+    made.context(CliErrorKind::Failed, || "cannot make a pipe".to_owned())
 }
 
 /// Copies from a worker; where the copy is, and what is to be said of it.
 async fn fetch(
     client: &Client,
-    place: &Place,
+    place: &WorkerTargetArgs,
     path: &str,
     to: &Path,
 ) -> Result<(PathBuf, Option<String>)> {
@@ -93,49 +93,53 @@ async fn fetch(
         false => to.to_owned(),
     };
     if copy.is_dir() {
-        return Err(Error::new(
-            Kind::Conflict,
+        return Err(CliError::new(
+            CliErrorKind::Conflict,
             format!("there is a folder {} already", copy.display()),
         )
         .help("move it away, or name another place"));
     }
     let (here, there) = pipe()?;
     let (target, top) = (copy.clone(), name.to_owned());
-    let unpacking = tokio::task::spawn_blocking(move || Unpacked::read(here, &top, &target));
+    let unpacking = tokio::task::spawn_blocking(move || UnpackedArchive::read(here, &top, &target));
     let argv = ["tar", "-C", folder, "-cf", "-", "--", name].map(str::to_owned).to_vec();
     let ended = remote_command::through(client, place, argv, empty(), there).await;
-    let unpacked = unpacking.await.context(Kind::Internal, || "unpacking was cut off".into())?;
+    let unpacked =
+        unpacking.await.context(CliErrorKind::Internal, || "unpacking was cut off".into())?;
     let (unpacked, warning) = whole(unpacked, ended)?;
     unpacked.place(&copy).map(|()| (copy, warning))
 }
 
 /// What has come, if it is all that was asked for, with what `tar` had to say of it.
-fn whole(unpacked: Result<Unpacked>, ended: Result<Ended>) -> Result<(Unpacked, Option<String>)> {
+fn whole(
+    unpacked: Result<UnpackedArchive>,
+    ended: Result<ExecOutcome>,
+) -> Result<(UnpackedArchive, Option<String>)> {
     match (unpacked, ended) {
         // So it ends when a file was written to meanwhile, as logs are: the archive is whole all the same.
         (Ok(unpacked), Ok(ended)) if ended.code == 1 && unpacked.is_there() => {
             Ok((unpacked, Some(ended.said)))
         }
         // One that takes no more ends the other: its own error says why.
-        (Err(error), Err(told)) if told.kind == Kind::OutputClosed => Err(error),
+        (Err(error), Err(told)) if told.kind == CliErrorKind::OutputClosed => Err(error),
         (unpacked, ended) => ended?.well().and(unpacked).map(|unpacked| (unpacked, None)),
     }
 }
 
 /// Copies to a worker.
-async fn send(client: &Client, place: &Place, from: &Path, path: &str) -> Result<()> {
+async fn send(client: &Client, place: &WorkerTargetArgs, from: &Path, path: &str) -> Result<()> {
     let failed = || format!("cannot read {}", from.display());
-    let from = from.canonicalize().context(Kind::NotFound, failed)?;
+    let from = from.canonicalize().context(CliErrorKind::NotFound, failed)?;
     let name = from.file_name().map(|name| name.to_string_lossy().into_owned());
-    let name = name.ok_or_else(|| Error::usage("the root folder has no name"))?;
+    let name = name.ok_or_else(|| CliError::usage("the root folder has no name"))?;
     let (here, there) = pipe()?;
     let packing = tokio::task::spawn_blocking(move || archive::write(here, &from));
     let path = if path.is_empty() { "." } else { path };
     let argv = ["/bin/sh", "-c", TAKE, "cp", path, &name].map(str::to_owned).to_vec();
     let told = remote_command::through(client, place, argv, there, sink()).await;
-    let packed = packing.await.context(Kind::Internal, || "packing was cut off".into())?;
+    let packed = packing.await.context(CliErrorKind::Internal, || "packing was cut off".into())?;
     // The worker's word first: what it takes no more of can't be packed to the end.
-    told.and_then(Ended::well).and(packed)
+    told.and_then(ExecOutcome::well).and(packed)
 }
 
 #[cfg(test)]
@@ -152,8 +156,8 @@ mod tests {
         let copy = here.path().join("copy");
         let came = |archive: &[u8], code| {
             let said = "tar: log: file changed as we read it".to_owned();
-            let ended = Ended { code, said, what: "tar in a-1/b.1".to_owned() };
-            whole(Unpacked::read(archive, "x", &copy), Ok(ended))
+            let ended = ExecOutcome { code, said, what: "tar in a-1/b.1".to_owned() };
+            whole(UnpackedArchive::read(archive, "x", &copy), Ok(ended))
         };
         let (unpacked, warning) = came(&archive, 1).expect("it is whole");
         unpacked.place(&copy).expect("placed");

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use runyard_client::Env;
-use runyard_errors::{Error, Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
 
-use super::remote_command::{self, Place, Streams};
+use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
 
 /// Flags of `exec`.
 #[derive(Debug, clap::Args)]
@@ -16,7 +16,7 @@ use super::remote_command::{self, Place, Streams};
 )]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    place: WorkerTargetArgs,
     /// The command reads what comes here by stdin
     #[arg(short, long)]
     interactive: bool,
@@ -32,20 +32,22 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let Args { place, interactive, tty, env: given, command } = args;
     if interactive && tty && !remote_command::is_at_terminal() {
-        return Err(Error::usage("stdin is no terminal").help("leave -t out, or call it from one"));
+        return Err(
+            CliError::usage("stdin is no terminal").help("leave -t out, or call it from one")
+        );
     }
     let client = env.client().await?;
-    let streams = Streams { input: interactive, terminal: tty };
+    let streams = StdioOptions { input: interactive, terminal: tty };
     remote_command::run(&client, &place, command, variables(&given)?, streams).await
 }
 
 fn variables(given: &[String]) -> Result<BTreeMap<String, String>> {
     let pair = |text: &String| match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(Error::usage(format!("--env {text} has no name and value"))
+        _ => Err(CliError::usage(format!("--env {text} has no name and value"))
             .help("write --env NAME=VALUE")),
     };
     given.iter().map(pair).collect()

@@ -2,35 +2,35 @@
 
 use std::net::Ipv4Addr;
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Context, Error, Exit, Kind, Result};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext, ExitOutcome, Result};
 use runyard_output::Printer;
 use runyard_proto::v1::{Exec, errand::What};
 use runyard_transport::task;
 use tokio::io::{duplex, sink};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::remote_command::Place;
+use super::remote_command::WorkerTargetArgs;
 
 /// Flags of `port-forward`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    place: WorkerTargetArgs,
     /// A port at which something in the worker listens, and the one on this machine if it is another; 0 is any
     /// that is free
-    #[arg(required = true, value_name = "[LOCAL:]REMOTE", value_parser = Ports::parse)]
-    ports: Vec<Ports>,
+    #[arg(required = true, value_name = "[LOCAL:]REMOTE", value_parser = PortMapping::parse)]
+    ports: Vec<PortMapping>,
 }
 
 /// A port here, and the one that it stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Ports {
+struct PortMapping {
     local: u16,
     remote: u16,
 }
 
-impl Ports {
+impl PortMapping {
     fn parse(text: &str) -> Result<Self, String> {
         let port = |text: &str| text.parse::<u16>().map_err(|_| format!("`{text}` is no port"));
         let (local, remote) = text.split_once(':').unwrap_or((text, text));
@@ -42,7 +42,7 @@ impl Ports {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     // It reads what never comes. So it is known from the start that the worker is there, and later when it has ended; and
     // whoever looks whether somebody is in the worker sees it.
@@ -52,9 +52,13 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     for ports in args.ports {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, ports.local)).await;
         let listener = listener
-            .context(Kind::Conflict, || format!("cannot listen at port {} here", ports.local))
+            .context(CliErrorKind::Conflict, || {
+                format!("cannot listen at port {} here", ports.local)
+            })
             .map_err(|error| error.help(format!("`0:{}` takes any that is free", ports.remote)))?;
-        let here = listener.local_addr().context(Kind::Failed, || "a port has no number".into())?;
+        let here = listener
+            .local_addr()
+            .context(CliErrorKind::Failed, || "a port has no number".into())?;
         env.printer.data(format!("{here} -> {worker} port {}\n", ports.remote).as_bytes())?;
         let (client, worker, printer) = (client.clone(), worker.clone(), env.printer.clone());
         drop(task::spawn("listen", async move {
@@ -66,10 +70,10 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         // Dropped, all ways close.
         ended = staying.serve(silence, sink(), sink()) => {
             ended?;
-            Err(Error::failed(format!("{worker} has ended"))
+            Err(CliError::failed(format!("{worker} has ended"))
                 .help(format!("`runyard logs {worker}` has what it wrote")))
         }
-        _ = tokio::signal::ctrl_c() => Ok(Exit::of(Kind::Interrupted)),
+        _ = tokio::signal::ctrl_c() => Ok(ExitOutcome::of(CliErrorKind::Interrupted)),
     }
 }
 
@@ -90,7 +94,7 @@ async fn accept(
         drop(task::spawn("forward", async move {
             match forward(&client, &worker, port, stream).await {
                 // Who called has left, as is usual.
-                Err(error) if error.kind != Kind::OutputClosed => {
+                Err(error) if error.kind != CliErrorKind::OutputClosed => {
                     printer.warn(&format!("a connection to port {port} is over: {error}"));
                 }
                 _ => {}
@@ -113,7 +117,7 @@ mod tests {
 
     #[test]
     fn ports_may_differ() {
-        let of = |text| Ports::parse(text).map(|ports| (ports.local, ports.remote));
+        let of = |text| PortMapping::parse(text).map(|ports| (ports.local, ports.remote));
         assert_eq!(of("8888"), Ok((8888, 8888)));
         assert_eq!(of("0:6006"), Ok((0, 6006)));
         for wrong in ["", "x", "80:", "70000", "80:0", "1:2:3"] {

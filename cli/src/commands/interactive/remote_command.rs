@@ -5,8 +5,8 @@ use std::io::IsTerminal as _;
 use std::os::fd::AsFd;
 
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
-use runyard_client::{Client, Way, Words};
-use runyard_errors::{Context, Error, Exit, Kind, Result};
+use runyard_client::{Client, ExecControlSender, ExecStream};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext, ExitOutcome, Result};
 use runyard_output::plain;
 use runyard_proto::v1::{Exec, TerminalSize, errand::What, worker_input::Part};
 use rustix::termios::tcgetwinsize;
@@ -22,7 +22,7 @@ const UNSEEN: TerminalSize = TerminalSize { rows: 24, columns: 80 };
 
 /// A worker as people name it.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Place {
+pub(crate) struct WorkerTargetArgs {
     /// Run, stage, task, attempt or worker; one of it runs
     #[arg(value_name = "NAME")]
     pub(crate) target: String,
@@ -33,7 +33,7 @@ pub(crate) struct Place {
 
 /// How a command gets on with this process's streams.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Streams {
+pub(crate) struct StdioOptions {
     /// It reads what comes here by stdin.
     pub(crate) input: bool,
     /// It has a terminal, which this one stands for.
@@ -43,11 +43,11 @@ pub(crate) struct Streams {
 /// Runs a command in a worker; the exit code is its own.
 pub(crate) async fn run(
     client: &Client,
-    place: &Place,
+    place: &WorkerTargetArgs,
     argv: Vec<String>,
     mut env: BTreeMap<String, String>,
-    streams: Streams,
-) -> Result<Exit> {
+    streams: StdioOptions,
+) -> Result<ExitOutcome> {
     let terminal = streams.terminal.then(size);
     if streams.terminal
         && let Ok(kind) = std::env::var("TERM")
@@ -58,20 +58,20 @@ pub(crate) async fn run(
     let stream = client.open_exec_stream(&place.target, place.rank, What::Exec(exec)).await?;
     let control = stream.control();
     let _raw = match streams.terminal && streams.input {
-        true => Some(Raw::set()?),
+        true => Some(RawModeGuard::set()?),
         false => None,
     };
     let code = tokio::select! {
         // Dropped, it ends the command.
         code = serve(stream, streams.input) => code?,
-        () = pass_on(&control, streams.terminal) => return Ok(Exit::of(Kind::Interrupted)),
+        () = pass_on(&control, streams.terminal) => return Ok(ExitOutcome::of(CliErrorKind::Interrupted)),
     };
-    Ok(Exit(u8::try_from(code).unwrap_or(u8::MAX)))
+    Ok(ExitOutcome(u8::try_from(code).unwrap_or(u8::MAX)))
 }
 
 /// How a command in a worker has ended.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct ExecOutcome {
     pub(crate) code: u32,
     /// What it wrote to its standard error.
     pub(crate) said: String,
@@ -79,13 +79,13 @@ pub(crate) struct Ended {
     pub(crate) what: String,
 }
 
-impl Ended {
+impl ExecOutcome {
     /// One that fails is an error, with what it said.
     pub(crate) fn well(self) -> Result<()> {
         let Self { code, said, what } = self;
         match code {
             0 => Ok(()),
-            _ => Err(Error::failed(format!("{what} ended with exit code {code}")).because(said)),
+            _ => Err(CliError::failed(format!("{what} ended with exit code {code}")).because(said)),
         }
     }
 }
@@ -93,21 +93,21 @@ impl Ended {
 /// Runs a command in a worker between two ends here.
 pub(crate) async fn through(
     client: &Client,
-    place: &Place,
+    place: &WorkerTargetArgs,
     argv: Vec<String>,
     input: impl AsyncRead + Unpin,
     output: impl AsyncWrite + Unpin,
-) -> Result<Ended> {
+) -> Result<ExecOutcome> {
     let program = argv.first().cloned().unwrap_or_default();
     let exec = Exec { argv, ..Exec::default() };
     let stream = client.open_exec_stream(&place.target, place.rank, What::Exec(exec)).await?;
     let what = format!("{program} in {}", stream.worker);
     let mut said = Vec::new();
     let code = stream.serve(input, output, &mut said).await?;
-    Ok(Ended { code, said: plain(String::from_utf8_lossy(&said).trim()), what })
+    Ok(ExecOutcome { code, said: plain(String::from_utf8_lossy(&said).trim()), what })
 }
 
-async fn serve(stream: Way, has_input: bool) -> Result<u32> {
+async fn serve(stream: ExecStream, has_input: bool) -> Result<u32> {
     let input: Box<dyn AsyncRead + Unpin> = match has_input {
         true => Box::new(own(std::io::stdin())?),
         false => Box::new(empty()),
@@ -118,13 +118,13 @@ async fn serve(stream: Way, has_input: bool) -> Result<u32> {
 /// A stream of this process, without the buffers that others use.
 fn own(stream: impl AsFd) -> Result<File> {
     let own = stream.as_fd().try_clone_to_owned();
-    let own = own.context(Kind::Failed, || "a standard stream is closed".to_owned())?;
+    let own = own.context(CliErrorKind::Failed, || "a standard stream is closed".to_owned())?;
     Ok(File::from_std(own.into()))
 }
 
 /// Passes on what happens to this process: another size, Ctrl-C. At the second one it returns, whatever the command makes
 /// of the first.
-async fn pass_on(control: &Words, has_terminal: bool) {
+async fn pass_on(control: &ExecControlSender, has_terminal: bool) {
     let mut resized = signal(SignalKind::window_change()).ok();
     let mut is_told = false;
     loop {
@@ -167,20 +167,21 @@ pub(crate) fn is_at_terminal() -> bool {
 }
 
 /// The terminal at stdin passes on what is typed as it is; dropped, it is as before.
-struct Raw(Termios);
+struct RawModeGuard(Termios);
 
-impl Raw {
+impl RawModeGuard {
     fn set() -> Result<Self> {
         let failed = || "cannot hand the terminal over".to_owned();
-        let before = tcgetattr(std::io::stdin()).context(Kind::Failed, failed)?;
+        let before = tcgetattr(std::io::stdin()).context(CliErrorKind::Failed, failed)?;
         let mut raw = before.clone();
         cfmakeraw(&mut raw);
-        tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, &raw).context(Kind::Failed, failed)?;
+        tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, &raw)
+            .context(CliErrorKind::Failed, failed)?;
         Ok(Self(before))
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
         // One that is gone needs nothing.
         let _ = tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, &self.0);

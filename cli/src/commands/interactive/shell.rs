@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use runyard_client::{Client, Env, is_finished};
-use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_client::{Client, CommandContext, is_finished};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, plain};
 use runyard_proto::v1;
 
-use super::remote_command::{self, Place, Streams};
-use crate::commands::runs::run::{Room, Source, submission};
+use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
+use crate::commands::runs::run::{AdhocResourceArgs, RunSourceArgs, submission};
 use crate::commands::runs::watch;
 use crate::commands::value_parsers::parse_duration;
 
@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "RANK", requires = "target")]
     rank: Option<u32>,
     #[command(flatten)]
-    room: Room,
+    room: AdhocResourceArgs,
     /// The stage ends when nobody has been in it for so long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30m")]
     idle: Duration,
@@ -55,12 +55,12 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if let Some(target) = args.target {
         let client = env.client().await?;
-        return enter(&client, &Place { target, rank: args.rank }).await;
+        return enter(&client, &WorkerTargetArgs { target, rank: args.rank }).await;
     }
-    let source = Source::of_script("shell", args.room, waiting(args.idle)?);
+    let source = RunSourceArgs::of_script("shell", args.room, waiting(args.idle)?);
     let file = source.load(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
@@ -70,7 +70,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     let waited = wait(&client, &progress, &run).await;
     progress.clear();
     let exit = match waited {
-        Ok(()) => enter(&client, &Place { target: run.clone(), rank: None }).await,
+        Ok(()) => enter(&client, &WorkerTargetArgs { target: run.clone(), rank: None }).await,
         Err(error) => {
             end(&client, env, &run).await;
             return Err(error);
@@ -94,26 +94,29 @@ async fn wait(client: &Client, progress: &Progress, run: &str) -> Result<()> {
     let now = tokio::select! {
         // Dropping it changes nothing: the caller cancels the run.
         now = watch::follow(client, progress, run, is_running) => now?,
-        _ = tokio::signal::ctrl_c() => return Err(Error::new(Kind::Interrupted, "interrupted")),
+        _ = tokio::signal::ctrl_c() => return Err(CliError::new(CliErrorKind::Interrupted, "interrupted")),
     };
     if is_finished(&now.state) {
-        return Err(Error::failed(format!("{run} is {}, and nobody was in it", plain(&now.state)))
-            .help(format!("`runyard why {run}` tells why")));
+        return Err(CliError::failed(format!(
+            "{run} is {}, and nobody was in it",
+            plain(&now.state)
+        ))
+        .help(format!("`runyard why {run}` tells why")));
     }
     Ok(())
 }
 
-async fn enter(client: &Client, place: &Place) -> Result<Exit> {
-    let streams = Streams { input: true, terminal: remote_command::is_at_terminal() };
+async fn enter(client: &Client, place: &WorkerTargetArgs) -> Result<ExitOutcome> {
+    let streams = StdioOptions { input: true, terminal: remote_command::is_at_terminal() };
     let shell = ["/bin/sh", "-c", SHELL].map(str::to_owned).to_vec();
     remote_command::run(client, place, shell, BTreeMap::new(), streams).await
 }
 
 /// Ends the stage; an error is said.
-async fn end(client: &Client, env: &Env, run: &str) {
+async fn end(client: &Client, env: &CommandContext, run: &str) {
     if let Err(error) = cancel(client, run).await
         // It may have ended before.
-        && error.kind != Kind::Conflict
+        && error.kind != CliErrorKind::Conflict
     {
         env.printer.warn(&format!("{run} may still be there: {error}"));
     }
@@ -136,7 +139,7 @@ async fn cancel(client: &Client, run: &str) -> Result<()> {
 fn waiting(idle: Duration) -> Result<String> {
     let idle = idle.as_secs();
     if idle == 0 {
-        return Err(Error::usage("--idle is less than a second").help("write e.g. --idle 30m"));
+        return Err(CliError::usage("--idle is less than a second").help("write e.g. --idle 30m"));
     }
     // A look costs little, and need not be more precise than this.
     let step = (idle / 20).clamp(1, 15);

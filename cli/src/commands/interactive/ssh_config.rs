@@ -8,13 +8,13 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Context, Error, Exit, Kind, Result};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext, ExitOutcome, Result};
 use runyard_proto::v1::{Exec, errand::What};
 use tokio::io::{empty, sink};
 use tokio::process::Command;
 
-use super::remote_command::{self, Place, Streams};
+use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
 use crate::commands::runs::run::shell_line;
 
 /// Flags of `ssh-config`.
@@ -23,7 +23,7 @@ use crate::commands::runs::run::shell_line;
                   The node, or the stage's image, needs OpenSSH's sshd; it need not run there.")]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    place: WorkerTargetArgs,
     /// What ssh itself calls: speaks to an sshd in the worker that lets this public key in
     #[arg(long, value_name = "FILE", hide = true)]
     serve: Option<PathBuf>,
@@ -67,15 +67,15 @@ END
 const WHO: &str = r#"id -un || exit; getent passwd "$(id -un)"; true"#;
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     if let Some(key) = &args.serve {
-        let key = fs_err::read_to_string(key).context(Kind::NotFound, || {
+        let key = fs_err::read_to_string(key).context(CliErrorKind::NotFound, || {
             "the key that was made for this connection is gone; call `runyard ssh-config` again"
                 .into()
         })?;
         let argv = ["/bin/sh", "-c", SERVE, "ssh", key.trim()].map(str::to_owned).to_vec();
-        let streams = Streams { input: true, terminal: false };
+        let streams = StdioOptions { input: true, terminal: false };
         return remote_command::run(&client, &args.place, argv, BTreeMap::new(), streams).await;
     }
     let (worker, user) = who(&client, &args.place).await?;
@@ -90,11 +90,11 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     );
     env.printer.data(entry.as_bytes())?;
     env.printer.next(&format!("ssh {host}"));
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// The worker that is meant, and the user that its stage is.
-async fn who(client: &Client, place: &Place) -> Result<(String, String)> {
+async fn who(client: &Client, place: &WorkerTargetArgs) -> Result<(String, String)> {
     let argv = ["/bin/sh", "-c", WHO].map(str::to_owned).to_vec();
     let exec = Exec { argv, ..Exec::default() };
     let stream = client.open_exec_stream(&place.target, place.rank, What::Exec(exec)).await?;
@@ -105,12 +105,12 @@ async fn who(client: &Client, place: &Place) -> Result<(String, String)> {
     let is_name =
         !user.is_empty() && user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if code != 0 || !is_name {
-        return Err(Error::failed(format!("the user of {worker} has no name on its host"))
+        return Err(CliError::failed(format!("the user of {worker} has no name on its host"))
             .help("ssh needs one; `runyard shell` does not"));
     }
     if !has_shell(entry) {
         let text = format!("{user}, the user of {worker}, has no shell, and ssh begins with that");
-        return Err(Error::failed(text).help(format!(
+        return Err(CliError::failed(text).help(format!(
             "as root on its host: `usermod --shell /bin/bash --expiredate 1 {user}`; `runyard shell` needs none"
         )));
     }
@@ -134,31 +134,36 @@ fn host(worker: &str) -> String {
 async fn make_key(folder: &Path, host: &str) -> Result<PathBuf> {
     let failed = || format!("cannot make a key in {}", folder.display());
     let mut private = DirBuilder::new();
-    private.recursive(true).mode(0o700).create(folder).context(Kind::Failed, failed)?;
+    private.recursive(true).mode(0o700).create(folder).context(CliErrorKind::Failed, failed)?;
     let key = folder.join(host);
     for old in [key.clone(), key.with_extension("pub")] {
         match fs_err::remove_file(old) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(error).context(Kind::Failed, failed);
+                return Err(error).context(CliErrorKind::Failed, failed);
             }
             _ => {}
         }
     }
     let mut make = Command::new("ssh-keygen");
     make.args(["-q", "-t", "ed25519", "-N", "", "-C", "runyard", "-f"]).arg(&key);
-    let made = make.output().await.context(Kind::Failed, || "cannot call ssh-keygen".to_owned())?;
+    let made = make
+        .output()
+        .await
+        .context(CliErrorKind::Failed, || "cannot call ssh-keygen".to_owned())?;
     match made.status.success() {
         true => Ok(key),
-        false => Err(Error::failed(failed()).because(String::from_utf8_lossy(&made.stderr).trim())),
+        false => {
+            Err(CliError::failed(failed()).because(String::from_utf8_lossy(&made.stderr).trim()))
+        }
     }
 }
 
 /// The command by which ssh gets there: this very program, where and as it was called now.
-fn proxy(env: &Env, key: &Path, worker: &str) -> Result<String> {
-    let here =
-        std::env::current_dir().context(Kind::Failed, || "the working directory is gone".into())?;
+fn proxy(env: &CommandContext, key: &Path, worker: &str) -> Result<String> {
+    let here = std::env::current_dir()
+        .context(CliErrorKind::Failed, || "the working directory is gone".into())?;
     let program =
-        std::env::current_exe().context(Kind::Failed, || "this program is gone".into())?;
+        std::env::current_exe().context(CliErrorKind::Failed, || "this program is gone".into())?;
     let text = |path: &Path| path.display().to_string();
     let mut words = ["sh", "-c", r#"cd "$0" && exec "$@""#].map(str::to_owned).to_vec();
     words.extend([text(&here), text(&program), "--project".to_owned(), env.project.clone()]);

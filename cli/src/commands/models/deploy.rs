@@ -1,23 +1,23 @@
 //! `runyard deploy`: served models.
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Exit, Result};
-use runyard_output::{Cell, Column, Look, Table};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_proto::v1;
 use serde_json::json;
 
 use crate::commands::inspect::describe::{DeploymentView, last_rollout};
-use crate::commands::list::{List, Listed};
+use crate::commands::list::{IndexedList, ListItem};
 
 /// Flags of `deploy`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: DeployCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum DeployCommand {
     /// List deployments
     Ls,
     /// Revisions, replicas, requests and errors of a deployment
@@ -33,15 +33,17 @@ enum Verb {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
-        Verb::Ls | Verb::Get { .. } => env.reader().await?,
+        DeployCommand::Ls | DeployCommand::Get { .. } => env.reader().await?,
         _ => env.client().await?,
     };
     match args.verb {
-        Verb::Ls => env.printer.show(&list(&client).await?)?,
-        Verb::Get { name } => env.printer.show(&DeploymentView(get(&client, &name).await?))?,
-        Verb::Rm { name } => {
+        DeployCommand::Ls => env.printer.show(&list(&client).await?)?,
+        DeployCommand::Get { name } => {
+            env.printer.show(&DeploymentView(get(&client, &name).await?))?
+        }
+        DeployCommand::Rm { name } => {
             env.confirm(&format!("stop serving {name} and forget its revisions?"))?;
             client
                 .write(|client| {
@@ -56,11 +58,11 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.next("runyard deploy ls");
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// All of the project.
-pub(crate) async fn list(client: &Client) -> Result<List<v1::Deployment>> {
+pub(crate) async fn list(client: &Client) -> Result<IndexedList<v1::Deployment>> {
     let answer = client
         .read(|client| {
             let mut models = client.models();
@@ -68,7 +70,7 @@ pub(crate) async fn list(client: &Client) -> Result<List<v1::Deployment>> {
             async move { models.list_deployments(request).await }
         })
         .await?;
-    Ok(List { index: answer.index, items: answer.items })
+    Ok(IndexedList { index: answer.index, items: answer.items })
 }
 
 /// One deployment.
@@ -83,14 +85,14 @@ pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Deployment> {
         .await
 }
 
-impl Listed for v1::Deployment {
+impl ListItem for v1::Deployment {
     const MESSAGE: &'static str = "Deployment";
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn table(items: &[Self], _look: &Look) -> Table {
+    fn table(items: &[Self], _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("NAME"),
             Column::new("STATE"),

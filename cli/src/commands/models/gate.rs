@@ -1,8 +1,10 @@
 //! `runyard gate`: decisions about candidates.
 
-use runyard_client::{Client, Env, gate_exit};
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, fitted, glyph, json_of, plain};
+use runyard_client::{Client, CommandContext, gate_exit};
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, fitted, glyph, json_of, plain,
+};
 use runyard_proto::v1;
 use serde_json::Value;
 
@@ -10,24 +12,24 @@ use serde_json::Value;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: GateCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum GateCommand {
     /// What a gate decided, with its figures (exit code 7: rejected, 9: inconclusive)
     Show {
         /// Run, or RUN/STAGE
         name: String,
     },
     /// Let a waiting candidate pass
-    Approve(Decision),
+    Approve(GateDecisionArgs),
     /// Refuse a waiting candidate
-    Reject(Decision),
+    Reject(GateDecisionArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Decision {
+struct GateDecisionArgs {
     /// Run, or RUN/STAGE
     name: String,
     /// Why, for the record
@@ -36,28 +38,33 @@ struct Decision {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
-        Verb::Show { .. } => env.reader().await?,
-        Verb::Approve(_) | Verb::Reject(_) => env.client().await?,
+        GateCommand::Show { .. } => env.reader().await?,
+        GateCommand::Approve(_) | GateCommand::Reject(_) => env.client().await?,
     };
     match args.verb {
-        Verb::Show { name } => {
+        GateCommand::Show { name } => {
             let target = client.target(&name).await?.key();
             let gate = client.gate(&target).await?;
             let exit = gate_exit(&gate);
-            env.printer.show(&GateShown(gate))?;
+            env.printer.show(&GateOutput(gate))?;
             Ok(exit)
         }
-        Verb::Approve(decision) => decide(&client, env, decision, true).await,
-        Verb::Reject(decision) => decide(&client, env, decision, false).await,
+        GateCommand::Approve(decision) => decide(&client, env, decision, true).await,
+        GateCommand::Reject(decision) => decide(&client, env, decision, false).await,
     }
 }
 
-async fn decide(client: &Client, env: &Env, decision: Decision, approve: bool) -> Result<Exit> {
+async fn decide(
+    client: &Client,
+    env: &CommandContext,
+    decision: GateDecisionArgs,
+    approve: bool,
+) -> Result<ExitOutcome> {
     let reason = decision.reason.trim();
     if reason.is_empty() {
-        return Err(Error::usage("a decision needs a reason").help("write --reason TEXT"));
+        return Err(CliError::usage("a decision needs a reason").help("write --reason TEXT"));
     }
     let target = client.target(&decision.name).await?.key();
     let request = v1::DecideGateRequest {
@@ -73,17 +80,17 @@ async fn decide(client: &Client, env: &Env, decision: Decision, approve: bool) -
     let gate = decided.await?;
     env.printer.note(&format!("{}: {}", plain(&gate.task), plain(&gate.decision)));
     if env.printer.structured() {
-        env.printer.show(&GateShown(gate))?;
+        env.printer.show(&GateOutput(gate))?;
     }
     env.printer.next(&format!("runyard gate show {target}"));
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// A gate as it is shown.
 #[derive(Debug)]
-pub(crate) struct GateShown(pub(crate) v1::GateView);
+pub(crate) struct GateOutput(pub(crate) v1::GateView);
 
-impl Output for GateShown {
+impl Printable for GateOutput {
     fn json(&self) -> Result<Value> {
         json_of("GateView", &self.0)
     }
@@ -92,7 +99,7 @@ impl Output for GateShown {
         vec![self.0.task.clone()]
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("GATE"),
             Column::new("VERDICT"),
@@ -117,7 +124,7 @@ impl Output for GateShown {
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let gate = &self.0;
         let word = if gate.decision.is_empty() { "undecided" } else { gate.decision.as_str() };
         let mut out = format!("{} {}: {}", glyph(word), plain(&gate.task), plain(word));
@@ -136,7 +143,7 @@ impl Output for GateShown {
         Some(out)
     }
 
-    fn markdown(&self, _look: &Look) -> Option<String> {
+    fn markdown(&self, _look: &RenderOptions) -> Option<String> {
         (!self.0.markdown.is_empty()).then(|| format!("{}\n", self.0.markdown.trim_end()))
     }
 }
@@ -155,8 +162,8 @@ mod tests {
             text: format!("gate: fail\n  {reason}\n"),
             ..Default::default()
         };
-        let look = |width| Look { now_ms: 1, wide: false, width, color: false };
-        let shown = GateShown(gate);
+        let look = |width| RenderOptions { now_ms: 1, wide: false, width, color: false };
+        let shown = GateOutput(gate);
         assert_eq!(
             shown.text(&look(None)).expect("text"),
             format!("✗ churn-7/gate: rejected\n\ngate: fail\n  {reason}\n")

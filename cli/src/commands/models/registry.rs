@@ -1,22 +1,22 @@
 //! `runyard models`: registered models and their aliases.
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Look, Table};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_proto::v1;
 
 use crate::commands::inspect::describe::ModelView;
-use crate::commands::list::{List, Listed};
+use crate::commands::list::{IndexedList, ListItem};
 
 /// Flags of `models`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: ModelsCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum ModelsCommand {
     /// List models
     Ls,
     /// Versions and aliases of a model
@@ -44,17 +44,17 @@ enum Verb {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
-        Verb::Ls | Verb::Get { .. } => env.reader().await?,
+        ModelsCommand::Ls | ModelsCommand::Get { .. } => env.reader().await?,
         _ => env.client().await?,
     };
     match args.verb {
-        Verb::Ls => env.printer.show(&list(&client).await?)?,
-        Verb::Get { name } => env.printer.show(&ModelView(get(&client, &name).await?))?,
-        Verb::Alias { name, version, remove, override_reason, if_revision } => {
+        ModelsCommand::Ls => env.printer.show(&list(&client).await?)?,
+        ModelsCommand::Get { name } => env.printer.show(&ModelView(get(&client, &name).await?))?,
+        ModelsCommand::Alias { name, version, remove, override_reason, if_revision } => {
             let (model, alias) = name.split_once('@').ok_or_else(|| {
-                Error::usage(format!("`{name}` names no alias")).help("write MODEL@ALIAS")
+                CliError::usage(format!("`{name}` names no alias")).help("write MODEL@ALIAS")
             })?;
             let request = v1::SetAliasRequest {
                 project: client.project.clone(),
@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.next(&format!("runyard models get {model}"));
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 async fn set_alias(client: &Client, request: v1::SetAliasRequest) -> Result<v1::Model> {
@@ -84,14 +84,14 @@ async fn set_alias(client: &Client, request: v1::SetAliasRequest) -> Result<v1::
         let (mut models, request) = (client.models(), request.clone());
         async move { models.set_alias(request).await }
     });
-    let protected = |error: &Error| error.message().contains("is protected");
+    let protected = |error: &CliError| error.message().contains("is protected");
     moved.await.map_err(|error| match protected(&error) && request.override_reason.is_empty() {
         true => error.help("--override-reason TEXT moves it past its gate; the reason is recorded"),
         false => error,
     })
 }
 
-async fn list(client: &Client) -> Result<List<v1::Model>> {
+async fn list(client: &Client) -> Result<IndexedList<v1::Model>> {
     let answer = client
         .read(|client| {
             let mut models = client.models();
@@ -99,7 +99,7 @@ async fn list(client: &Client) -> Result<List<v1::Model>> {
             async move { models.list_models(request).await }
         })
         .await?;
-    Ok(List { index: answer.index, items: answer.items })
+    Ok(IndexedList { index: answer.index, items: answer.items })
 }
 
 /// One model.
@@ -113,14 +113,14 @@ pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Model> {
         .await
 }
 
-impl Listed for v1::Model {
+impl ListItem for v1::Model {
     const MESSAGE: &'static str = "Model";
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn table(items: &[Self], look: &Look) -> Table {
+    fn table(items: &[Self], look: &RenderOptions) -> Table {
         let columns = [
             Column::new("NAME"),
             Column::new("VERSIONS"),

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use runyard_client::Env;
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_evaluation::results::{self, Description, Results, ResultsOptions, Table as Rows};
-use runyard_output::{Cell, Column, Look, Output, Table, number, plain};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, number, plain};
 use serde_json::{Value, json};
 
 use crate::commands::inspect::describe::fields;
@@ -14,11 +14,11 @@ use crate::commands::inspect::describe::fields;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: ResultsCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum ResultsCommand {
     /// Columns, examples, and the smallest difference that they can show (exit code 1: --against
     /// has other examples)
     Check {
@@ -38,14 +38,14 @@ enum Verb {
 const BYTES_MAX: u64 = 4 << 30;
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let Verb::Check { files, id, against } = args.verb;
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let ResultsCommand::Check { files, id, against } = args.verb;
     let rows = match read(&files, id.as_deref())? {
         Results::Rows(rows) => rows,
         Results::Flat(flat) => {
-            env.printer.show(&Flat(flat.values.into_iter().collect()))?;
+            env.printer.show(&FlatMetricsView(flat.values.into_iter().collect()))?;
             env.printer.note("no rows per example: absolute checks only, without intervals");
-            return Ok(Exit::OK);
+            return Ok(ExitOutcome::OK);
         }
     };
     let other = match against.is_empty() {
@@ -53,21 +53,23 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         false => match read(&against, id.as_deref())? {
             Results::Rows(rows) => Some(rows),
             Results::Flat(_) => {
-                return Err(Error::usage("--against needs rows per example, not a metrics.json"));
+                return Err(CliError::usage(
+                    "--against needs rows per example, not a metrics.json",
+                ));
             }
         },
     };
     let description = Rows::describe(&rows, other.as_ref());
     let same = description.pair.as_ref().is_none_or(|pair| pair.same_set);
-    env.printer.show(&Checked(description))?;
+    env.printer.show(&ResultsCheckView(description))?;
     if same {
-        return Ok(Exit::OK);
+        return Ok(ExitOutcome::OK);
     }
     env.printer.warn(
         "the two are not about the same examples: a gate could not compare them (cannot_test)\n\
          → give both the same ids and targets; evaluate the other model on these examples, too",
     );
-    Ok(Exit::of(Kind::Failed))
+    Ok(ExitOutcome::of(CliErrorKind::Failed))
 }
 
 fn read(paths: &[PathBuf], id: Option<&str>) -> Result<Results> {
@@ -76,28 +78,30 @@ fn read(paths: &[PathBuf], id: Option<&str>) -> Result<Results> {
     for path in paths {
         let shown = path.display().to_string();
         let kind = match path.exists() {
-            true => Kind::Failed,
-            false => Kind::NotFound,
+            true => CliErrorKind::Failed,
+            false => CliErrorKind::NotFound,
         };
         total += path.metadata().context(kind, || format!("cannot read `{shown}`"))?.len();
         if total > BYTES_MAX {
-            return Err(Error::usage(format!("`{shown}` is too large: {BYTES_MAX} bytes in all")));
+            return Err(CliError::usage(format!(
+                "`{shown}` is too large: {BYTES_MAX} bytes in all"
+            )));
         }
-        let bytes =
-            fs_err::read(path).context(Kind::Failed, || format!("cannot read `{shown}`"))?;
+        let bytes = fs_err::read(path)
+            .context(CliErrorKind::Failed, || format!("cannot read `{shown}`"))?;
         files.push((shown, bytes));
     }
     let named: Vec<(&str, &[u8])> =
         files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
     let options = ResultsOptions { id: id.map(str::to_owned), ..ResultsOptions::default() };
     results::parse(&named, &options)
-        .context(Kind::Usage, || format!("{} is not understood as results", files[0].0))
+        .context(CliErrorKind::Usage, || format!("{} is not understood as results", files[0].0))
 }
 
 /// A flat metrics.json.
-struct Flat(Vec<(String, f64)>);
+struct FlatMetricsView(Vec<(String, f64)>);
 
-impl Output for Flat {
+impl Printable for FlatMetricsView {
     fn json(&self) -> Result<Value> {
         let values: serde_json::Map<String, Value> =
             self.0.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
@@ -106,7 +110,7 @@ impl Output for Flat {
     fn names(&self) -> Vec<String> {
         self.0.iter().map(|(name, _)| name.clone()).collect()
     }
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let mut table = Table::new([Column::new("METRIC"), Column::new("VALUE")], "No metrics.");
         for (name, value) in &self.0 {
             table.row([Cell::new(name), Cell::with_raw(number(*value), value)]);
@@ -115,9 +119,9 @@ impl Output for Flat {
     }
 }
 
-struct Checked(Description);
+struct ResultsCheckView(Description);
 
-impl Output for Checked {
+impl Printable for ResultsCheckView {
     fn json(&self) -> Result<Value> {
         let mut value = json!(self.0);
         if let Some(map) = value.as_object_mut() {
@@ -130,7 +134,7 @@ impl Output for Checked {
         self.0.metrics.keys().cloned().collect()
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("METRIC"),
             Column::new("VALUES"),
@@ -156,7 +160,7 @@ impl Output for Checked {
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let d = &self.0;
         let slices: Vec<String> =
             d.slices.iter().map(|(name, count)| format!("{name} ({count} values)")).collect();

@@ -1,7 +1,7 @@
 //! `runyard rollback`: back to a revision that served.
 
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
 use runyard_proto::v1;
 
 use crate::commands::inspect::describe::DeploymentView;
@@ -21,7 +21,7 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let before = super::deploy::get(&client, &args.name).await?;
     let request = v1::RollbackRequest {
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         env.printer.show(&DeploymentView(deployment))?;
     }
     env.printer.next(&format!("runyard deploy get {}", args.name));
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// What a rollback does. One that starts something anew is known by a revision that was not there before, whatever

@@ -1,7 +1,7 @@
 //! `runyard explain`: the page of a diagnostic.
 
-use runyard_client::Env;
-use runyard_errors::{Error, Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
 use serde_json::{Value, json};
 
 /// Flags of `explain`.
@@ -12,13 +12,13 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let Some(code) = args.code else {
         if env.printer.structured() {
             let pages = runyard_pipeline::codes();
             let items: Vec<Value> = pages.iter().filter_map(|code| page(code.as_str())).collect();
             env.printer.answer(&json!({ "index": 0, "items": items }))?;
-            return Ok(Exit::OK);
+            return Ok(ExitOutcome::OK);
         }
         let list: String = runyard_pipeline::codes()
             .iter()
@@ -26,18 +26,18 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             .filter_map(|page| Some(format!("{}\n", page.lines().next()?.trim_start_matches("# "))))
             .collect();
         env.printer.data(list.as_bytes())?;
-        return Ok(Exit::OK);
+        return Ok(ExitOutcome::OK);
     };
     match runyard_pipeline::explain(&code) {
         Some(_) if env.printer.structured() => {
             env.printer.answer(&page(&code).unwrap_or_default())?;
-            Ok(Exit::OK)
+            Ok(ExitOutcome::OK)
         }
         Some(page) => {
             env.printer.data(format!("{}\n", page.trim_end()).as_bytes())?;
-            Ok(Exit::OK)
+            Ok(ExitOutcome::OK)
         }
-        None => Err(Error::not_found(format!("there is no diagnostic `{code}`"))
+        None => Err(CliError::not_found(format!("there is no diagnostic `{code}`"))
             .help("`runyard explain` lists them")),
     }
 }

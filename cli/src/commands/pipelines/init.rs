@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_client::{Env, files};
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_client::{CommandContext, files};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_output::{count, plain};
 
 use super::pipeline_file::DEFAULT_NAME;
@@ -27,17 +27,21 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let root = fs_err::canonicalize(&args.dir)
-        .context(Kind::NotFound, || format!("there is no folder `{}`", args.dir.display()))?;
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let root = fs_err::canonicalize(&args.dir).context(CliErrorKind::NotFound, || {
+        format!("there is no folder `{}`", args.dir.display())
+    })?;
     let name = args.name.clone().unwrap_or_else(|| folder_name(&root));
     runyard_types::PipelineName::new(&name)
-        .map_err(|error| Error::usage(error.to_string()).help("give another with --name"))?;
+        .map_err(|error| CliError::usage(error.to_string()).help("give another with --name"))?;
     let file = root.join(DEFAULT_NAME);
     let there = file.symlink_metadata().is_ok();
     if there && !args.force && !args.dry_run {
-        return Err(Error::new(Kind::Conflict, format!("`{}` is there already", file.display()))
-            .help("--force replaces it, --dry-run prints what would be written"));
+        return Err(CliError::new(
+            CliErrorKind::Conflict,
+            format!("`{}` is there already", file.display()),
+        )
+        .help("--force replaces it, --dry-run prints what would be written"));
     }
     let generated = runyard_init::generate(&root, &name);
     check(&generated.text)?;
@@ -72,14 +76,14 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         env.printer.note(&format!("  note: {note}"));
     }
     env.printer.next("runyard validate && runyard run");
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// What is written must be right: anything else is a bug of ours.
 fn check(text: &str) -> Result<()> {
     runyard_pipeline::parse(DEFAULT_NAME, text).map(|_| ()).map_err(|found| {
         let shown: Vec<String> = found.iter().map(|diagnostic| diagnostic.render(text)).collect();
-        Error::new(Kind::Internal, "the file that `init` made is not right; nothing was written")
+        CliError::new(CliErrorKind::Internal, "the file that `init` made is not right; nothing was written")
             .because(shown.join("\n"))
             .help("please report it with the scripts' options; `runyard schema` helps to write one by hand")
     })

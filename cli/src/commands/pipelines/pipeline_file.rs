@@ -7,8 +7,8 @@ mod referenced_files;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use runyard_client::{Env, files};
-use runyard_errors::{Error, Kind, Result};
+use runyard_client::{CommandContext, files};
+use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_pipeline::{Diagnostic, Label, Pipeline, Severity};
 
 pub(crate) use diagnostics::DiagnosticFormat;
@@ -61,7 +61,7 @@ impl PipelineFile {
     /// ends the verb. Absent data is as grave as `data` says. Returns how many warnings there are.
     pub(crate) fn report(
         &self,
-        env: &Env,
+        env: &CommandContext,
         format: DiagnosticFormat,
         only: &[String],
         data: Severity,
@@ -73,7 +73,7 @@ impl PipelineFile {
         let missing = found.iter().filter(|finding| finding.severity == Severity::Error).count();
         match missing {
             0 => Ok(found.len()),
-            _ => Err(Error::not_found(format!(
+            _ => Err(CliError::not_found(format!(
                 "`{}` names {} that {} not there",
                 self.name(),
                 runyard_output::count(missing as u64, "file"),
@@ -90,7 +90,7 @@ fn shown(path: &Path) -> String {
 /// Reads and parses; errors are printed and end the verb. Warnings wait for [`PipelineFile::report`].
 /// Without a path it is the file here, or the one above in the same git repository.
 pub(crate) fn load(
-    env: &Env,
+    env: &CommandContext,
     path: Option<&Path>,
     format: DiagnosticFormat,
 ) -> Result<PipelineFile> {
@@ -101,18 +101,18 @@ pub(crate) fn load(
     };
     let path = match (path, &above) {
         (Some(path), _) => path,
-        (None, Some(Above { path, in_repository: true })) => {
+        (None, Some(AncestorPipelineFile { path, in_repository: true })) => {
             env.printer.note(&format!("using {}", path.display()));
             path
         }
         (None, _) => here,
     };
     let text = files::read_text(path).map_err(|error| match (error.kind, &above) {
-        (Kind::NotFound, Some(above)) => error.help(format!(
+        (CliErrorKind::NotFound, Some(above)) => error.help(format!(
             "-f names one; `{}` lies above, but not in a git repository with this folder",
             above.path.display()
         )),
-        (Kind::NotFound, None) => error.help("`runyard init` writes one; -f names another"),
+        (CliErrorKind::NotFound, None) => error.help("`runyard init` writes one; -f names another"),
         _ => error,
     })?;
     parse(env, path.to_owned(), text, format)
@@ -120,7 +120,7 @@ pub(crate) fn load(
 
 /// A pipeline file above a folder.
 #[derive(Debug, PartialEq, Eq)]
-struct Above {
+struct AncestorPipelineFile {
     /// Relative to that folder.
     path: PathBuf,
     /// Whether one git repository holds both. Elsewhere it may be anybody's, and its folder any folder.
@@ -128,13 +128,16 @@ struct Above {
 }
 
 /// The nearest one; a repository's root ends the search.
-fn above(folder: &Path) -> Option<Above> {
+fn above(folder: &Path) -> Option<AncestorPipelineFile> {
     let mut up = PathBuf::new();
     let is_root = |folder: &Path| folder.join(".git").exists();
     for folder in folder.ancestors() {
         let path = up.join(DEFAULT_NAME);
         if folder.join(DEFAULT_NAME).is_file() {
-            return Some(Above { path, in_repository: folder.ancestors().any(is_root) });
+            return Some(AncestorPipelineFile {
+                path,
+                in_repository: folder.ancestors().any(is_root),
+            });
         }
         if is_root(folder) {
             return None;
@@ -146,7 +149,7 @@ fn above(folder: &Path) -> Option<Above> {
 
 /// Parses a text.
 pub(crate) fn parse(
-    env: &Env,
+    env: &CommandContext,
     path: PathBuf,
     text: String,
     format: DiagnosticFormat,
@@ -161,7 +164,7 @@ pub(crate) fn parse(
             diagnostics::print(env, format, &name, &text, &found)?;
             let errors = found.iter().filter(|d| d.severity == Severity::Error).count();
             let what = if errors == 1 { "an error".to_owned() } else { format!("{errors} errors") };
-            let error = Error::usage(format!("`{name}` has {what}"));
+            let error = CliError::usage(format!("`{name}` has {what}"));
             let first = found.iter().find(|d| d.severity == Severity::Error);
             Err(match first {
                 Some(first) => error.help(format!("`runyard explain {}` tells more", first.code)),
@@ -181,12 +184,13 @@ mod tests {
         let deep = dir.path().join("repo/src/deep");
         fs_err::create_dir_all(&deep).expect("mkdir");
         fs_err::write(dir.path().join(DEFAULT_NAME), "").expect("write");
-        let outside = Above { path: "../../../runyard.yaml".into(), in_repository: false };
+        let outside =
+            AncestorPipelineFile { path: "../../../runyard.yaml".into(), in_repository: false };
         assert_eq!(above(&deep), Some(outside));
         fs_err::create_dir(dir.path().join("repo/.git")).expect("mkdir");
         assert_eq!(above(&deep), None, "the repository has none");
         fs_err::write(dir.path().join("repo/runyard.yaml"), "").expect("write");
-        let own = Above { path: "../../runyard.yaml".into(), in_repository: true };
+        let own = AncestorPipelineFile { path: "../../runyard.yaml".into(), in_repository: true };
         assert_eq!(above(&deep), Some(own));
     }
 }

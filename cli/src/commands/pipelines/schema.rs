@@ -1,15 +1,15 @@
 //! `runyard schema`: the JSON Schema of the pipeline file.
 
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
 
 /// Flags of `schema`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {}
 
 /// Does what the verb says.
-pub(crate) async fn run(_args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(_args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let schema = runyard_pipeline::schema();
     env.printer.data(format!("{schema:#}\n").as_bytes())?;
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use runyard_client::Env;
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::Format;
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::OutputFormat;
 use runyard_pipeline::Severity;
 
 use super::pipeline_file::{self, DiagnosticFormat};
@@ -24,8 +24,8 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let json = env.printer.format == Some(Format::Json);
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let json = env.printer.format == Some(OutputFormat::Json);
     let format = args.format.unwrap_or(match json {
         true => DiagnosticFormat::Json,
         false => DiagnosticFormat::Human,
@@ -33,7 +33,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     let file = pipeline_file::load(env, args.file.as_deref(), format)?;
     let warnings = file.report(env, format, &[], Severity::Warning)?;
     if args.strict && warnings > 0 {
-        return Err(Error::usage(format!("`{}` has {warnings} warnings", file.name()))
+        return Err(CliError::usage(format!("`{}` has {warnings} warnings", file.name()))
             .help("--strict refuses warnings"));
     }
     let stages = file.pipeline.stages.len();
@@ -45,5 +45,5 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         plural(warnings)
     ));
     env.printer.next(&file.next("plan"));
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }

@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_client::{Client, Env, Target};
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
-use runyard_output::{Cell, Column, Look, Output, Progress, Table, bytes, count, json_of};
+use runyard_client::{Client, CommandContext, RunTarget};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
+use runyard_output::{
+    Cell, Column, Printable, Progress, RenderOptions, Table, bytes, count, json_of,
+};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
@@ -15,11 +17,11 @@ const FOLDER: &str = "artifacts";
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: ArtifactsCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum ArtifactsCommand {
     /// List outputs
     Ls {
         /// Run, stage or task; STAGE:OUTPUT names one of them
@@ -44,10 +46,10 @@ enum Verb {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.reader().await?;
     match args.verb {
-        Verb::Ls { target } => {
+        ArtifactsCommand::Ls { target } => {
             let (name, output) = split_output(&target);
             let target = client.target(name).await?;
             let items = outputs(&client, &target).await?;
@@ -55,9 +57,9 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                 Some(output) => choose(items, &target, &[output.to_owned()])?,
                 None => items,
             };
-            env.printer.show(&Artifacts(items))?;
+            env.printer.show(&ArtifactList(items))?;
         }
-        Verb::Get { target, outputs: mut names, into, force } => {
+        ArtifactsCommand::Get { target, outputs: mut names, into, force } => {
             let (name, output) = split_output(&target);
             names.extend(output.map(str::to_owned));
             let target = client.target(name).await?;
@@ -88,7 +90,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.answer(&json!({ "index": 0, "items": fetched }))?;
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// `digits-42/train:model` → (`digits-42/train`, `model`). A worker's rank stands there as well, but a
@@ -105,13 +107,13 @@ fn split_output(text: &str) -> (&str, Option<&str>) {
 }
 
 /// An output and the task that wrote it.
-struct Item {
+struct ArtifactEntry {
     task: String,
     label: String,
     output: v1::Output,
 }
 
-async fn outputs(client: &Client, target: &Target) -> Result<Vec<Item>> {
+async fn outputs(client: &Client, target: &RunTarget) -> Result<Vec<ArtifactEntry>> {
     let run = client.run(&target.run).await?;
     let mut items = Vec::new();
     for task in run.stages.into_iter().flat_map(|stage| stage.tasks) {
@@ -119,16 +121,20 @@ async fn outputs(client: &Client, target: &Target) -> Result<Vec<Item>> {
             continue;
         }
         for output in task.outputs {
-            items.push(Item { task: task.key.clone(), label: task.label.clone(), output });
+            items.push(ArtifactEntry { task: task.key.clone(), label: task.label.clone(), output });
         }
     }
     Ok(items)
 }
 
 /// The outputs that were asked for; each name must be there.
-fn choose(items: Vec<Item>, target: &Target, names: &[String]) -> Result<Vec<Item>> {
+fn choose(
+    items: Vec<ArtifactEntry>,
+    target: &RunTarget,
+    names: &[String],
+) -> Result<Vec<ArtifactEntry>> {
     if items.is_empty() {
-        return Err(Error::not_found(format!("{} has no outputs (yet)", target.key()))
+        return Err(CliError::not_found(format!("{} has no outputs (yet)", target.key()))
             .help(format!("`runyard describe {}` shows how far it is", target.run)));
     }
     for name in names {
@@ -136,7 +142,7 @@ fn choose(items: Vec<Item>, target: &Target, names: &[String]) -> Result<Vec<Ite
             let mut known: Vec<&str> = items.iter().map(|item| item.output.name.as_str()).collect();
             known.sort_unstable();
             known.dedup();
-            return Err(Error::not_found(format!("{} has no output `{name}`", target.key()))
+            return Err(CliError::not_found(format!("{} has no output `{name}`", target.key()))
                 .help(format!("it has {}", known.join(", "))));
         }
     }
@@ -152,15 +158,15 @@ fn own_folder(here: &Path, run: &str) -> Result<PathBuf> {
     let folder = here.join(FOLDER).join(safe(run)?);
     let ignore = folder.join(".gitignore");
     let failed = || format!("cannot write `{}`", ignore.display());
-    fs_err::create_dir_all(&folder).context(Kind::Failed, failed)?;
+    fs_err::create_dir_all(&folder).context(CliErrorKind::Failed, failed)?;
     if !ignore.exists() {
-        fs_err::write(&ignore, "*\n").context(Kind::Failed, failed)?;
+        fs_err::write(&ignore, "*\n").context(CliErrorKind::Failed, failed)?;
     }
     Ok(folder)
 }
 
 /// Where each goes: `DIR/STAGE/OUTPUT`, with the task's label between them in a matrix.
-fn places(items: &[Item], into: &Path, force: bool) -> Result<Vec<PathBuf>> {
+fn places(items: &[ArtifactEntry], into: &Path, force: bool) -> Result<Vec<PathBuf>> {
     let mut places = Vec::new();
     for item in items {
         let task = item.task.rsplit('/').next().unwrap_or_default();
@@ -171,15 +177,15 @@ fn places(items: &[Item], into: &Path, force: bool) -> Result<Vec<PathBuf>> {
         }
         place.push(safe(&item.output.name)?);
         if place.symlink_metadata().is_ok() && !force {
-            return Err(Error::new(
-                Kind::Conflict,
+            return Err(CliError::new(
+                CliErrorKind::Conflict,
                 format!("`{}` is there already", place.display()),
             )
             .help("--force replaces it, --into DIR goes elsewhere"));
         }
         if let Some(parent) = place.parent() {
             fs_err::create_dir_all(parent)
-                .context(Kind::Failed, || format!("cannot make `{}`", parent.display()))?;
+                .context(CliErrorKind::Failed, || format!("cannot make `{}`", parent.display()))?;
         }
         places.push(place);
     }
@@ -189,17 +195,17 @@ fn places(items: &[Item], into: &Path, force: bool) -> Result<Vec<PathBuf>> {
 /// A single part of a path, whatever the coordinator says.
 fn safe(part: &str) -> Result<&str> {
     match part.is_empty() || matches!(part, "." | "..") || part.contains(['/', '\0']) {
-        true => Err(Error::new(
-            Kind::Internal,
+        true => Err(CliError::new(
+            CliErrorKind::Internal,
             format!("`{}` is no name for a folder", part.escape_debug()),
         )),
         false => Ok(part),
     }
 }
 
-struct Artifacts(Vec<Item>);
+struct ArtifactList(Vec<ArtifactEntry>);
 
-impl Output for Artifacts {
+impl Printable for ArtifactList {
     fn json(&self) -> Result<Value> {
         let mut items = Vec::new();
         for item in &self.0 {
@@ -217,7 +223,7 @@ impl Output for Artifacts {
         self.0.iter().map(|item| item.output.name.clone()).collect()
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("TASK"),
             Column::new("OUTPUT"),
@@ -247,9 +253,9 @@ mod tests {
 
     use super::*;
 
-    fn item(task: &str, label: &str, name: &str) -> Item {
+    fn item(task: &str, label: &str, name: &str) -> ArtifactEntry {
         let output = v1::Output { name: name.into(), ..Default::default() };
-        Item { task: task.into(), label: label.into(), output }
+        ArtifactEntry { task: task.into(), label: label.into(), output }
     }
 
     #[test]
@@ -269,13 +275,13 @@ mod tests {
 
     #[test]
     fn an_output_that_is_not_there_is_named_with_those_that_are() {
-        let target = Target { run: "d-1".into(), rest: "train".into() };
+        let target = RunTarget { run: "d-1".into(), rest: "train".into() };
         let items = || vec![item("d-1/train", "", "model"), item("d-1/train", "", "log")];
         let chosen = choose(items(), &target, &["log".into()]).expect("is there");
         assert_eq!(chosen.len(), 1);
         assert_eq!(chosen[0].output.name, "log");
         let error = choose(items(), &target, &["nope".into()]).err().expect("is not");
-        assert_eq!(error.kind, Kind::NotFound);
+        assert_eq!(error.kind, CliErrorKind::NotFound);
         assert!(error.render().contains("log, model"), "{}", error.render());
     }
 
@@ -289,7 +295,7 @@ mod tests {
         assert_eq!(found[1], dir.path().join("eval/seed=0,suite=ood/out"));
         fs_err::write(&found[0], "mine").expect("write");
         let error = places(&items, dir.path(), false).expect_err("is taken");
-        assert_eq!(error.kind, Kind::Conflict);
+        assert_eq!(error.kind, CliErrorKind::Conflict);
         assert!(places(&items, dir.path(), true).is_ok());
     }
 

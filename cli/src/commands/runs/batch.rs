@@ -1,24 +1,24 @@
 //! What is done to whole runs, one after the other.
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Error, Exit, Result};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, ExitOutcome, Result};
 use serde_json::{Value, json};
 
 /// Does `act`, which `verb` stands for, to each run by its name, and answers with what it says of each. Every run is tried;
 /// each error is told, and the last one makes the exit code.
 pub(super) async fn each(
-    env: &Env,
+    env: &CommandContext,
     client: &Client,
     names: &[String],
     verb: &str,
     act: impl AsyncFn(&str) -> Result<Value>,
-) -> Result<Exit> {
+) -> Result<ExitOutcome> {
     let (mut failed, mut done) = (None, Vec::new());
     for name in names {
         let one = async {
             let target = client.target(name).await?;
             if !target.rest.is_empty() {
-                return Err(Error::usage(format!("`{name}` is a part of a run"))
+                return Err(CliError::usage(format!("`{name}` is a part of a run"))
                     .help(format!("this is for whole runs: `runyard {verb} {}`", target.run)));
             }
             act(&target.run).await
@@ -35,5 +35,5 @@ pub(super) async fn each(
     if failed.is_none() || !done.is_empty() {
         env.printer.answer(&json!({ "index": 0, "items": done }))?;
     }
-    failed.map_or(Ok(Exit::OK), Err)
+    failed.map_or(Ok(ExitOutcome::OK), Err)
 }

@@ -1,7 +1,7 @@
 //! `runyard cancel`: stop runs.
 
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
 use runyard_proto::v1;
 use serde_json::json;
 
@@ -20,7 +20,7 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let names = stdin::names(&args.runs)?;
     let cancel = async |run: &str| {

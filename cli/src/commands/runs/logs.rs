@@ -3,12 +3,12 @@
 mod lines;
 mod tail;
 
-pub(crate) use lines::Lines;
-pub(crate) use tail::Tail;
+pub(crate) use lines::LogFormatter;
+pub(crate) use tail::TailFilter;
 
-use runyard_client::{Client, Env, Happening, Target, waits};
-use runyard_errors::{Error, Exit, Kind, Result};
-use runyard_output::{Items, glyph, json_of, plain};
+use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, waits};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
+use runyard_output::{StreamingList, glyph, json_of, plain};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 
@@ -86,7 +86,7 @@ impl Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     // Who says that he follows it waits for the next leader.
     let client = if args.follow { env.client().await? } else { env.reader().await? };
     let name = stdin::name(&args.target)?;
@@ -98,7 +98,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     };
     let attempt = match (&target, args.previous) {
         (Some(target), true) => previous(&client, target).await?,
-        (None, true) => return Err(Error::usage("--previous needs a task of a run")),
+        (None, true) => return Err(CliError::usage("--previous needs a task of a run")),
         (_, false) => args.attempt.unwrap_or(0),
     };
     let since_ms = match &args.since {
@@ -108,7 +108,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     // A run ends, and so does its log; what serves never does.
     let follow = args.follow || (!args.no_follow && target.is_some());
     let request = v1::LogsRequest {
-        target: target.as_ref().map_or_else(|| name.clone(), Target::key),
+        target: target.as_ref().map_or_else(|| name.clone(), RunTarget::key),
         follow,
         tail_lines: args.tail,
         since_ms,
@@ -120,7 +120,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         ..Default::default()
     };
     let mut lines =
-        Lines::new(&env.printer).timestamps(args.timestamps).containing(args.grep.clone());
+        LogFormatter::new(&env.printer).timestamps(args.timestamps).containing(args.grep.clone());
     let mut waiting = None;
     if let Some(target) = &target {
         let run = client.run(&target.run).await?;
@@ -142,34 +142,40 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     let exit = tokio::select! {
         printed = print(&client, env, request, lines, &mut items) => {
             printed?;
-            Exit::OK
+            ExitOutcome::OK
         }
         never = tell_why(&client, env, waiting) => match never {},
         // Reading changes nothing: dropping it is safe.
-        _ = tokio::signal::ctrl_c() => Exit::of(Kind::Interrupted),
+        _ = tokio::signal::ctrl_c() => ExitOutcome::of(CliErrorKind::Interrupted),
     };
     env.printer.data(items.end().as_bytes())?;
     Ok(exit)
 }
 
 /// A gate has no process that could write: what it decided is shown elsewhere.
-fn check_writes(run: &v1::Run, target: &Target) -> Result<()> {
+fn check_writes(run: &v1::Run, target: &RunTarget) -> Result<()> {
     let is_gate =
         |stage: &v1::Stage| Some(stage.name.as_str()) == target.stage() && stage.kind == "gate";
     match run.stages.iter().any(is_gate) {
-        true => Err(Error::not_found(format!("{} is a gate, which writes no log", target.key()))
-            .help(format!("`runyard gate show {}` shows what it decided", target.key()))),
+        true => {
+            Err(CliError::not_found(format!("{} is a gate, which writes no log", target.key()))
+                .help(format!("`runyard gate show {}` shows what it decided", target.key())))
+        }
         false => Ok(()),
     }
 }
 
 /// Says why nothing comes of a run as long as all of it waits.
-async fn tell_why(client: &Client, env: &Env, waiting: Option<String>) -> std::convert::Infallible {
+async fn tell_why(
+    client: &Client,
+    env: &CommandContext,
+    waiting: Option<String>,
+) -> std::convert::Infallible {
     if let Some(run) = waiting {
         let (mut follow, mut told) = (client.follow_state(&run), String::new());
         while let Some(Ok(happening)) = follow.next().await {
             match happening {
-                Happening::Waits(why) => {
+                RunUpdate::Waits(why) => {
                     let (stage, words) = runyard_output::waits(&why);
                     let line = format!("{} {stage}: {words}", glyph("queued"));
                     if line != told {
@@ -177,8 +183,8 @@ async fn tell_why(client: &Client, env: &Env, waiting: Option<String>) -> std::c
                         told = line;
                     }
                 }
-                Happening::Run(run) if !waits(&run) => break,
-                Happening::Run(_) | Happening::Log(_) => {}
+                RunUpdate::Run(run) if !waits(&run) => break,
+                RunUpdate::Run(_) | RunUpdate::Log(_) => {}
             }
         }
     }
@@ -192,14 +198,14 @@ const IDLE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(300);
 
 async fn print(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     request: v1::LogsRequest,
-    mut lines: Lines,
-    items: &mut Items,
+    mut lines: LogFormatter,
+    items: &mut StreamingList,
 ) -> Result<()> {
     // Of a node that was named it is known; of others each line says which.
     let node = request.system.then(|| request.target.clone());
-    let mut past = (request.tail_lines > 0).then(|| tail::Tail::new(request.tail_lines));
+    let mut past = (request.tail_lines > 0).then(|| tail::TailFilter::new(request.tail_lines));
     let mut logs = client.logs(request);
     loop {
         let next = match &mut past {
@@ -238,9 +244,9 @@ async fn print(
 }
 
 fn show(
-    env: &Env,
-    lines: &mut Lines,
-    items: &mut Items,
+    env: &CommandContext,
+    lines: &mut LogFormatter,
+    items: &mut StreamingList,
     record: &v1::LogRecord,
     node: Option<&str>,
 ) -> Result<()> {
@@ -254,7 +260,7 @@ fn show(
 }
 
 /// The number of the attempt before the latest.
-async fn previous(client: &Client, target: &Target) -> Result<u32> {
+async fn previous(client: &Client, target: &RunTarget) -> Result<u32> {
     let run = client.run(&target.run).await?;
     let attempts = run
         .stages
@@ -266,7 +272,7 @@ async fn previous(client: &Client, target: &Target) -> Result<u32> {
         .unwrap_or(0);
     match u32::try_from(attempts) {
         Ok(attempts) if attempts > 1 => Ok(attempts - 1),
-        _ => Err(Error::not_found(format!("{} has no attempt before its latest", target.key()))),
+        _ => Err(CliError::not_found(format!("{} has no attempt before its latest", target.key()))),
     }
 }
 
@@ -276,7 +282,7 @@ pub(crate) fn past(flag: &str, text: &str, now_ms: u64) -> Result<u64> {
         return Ok(now_ms.saturating_sub(ago.get()).max(1));
     }
     let at = humantime::parse_rfc3339_weak(text).map_err(|error| {
-        Error::usage(format!("`{text}` is no time for {flag}"))
+        CliError::usage(format!("`{text}` is no time for {flag}"))
             .because(error)
             .help("write a duration (10m) or an instant in UTC (2026-01-31T12:00:00Z)")
     })?;
@@ -297,7 +303,8 @@ mod tests {
         };
         let stages = vec![stage("train", "task"), stage("gate", "gate")];
         let run = v1::Run { stages, ..Default::default() };
-        let of = |rest: &str| check_writes(&run, &Target { run: "d-1".into(), rest: rest.into() });
+        let of =
+            |rest: &str| check_writes(&run, &RunTarget { run: "d-1".into(), rest: rest.into() });
         assert!(of("").is_ok() && of("train").is_ok());
         let refused = of("gate").expect_err("it writes nothing").render();
         assert!(refused.contains("runyard gate show d-1/gate"), "{refused}");
@@ -309,6 +316,6 @@ mod tests {
         assert_eq!(since("10m", 1_000_000).expect("parses"), 400_000);
         assert_eq!(since("1h", 1_000).expect("parses"), 1, "never zero, which means all");
         assert_eq!(since("1970-01-01T00:00:02Z", 9).expect("parses"), 2_000);
-        assert_eq!(since("yesterday", 9).expect_err("is refused").kind, Kind::Usage);
+        assert_eq!(since("yesterday", 9).expect_err("is refused").kind, CliErrorKind::Usage);
     }
 }

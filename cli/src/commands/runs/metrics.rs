@@ -4,9 +4,11 @@ mod diff;
 mod sparkline;
 mod utilization;
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Format, Look, Output, Table, json_of, number};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{
+    Cell, Column, OutputFormat, Printable, RenderOptions, Table, json_of, number,
+};
 use runyard_proto::v1;
 use serde_json::Value;
 
@@ -15,7 +17,7 @@ use serde_json::Value;
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<MetricsCommand>,
     /// Run, stage or task
     #[arg(value_name = "NAME", required = true)]
     target: Option<String>,
@@ -34,7 +36,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum MetricsCommand {
     /// Compare the last value of each metric
     Diff(diff::Args),
 }
@@ -45,13 +47,13 @@ const POINTS_TABLE: u32 = 400;
 const POINTS_ALL: u32 = 1_000_000;
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if args.watch {
         env.printer.may_repeat()?;
     }
     let client = if args.watch { env.client().await? } else { env.reader().await? };
     let target = match (&args.verb, &args.target) {
-        (Some(Verb::Diff(args)), _) => return diff::run(args, &client, env).await,
+        (Some(MetricsCommand::Diff(args)), _) => return diff::run(args, &client, env).await,
         (None, target) => client.target(target.as_deref().unwrap_or_default()).await?.key(),
     };
     let points = args.points.unwrap_or(match env.printer.for_programs() {
@@ -67,19 +69,22 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             .map(String::as_str)
             .collect();
         if !missing.is_empty() && !args.watch {
-            return Err(Error::not_found(format!("{target} has no metric {}", missing.join(", ")))
-                .help(format!("`runyard metrics {target}` lists what it has")));
+            return Err(CliError::not_found(format!(
+                "{target} has no metric {}",
+                missing.join(", ")
+            ))
+            .help(format!("`runyard metrics {target}` lists what it has")));
         }
         if args.watch && env.printer.stdout_tty && !env.printer.for_programs() {
             env.printer.data(b"\x1b[H\x1b[J")?;
         }
-        let csv = env.printer.format == Some(Format::Csv);
+        let csv = env.printer.format == Some(OutputFormat::Csv);
         match args.gpu {
-            true => env.printer.show(&Devices { answer, csv })?,
-            false => env.printer.show(&Metrics { answer, csv })?,
+            true => env.printer.show(&DeviceMetricsView { answer, csv })?,
+            false => env.printer.show(&MetricsView { answer, csv })?,
         }
         if !args.watch {
-            return Ok(Exit::OK);
+            return Ok(ExitOutcome::OK);
         }
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     }
@@ -105,13 +110,13 @@ async fn asked(
         .await
 }
 
-struct Metrics {
+struct MetricsView {
     answer: v1::MetricsResponse,
     /// One row a point, in place of one a series.
     csv: bool,
 }
 
-impl Output for Metrics {
+impl Printable for MetricsView {
     fn json(&self) -> Result<Value> {
         json_of("MetricsResponse", &self.answer)
     }
@@ -123,7 +128,7 @@ impl Output for Metrics {
         names
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let empty = "No metrics; a stage writes JSON lines to $RUNYARD_METRICS.";
         if self.csv {
             let columns = [
@@ -177,12 +182,12 @@ impl Output for Metrics {
     }
 }
 
-struct Devices {
+struct DeviceMetricsView {
     answer: v1::MetricsResponse,
     csv: bool,
 }
 
-impl Output for Devices {
+impl Printable for DeviceMetricsView {
     fn json(&self) -> Result<Value> {
         json_of("MetricsResponse", &self.answer)
     }
@@ -195,7 +200,7 @@ impl Output for Devices {
         }
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         if self.answer.devices.is_empty() && !self.answer.used.is_empty() {
             return utilization::table(&self.answer.used);
         }

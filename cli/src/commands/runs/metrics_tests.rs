@@ -36,19 +36,19 @@ fn answer() -> v1::MetricsResponse {
     }
 }
 
-fn look() -> Look {
-    Look { now_ms: 0, wide: false, width: None, color: false }
+fn look() -> RenderOptions {
+    RenderOptions { now_ms: 0, wide: false, width: None, color: false }
 }
 
 #[test]
 fn a_row_a_series_with_its_trend() {
-    let table = Metrics { answer: answer(), csv: false }.table(&look());
+    let table = MetricsView { answer: answer(), csv: false }.table(&look());
     insta::assert_snapshot!(table.render(&look()));
 }
 
 #[test]
 fn csv_has_a_row_a_point() {
-    let table = Metrics { answer: answer(), csv: true }.table(&look());
+    let table = MetricsView { answer: answer(), csv: true }.table(&look());
     assert_eq!(
         table.csv(),
         "task,metric,step,at_ms,value\ndigits-1/train,loss,0,1000,2\n\
@@ -58,9 +58,9 @@ fn csv_has_a_row_a_point() {
 
 #[test]
 fn devices_show_what_their_driver_tells() {
-    let devices = Devices { answer: answer(), csv: false };
+    let devices = DeviceMetricsView { answer: answer(), csv: false };
     insta::assert_snapshot!(devices.table(&look()).render(&look()));
-    let csv = Devices { answer: answer(), csv: true }.table(&look()).csv();
+    let csv = DeviceMetricsView { answer: answer(), csv: true }.table(&look()).csv();
     assert_eq!(csv.lines().count(), 3, "{csv}");
 }
 
@@ -68,12 +68,14 @@ fn devices_show_what_their_driver_tells() {
 fn time_over_which_nobody_read_a_device_is_told() {
     let mut answer = v1::MetricsResponse { devices: Vec::new(), ..answer() };
     answer.used[0].unread_ms = 300_000;
-    let table = Devices { answer, csv: false }.table(&look()).render(&look());
+    let table = DeviceMetricsView { answer, csv: false }.table(&look()).render(&look());
     assert!(table.contains(" 1h00m, 5m00s unread "), "{table}");
 }
 
 #[test]
 fn when_it_has_ended_what_it_made_of_its_devices_is_shown() {
     let answer = v1::MetricsResponse { devices: Vec::new(), ..answer() };
-    insta::assert_snapshot!(Devices { answer, csv: false }.table(&look()).render(&look()));
+    insta::assert_snapshot!(
+        DeviceMetricsView { answer, csv: false }.table(&look()).render(&look())
+    );
 }

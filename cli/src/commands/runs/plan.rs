@@ -1,22 +1,24 @@
 //! `runyard plan`: what a run would do.
 
-use runyard_client::{Env, retry};
-use runyard_errors::{Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Progress, Table, bytes, json_of, plain};
+use runyard_client::{CommandContext, retry};
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{
+    Cell, Column, Printable, Progress, RenderOptions, Table, bytes, json_of, plain,
+};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::run::{Freight, Source, planned};
+use super::run::{RunSourceArgs, UploadEstimate, planned};
 
 /// Flags of `plan`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    source: Source,
+    source: RunSourceArgs,
 }
 
 /// Does what the verb says. Code and inputs are hashed here: nothing is uploaded.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let file = args.source.load(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
@@ -30,17 +32,17 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
     for warning in file.news(&plan.warnings) {
         env.printer.warn(&format!("warning: {}", plain(warning)));
     }
-    env.printer.show(&Plan { answer: plan, estimate })?;
+    env.printer.show(&PlanView { answer: plan, estimate })?;
     env.printer.next(&file.next("run"));
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-struct Plan {
+struct PlanView {
     answer: v1::PlanResponse,
-    estimate: Freight,
+    estimate: UploadEstimate,
 }
 
-impl Output for Plan {
+impl Printable for PlanView {
     fn json(&self) -> Result<Value> {
         let mut value = json_of("PlanResponse", &self.answer)?;
         let parts = self.estimate.parts.iter().map(
@@ -52,7 +54,7 @@ impl Output for Plan {
         Ok(value)
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let mut out = self.table(look).render(look);
         let sent: u64 = self.estimate.parts.iter().map(|(_, _, missing)| missing).sum();
         match sent {
@@ -75,7 +77,7 @@ impl Output for Plan {
         self.answer.stages.iter().map(|stage| stage.stage.clone()).collect()
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("STAGE"),
             Column::new("TASKS"),

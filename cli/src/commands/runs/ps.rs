@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_proto::v1;
 use serde_json::Value;
 
-use crate::commands::list::List;
+use crate::commands::list::IndexedList;
 
 /// Flags of `ps`.
 #[derive(Debug, clap::Args)]
@@ -25,7 +25,7 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if args.watch {
         env.printer.may_repeat()?;
     }
@@ -38,24 +38,24 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.data(b"\x1b[H\x1b[J")?;
         }
         let waits = items.iter().find(|run| run.state == "queued").map(|run| run.name.clone());
-        env.printer.show(&Runs { list: List { index, items }, all: args.all })?;
+        env.printer.show(&RunList { list: IndexedList { index, items }, all: args.all })?;
         if !args.watch {
             if let Some(run) = waits.filter(|_| !env.printer.for_programs()) {
                 env.printer.next(&format!("runyard why {run}"));
             }
-            return Ok(Exit::OK);
+            return Ok(ExitOutcome::OK);
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
 }
 
 /// A list of runs.
-struct Runs {
-    list: List<v1::Run>,
+struct RunList {
+    list: IndexedList<v1::Run>,
     all: bool,
 }
 
-impl Output for Runs {
+impl Printable for RunList {
     fn json(&self) -> Result<Value> {
         self.list.to_json("Run")
     }
@@ -64,7 +64,7 @@ impl Output for Runs {
         self.list.items.iter().map(|run| run.name.clone()).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::new("NAME"),
             Column::new("STATE"),

@@ -1,10 +1,10 @@
 use super::*;
 
-fn look(wide: bool, width: Option<u16>, color: bool) -> Look {
-    Look { now_ms: 1_000_000, wide, width, color }
+fn look(wide: bool, width: Option<u16>, color: bool) -> RenderOptions {
+    RenderOptions { now_ms: 1_000_000, wide, width, color }
 }
 
-fn runs() -> Runs {
+fn runs() -> RunList {
     let stage = |state: &str| v1::Stage { state: state.into(), ..Default::default() };
     let git = v1::Git {
         commit: "0123456789abcdef".into(),
@@ -34,7 +34,7 @@ fn runs() -> Runs {
         stages: vec![stage("failed")],
         ..Default::default()
     };
-    Runs { list: List { index: 77, items: vec![running, failed] }, all: true }
+    RunList { list: IndexedList { index: 77, items: vec![running, failed] }, all: true }
 }
 
 #[test]

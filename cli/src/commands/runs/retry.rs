@@ -1,7 +1,7 @@
 //! `runyard retry`: run again what did not succeed.
 
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
 use runyard_proto::v1;
 use serde_json::json;
 
@@ -16,7 +16,7 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let target = client.target(&stdin::name(&args.target)?).await?;
     let request = v1::RetryRequest {
@@ -39,7 +39,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         let old = &target.run;
         env.printer.note(&format!("{old} is in the archive, where nothing changes: {run} does it again, and takes what succeeded from the cache"));
         env.printer.next(&format!("runyard logs {run}"));
-        return Ok(Exit::OK);
+        return Ok(ExitOutcome::OK);
     }
     for task in answer.tasks.iter().filter(|_| !env.printer.structured()) {
         env.printer.data(format!("{}\n", runyard_output::plain(task)).as_bytes())?;
@@ -52,5 +52,5 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             env.printer.next(&format!("runyard logs {}", target.run));
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }

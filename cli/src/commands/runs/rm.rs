@@ -1,7 +1,7 @@
 //! `runyard rm`: delete runs that are over.
 
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
 use runyard_output::count;
 use runyard_proto::v1;
 use serde_json::json;
@@ -18,7 +18,7 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let names = stdin::names(&args.runs)?;
     let what = match names.as_slice() {
         [one] => one.clone(),

@@ -11,16 +11,16 @@ mod submission;
 
 use std::time::Duration;
 
-use runyard_client::{Client, Env, Target, is_finished};
-use runyard_errors::{Exit, Kind, Result};
+use runyard_client::{Client, CommandContext, RunTarget, is_finished};
+use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, json_of, plain, remains};
 use runyard_proto::v1;
 use ulid::Ulid;
 
 pub(crate) use adhoc::{folder_name, shell_line};
-pub(crate) use attach::{Ended, attached};
-pub(crate) use source::{Room, Source};
-pub(crate) use submission::{Freight, planned, submission};
+pub(crate) use attach::{AttachOutcome, attached};
+pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
+pub(crate) use submission::{UploadEstimate, planned, submission};
 
 use super::watch;
 use crate::commands::value_parsers::parse_duration;
@@ -29,7 +29,7 @@ use crate::commands::value_parsers::parse_duration;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    source: Source,
+    source: RunSourceArgs,
     /// Submit and come back
     #[arg(short, long, conflicts_with_all = ["wait", "exit_status", "timeout"])]
     detach: bool,
@@ -61,7 +61,7 @@ fn idempotency_key(text: &str) -> Result<Ulid, String> {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let file = args.source.load(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
@@ -73,7 +73,7 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         _ = tokio::signal::ctrl_c() => {
             progress.clear();
             env.printer.warn("stopped before the run was known to be submitted; `runyard ps` tells");
-            return Ok(Exit::of(Kind::Interrupted));
+            return Ok(ExitOutcome::of(CliErrorKind::Interrupted));
         }
     };
     let run = submitted.run.clone();
@@ -81,30 +81,30 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         progress.clear();
         if env.printer.structured() {
             env.printer.answer(&json_of("SubmitResponse", &submitted)?)?;
-            return Ok(Exit::OK);
+            return Ok(ExitOutcome::OK);
         }
         env.printer.data(format!("{run}\n").as_bytes())?;
         env.printer.next(&format!("runyard logs {run}"));
-        return Ok(Exit::OK);
+        return Ok(ExitOutcome::OK);
     }
     if let Some(state) = &args.wait_for {
         if !env.printer.structured() {
             env.printer.data(format!("{run}\n").as_bytes())?;
         }
-        let target = Target { run, rest: String::new() };
+        let target = RunTarget { run, rest: String::new() };
         return watch::until(&client, env, &progress, &target, state, args.timeout).await;
     }
     let logs = !args.wait && !env.printer.for_programs();
     let over = match attach::attach(&client, env, &progress, &run, logs, args.timeout).await? {
-        attach::Ended::Over(run) => *run,
-        attach::Ended::Detached(exit) => return Ok(exit),
+        attach::AttachOutcome::Over(run) => *run,
+        attach::AttachOutcome::Detached(exit) => return Ok(exit),
     };
     finish(&client, env, &progress, &args, over).await
 }
 
 async fn submit(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     progress: &Progress,
     file: &crate::commands::pipelines::pipeline_file::PipelineFile,
     args: &Args,
@@ -115,7 +115,7 @@ async fn submit(
     }
     let key = request.idempotency_key.clone();
     let answer = client.submit(request).await.map_err(|error| match error.kind {
-        Kind::Unreachable => error.help(format!(
+        CliErrorKind::Unreachable => error.help(format!(
             "it may have been submitted all the same: with `--idempotency-key {key}` the same call makes no second run"
         )),
         _ => error,
@@ -130,14 +130,14 @@ async fn submit(
 /// Prints the end, and makes it an exit code.
 async fn finish(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     progress: &Progress,
     args: &Args,
     run: v1::Run,
-) -> Result<Exit> {
+) -> Result<ExitOutcome> {
     debug_assert!(is_finished(&run.state), "attaching ends with the run");
     if args.wait || env.printer.for_programs() {
-        let report = report::Report::collect(client, run.clone()).await?;
+        let report = report::RunReport::collect(client, run.clone()).await?;
         env.printer.show(&report)?;
     } else {
         let mut end = attach::ended(&run);
@@ -151,7 +151,7 @@ async fn finish(
     if args.exit_status
         && let Some(code) = remote_code(&run)
     {
-        return Ok(Exit(code));
+        return Ok(ExitOutcome(code));
     }
     client.exit_of(&run).await
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use runyard_client::{Client, Env, Happening, Target, is_finished};
-use runyard_errors::{Error, Exit, Result};
+use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, is_finished};
+use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Progress, glyph, plain};
 use runyard_proto::v1;
 
-use super::run::{Ended, attached};
+use super::run::{AttachOutcome, attached};
 use crate::commands::stdin;
 use crate::commands::value_parsers::parse_duration;
 
@@ -43,7 +43,7 @@ pub(super) const STATES: [&str; 9] = [
 ];
 
 /// The state of what was named, in the run's own words.
-fn state_of<'a>(run: &'a v1::Run, target: &Target) -> Result<&'a str> {
+fn state_of<'a>(run: &'a v1::Run, target: &RunTarget) -> Result<&'a str> {
     if target.rest.is_empty() {
         return Ok(&run.state);
     }
@@ -52,7 +52,7 @@ fn state_of<'a>(run: &'a v1::Run, target: &Target) -> Result<&'a str> {
     stage.map(|stage| stage.state.as_str()).or(task.map(|task| task.state.as_str())).ok_or_else(
         || {
             let stages: Vec<&str> = run.stages.iter().map(|stage| stage.name.as_str()).collect();
-            Error::not_found(format!("{} has no `{}`", run.name, target.rest))
+            CliError::not_found(format!("{} has no `{}`", run.name, target.rest))
                 .help(format!("its stages are {}", stages.join(", ")))
         },
     )
@@ -77,7 +77,7 @@ pub(crate) fn ended(state: &str) -> bool {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let target = client.target(&stdin::name(&args.run)?).await?;
     let run = target.run.clone();
@@ -86,19 +86,19 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         return until(&client, env, &progress, &target, wanted, args.timeout).await;
     }
     if !target.rest.is_empty() {
-        return Err(Error::usage(format!("`{}` is a part of a run", target.key()))
+        return Err(CliError::usage(format!("`{}` is a part of a run", target.key()))
             .help(format!("`runyard watch {run}` watches it all, --wait-for STATE a part of it")));
     }
     let watching = follow(&client, &progress, &run, |_| Ok(false));
     let over = match attached(env, &progress, &run, args.timeout, watching).await? {
-        Ended::Over(run) => *run,
-        Ended::Detached(exit) => return Ok(exit),
+        AttachOutcome::Over(run) => *run,
+        AttachOutcome::Detached(exit) => return Ok(exit),
     };
     env.printer.show(&crate::commands::inspect::describe::RunView::new(over.clone()))?;
     if args.exit_status
         && let Some(code) = super::run::remote_code(&over)
     {
-        return Ok(Exit(code));
+        return Ok(ExitOutcome(code));
     }
     client.exit_of(&over).await
 }
@@ -106,29 +106,29 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
 /// Waits until a run or a part of it has come to a state; that it never will is an error.
 pub(super) async fn until(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     progress: &Progress,
-    target: &Target,
+    target: &RunTarget,
     wanted: &str,
     limit: Option<Duration>,
-) -> Result<Exit> {
+) -> Result<ExitOutcome> {
     let enough = |now: &v1::Run| {
         let state = state_of(now, target)?;
         Ok(reached(state, wanted) || ended(state))
     };
     let waiting = follow(client, progress, &target.run, enough);
     let seen = match attached(env, progress, &target.run, limit, waiting).await? {
-        Ended::Over(run) => *run,
-        Ended::Detached(exit) => return Ok(exit),
+        AttachOutcome::Over(run) => *run,
+        AttachOutcome::Detached(exit) => return Ok(exit),
     };
     let (key, state) = (target.key(), state_of(&seen, target)?);
     env.printer.answer(&serde_json::json!({ "name": key, "state": state }))?;
     match reached(state, wanted) {
         true => {
             env.printer.note(&format!("{} {key} is {}", glyph(state), plain(state)));
-            Ok(Exit::OK)
+            Ok(ExitOutcome::OK)
         }
-        false => Err(Error::failed(format!("{key} is {state}; it never was {wanted}"))
+        false => Err(CliError::failed(format!("{key} is {state}; it never was {wanted}"))
             .help(format!("`runyard why {key}` tells why"))),
     }
 }
@@ -144,14 +144,14 @@ pub(crate) async fn follow(
     let mut follow = client.follow_state(run);
     while let Some(happening) = stages.until(follow.next()).await {
         match happening? {
-            Happening::Run(now) => {
+            RunUpdate::Run(now) => {
                 stages.update(&now);
                 if enough(&now)? || is_finished(&now.state) {
                     return Ok(*now);
                 }
             }
-            Happening::Waits(why) => stages.waits(&why),
-            Happening::Log(_) => {}
+            RunUpdate::Waits(why) => stages.waits(&why),
+            RunUpdate::Log(_) => {}
         }
     }
     client.run(run).await
@@ -199,7 +199,7 @@ mod tests {
             ..Default::default()
         };
         let of = |rest: &str| {
-            state_of(&run, &Target { run: "d-1".into(), rest: rest.into() }).map(str::to_owned)
+            state_of(&run, &RunTarget { run: "d-1".into(), rest: rest.into() }).map(str::to_owned)
         };
         assert_eq!(of("train").expect("a stage"), "running");
         assert_eq!(of("train[1]").expect("a task"), "queued");

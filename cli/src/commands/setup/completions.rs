@@ -3,8 +3,8 @@
 use clap::CommandFactory as _;
 use clap_complete::{Generator, Shell as Known};
 use clap_complete_nushell::Nushell;
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
 
 use crate::commands::App;
 
@@ -28,17 +28,17 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let script = script(args.shell);
     if env.printer.structured() {
         let text = String::from_utf8_lossy(&script);
         let shell = format!("{:?}", args.shell).to_ascii_lowercase();
         let answer = serde_json::json!({ "shell": shell, "script": text });
         env.printer.answer(&answer)?;
-        return Ok(Exit::OK);
+        return Ok(ExitOutcome::OK);
     }
     env.printer.data(&script)?;
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// The script of a shell.

@@ -1,47 +1,47 @@
 //! `runyard config`: what this program works with, and where each setting comes from.
 
-use runyard_client::{Config, Env};
-use runyard_errors::{Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table};
+use runyard_client::{CliConfig, CommandContext};
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use serde_json::{Value, json};
 
 /// Flags of `config`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: ConfigCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum ConfigCommand {
     /// Each setting, its value, and where it comes from
     Explain,
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let Verb::Explain = args.verb;
-    env.printer.show(&Settings(settings(env)?))?;
-    Ok(Exit::OK)
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let ConfigCommand::Explain = args.verb;
+    env.printer.show(&SettingList(settings(env)?))?;
+    Ok(ExitOutcome::OK)
 }
 
 /// A setting as it is in force.
 #[derive(Debug, PartialEq, Eq)]
-struct Setting {
+struct EffectiveSetting {
     name: &'static str,
     value: String,
     from: String,
 }
 
-fn settings(env: &Env) -> Result<Vec<Setting>> {
+fn settings(env: &CommandContext) -> Result<Vec<EffectiveSetting>> {
     let (global, config) = env.settings();
     let var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let user_file = env.paths.config.join("config.toml");
-    let user = Config::read(&user_file)?;
+    let user = CliConfig::read(&user_file)?;
     let local_file = env.paths.local.as_ref().map(|local| local.join("config.toml"));
     let local = match &local_file {
-        Some(file) => Config::read(file)?,
-        None => Config::default(),
+        Some(file) => CliConfig::read(file)?,
+        None => CliConfig::default(),
     };
     let local_shown = local_file.map(|file| file.display().to_string()).unwrap_or_default();
     let user_shown = user_file.display().to_string();
@@ -50,7 +50,7 @@ fn settings(env: &Env) -> Result<Vec<Setting>> {
                 flag: Option<String>,
                 flag_name: &str,
                 variable: &str,
-                key: fn(&Config) -> Option<String>,
+                key: fn(&CliConfig) -> Option<String>,
                 default: &str| {
         let candidates = [
             (flag, flag_name.to_owned()),
@@ -60,7 +60,7 @@ fn settings(env: &Env) -> Result<Vec<Setting>> {
         ];
         let found = candidates.into_iter().find_map(|(value, from)| Some((value?, from)));
         let (value, from) = found.unwrap_or_else(|| (default.to_owned(), "default".to_owned()));
-        Setting { name, value, from }
+        EffectiveSetting { name, value, from }
     };
     let mut all = Vec::new();
     match env.connection() {
@@ -83,17 +83,17 @@ fn settings(env: &Env) -> Result<Vec<Setting>> {
                 _ => origin.clone(),
             };
             let addresses = connection.addresses.join(",");
-            all.push(Setting { name: "address", value: addresses, from: origin });
-            all.push(Setting { name: "token", value: token.to_owned(), from: token_from });
+            all.push(EffectiveSetting { name: "address", value: addresses, from: origin });
+            all.push(EffectiveSetting { name: "token", value: token.to_owned(), from: token_from });
         }
         Err(error) => {
             let value = format!("none: {}", error.message());
-            all.push(Setting { name: "address", value, from: String::new() });
+            all.push(EffectiveSetting { name: "address", value, from: String::new() });
         }
     }
     let text = |value: Option<&String>| value.cloned();
     let credentials =
-        |config: &Config| config.credentials.as_ref().map(|file| file.display().to_string());
+        |config: &CliConfig| config.credentials.as_ref().map(|file| file.display().to_string());
     all.extend([
         pick(
             "context",
@@ -145,7 +145,7 @@ fn settings(env: &Env) -> Result<Vec<Setting>> {
             "auto",
         ),
     ]);
-    all.push(Setting {
+    all.push(EffectiveSetting {
         name: "cache",
         value: env.paths.cache.display().to_string(),
         from: if var("XDG_CACHE_HOME").is_some() { "XDG_CACHE_HOME" } else { "default" }.to_owned(),
@@ -154,9 +154,9 @@ fn settings(env: &Env) -> Result<Vec<Setting>> {
     Ok(all)
 }
 
-struct Settings(Vec<Setting>);
+struct SettingList(Vec<EffectiveSetting>);
 
-impl Output for Settings {
+impl Printable for SettingList {
     fn json(&self) -> Result<Value> {
         let items: Vec<Value> = self
             .0
@@ -172,7 +172,7 @@ impl Output for Settings {
         self.0.iter().map(|setting| setting.name.to_owned()).collect()
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [Column::new("SETTING"), Column::new("VALUE"), Column::new("FROM")];
         let mut table = Table::new(columns, "");
         for setting in &self.0 {

@@ -1,8 +1,8 @@
 //! `runyard context`: clusters that you use.
 
-use runyard_client::Env;
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_transport::ContextStore;
 use runyard_types::Name;
 use serde_json::{Value, json};
@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: ContextCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum ContextCommand {
     /// List contexts; the current one is marked
     Ls,
     /// Make a context the current one
@@ -26,10 +26,10 @@ enum Verb {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let contexts = ContextStore::at(&env.paths.config);
     match args.verb {
-        Verb::Ls => {
+        ContextCommand::Ls => {
             let current = contexts.current()?;
             let mut rows = Vec::new();
             for name in contexts.list()? {
@@ -39,12 +39,12 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
                     Err(error) => vec![error.to_string()],
                 };
                 let current = current.as_ref() == Some(&name);
-                rows.push(Row { name: name.to_string(), addresses, current });
+                rows.push(ContextRow { name: name.to_string(), addresses, current });
             }
-            env.printer.show(&Rows(rows))?;
+            env.printer.show(&ContextList(rows))?;
         }
-        Verb::Use { name } => {
-            let name = Name::new(&name).map_err(|error| Error::usage(error.to_string()))?;
+        ContextCommand::Use { name } => {
+            let name = Name::new(&name).map_err(|error| CliError::usage(error.to_string()))?;
             contexts.set_current(&name)?;
             env.printer.note(&format!("context `{name}` is in use"));
             env.printer.answer(&json!({ "context": name.to_string(), "current": true }))?;
@@ -53,18 +53,18 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
             }
         }
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-struct Row {
+struct ContextRow {
     name: String,
     addresses: Vec<String>,
     current: bool,
 }
 
-struct Rows(Vec<Row>);
+struct ContextList(Vec<ContextRow>);
 
-impl Output for Rows {
+impl Printable for ContextList {
     fn json(&self) -> Result<Value> {
         let items: Vec<Value> = self
             .0
@@ -78,7 +78,7 @@ impl Output for Rows {
         self.0.iter().map(|row| row.name.clone()).collect()
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [Column::new("CURRENT"), Column::new("NAME"), Column::new("ADDRESSES")];
         let mut table =
             Table::new(columns, "No contexts; `runyard login HOST:PORT --pin SHA256` makes one.");

@@ -4,9 +4,10 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use runyard_client::{
-    Client, Connection, Env, authorities, coordinators, read_ca, read_token, retry, split_addresses,
+    Client, CommandContext, ConnectionConfig, authorities, coordinators, read_ca, read_token,
+    retry, split_addresses,
 };
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_output::plain;
 use runyard_proto::v1;
 use runyard_transport::token::UserToken;
@@ -38,21 +39,22 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says. The token comes from RUNYARD_TOKEN, stdin or a prompt, never from argv.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let name = Name::new(&args.name).map_err(|error| Error::usage(format!("--name: {error}")))?;
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let name =
+        Name::new(&args.name).map_err(|error| CliError::usage(format!("--name: {error}")))?;
     let addresses = split_addresses(&args.addresses)?;
     let ca = match (&args.ca_file, &args.pin) {
         (Some(file), _) => read_ca(file)?,
         (None, Some(pin)) => {
             let pin: CaPin =
-                pin.parse().context(Kind::Usage, || "--pin is no fingerprint".into())?;
+                pin.parse().context(CliErrorKind::Usage, || "--pin is no fingerprint".into())?;
             // The pin is checked in the handshake, before the token is read, let alone sent.
             vec![runyard_transport::fetch_ca(&addresses, pin).await?]
         }
-        (None, None) => return Err(Error::usage("give --pin or --ca-file")),
+        (None, None) => return Err(CliError::usage("give --pin or --ca-file")),
     };
     let token = token(env)?;
-    let connection = Connection {
+    let connection = ConnectionConfig {
         addresses: addresses.clone(),
         ca: ca.clone(),
         token: Some(token.clone()),
@@ -81,10 +83,10 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         env.printer.note("(here, ./.runyard/config.toml goes before it)");
     }
     env.printer.next("runyard nodes ls");
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-fn token(env: &Env) -> Result<UserToken> {
+fn token(env: &CommandContext) -> Result<UserToken> {
     let text = match std::env::var("RUNYARD_TOKEN") {
         Ok(token) if !token.is_empty() => token,
         _ if std::io::stdin().is_terminal() => stdin::hidden(env, "the token")?,

@@ -1,7 +1,7 @@
 //! `runyard logout`: forget a context and its token.
 
-use runyard_client::Env;
-use runyard_errors::{Error, Exit, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_transport::ContextStore;
 use runyard_types::Name;
 
@@ -13,16 +13,16 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let contexts = ContextStore::at(&env.paths.config);
     let name = match args.name {
-        Some(name) => Name::new(&name).map_err(|error| Error::usage(error.to_string()))?,
-        None => contexts.current()?.ok_or_else(|| Error::not_found("you are not logged in"))?,
+        Some(name) => Name::new(&name).map_err(|error| CliError::usage(error.to_string()))?,
+        None => contexts.current()?.ok_or_else(|| CliError::not_found("you are not logged in"))?,
     };
     contexts.remove(&name)?;
     env.printer
         .note(&format!("forgot context `{name}`; its token stays valid until it is revoked"));
     env.printer.answer(&serde_json::json!({ "context": name.to_string(), "forgotten": true }))?;
     env.printer.next("runyard context ls");
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }

@@ -1,8 +1,8 @@
 //! `runyard version`: of this program and of the coordinator.
 
-use runyard_client::{Client, Env, once};
-use runyard_errors::{Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, json_of};
+use runyard_client::{Client, CommandContext, once};
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
@@ -15,8 +15,8 @@ pub(crate) struct Args {
 }
 
 /// Does what the verb says. A coordinator that does not answer is no error here.
-pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
-    let mut view = Version { coordinator: None };
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let mut view = VersionView { coordinator: None };
     if !args.client
         && let Ok(connection) = env.connection()
     {
@@ -31,14 +31,14 @@ pub(crate) async fn run(args: Args, env: &Env) -> Result<Exit> {
         }
     }
     env.printer.show(&view)?;
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-struct Version {
+struct VersionView {
     coordinator: Option<v1::StatusResponse>,
 }
 
-impl Output for Version {
+impl Printable for VersionView {
     fn json(&self) -> Result<Value> {
         let coordinator = match &self.coordinator {
             Some(status) => json_of("StatusResponse", status)?,
@@ -59,7 +59,7 @@ impl Output for Version {
         vec![runyard_server::VERSION.into()]
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("PART"),
             Column::new("VERSION"),

@@ -1,8 +1,8 @@
 //! `runyard whoami`: who the cluster takes you for.
 
-use runyard_client::Env;
-use runyard_errors::{Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, json_of};
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 pub(crate) struct Args {}
 
 /// Does what the verb says.
-pub(crate) async fn run(_args: Args, env: &Env) -> Result<Exit> {
+pub(crate) async fn run(_args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let connection = env.connection()?;
     let client = env.reader().await?;
     let status = client.read(|client| {
@@ -19,17 +19,17 @@ pub(crate) async fn run(_args: Args, env: &Env) -> Result<Exit> {
         async move { fleet.status(v1::StatusRequest {}).await }
     });
     let status = status.await?;
-    env.printer.show(&Who {
+    env.printer.show(&WhoamiView {
         principal: status.principal,
         grants: status.grants,
         project: env.project.clone(),
         addresses: connection.addresses,
         origin: connection.origin,
     })?;
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-struct Who {
+struct WhoamiView {
     principal: String,
     /// What the token opens.
     grants: Vec<v1::Grant>,
@@ -38,7 +38,7 @@ struct Who {
     origin: String,
 }
 
-impl Output for Who {
+impl Printable for WhoamiView {
     fn json(&self) -> Result<Value> {
         let grants: Vec<Value> =
             self.grants.iter().map(|grant| json_of("Grant", grant)).collect::<Result<_>>()?;
@@ -54,7 +54,7 @@ impl Output for Who {
     fn names(&self) -> Vec<String> {
         vec![self.principal.clone()]
     }
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("PRINCIPAL"),
             Column::new("ROLES"),

@@ -1,14 +1,14 @@
 //! The evaluation: whose model it judges, and what rows it hands over.
 
 use super::super::{THREE_LINES, yaml};
-use super::results::{self, Handed};
-use super::{OUT, Plan, Rows, quoted};
+use super::results::{self, ResultsLocation};
+use super::{OUT, PipelineComposer, ResultsFormat, quoted};
 use crate::repository::Script;
-use crate::role::{Role, role};
+use crate::role::{OptionRole, role};
 
-impl Plan<'_> {
+impl PipelineComposer<'_> {
     pub(super) fn eval(&mut self, script: &Script) {
-        let takes = script.options.iter().find(|option| role(option, false) == Role::Model);
+        let takes = script.options.iter().find(|option| role(option, false) == OptionRole::Model);
         let folder = self.model.clone().unwrap_or_else(|| OUT.into());
         let mut line = self.command(script, false);
         let (mut at, mut before) = (String::new(), String::new());
@@ -20,7 +20,7 @@ impl Plan<'_> {
             }
             None => at = folder,
         }
-        let Handed { pattern: results, rows, make } = results::handed(script, &mut line);
+        let ResultsLocation { pattern: results, rows, make } = results::handed(script, &mut line);
         if let Some(folder) = make {
             before.push_str(&format!("mkdir -p {folder} && "));
         }
@@ -38,7 +38,7 @@ impl Plan<'_> {
         match results {
             Some(results) => self.line(&format!("    results: {}", yaml::text(&results))),
             // It writes to $RUNYARD_RESULTS; what judges a model is an evaluation without more words.
-            None if rows == Rows::Examples => {}
+            None if rows == ResultsFormat::Examples => {}
             None => {
                 self.line("    # One row per example lets a gate compare models with an interval. Three lines give them:");
                 for line in THREE_LINES {

@@ -2,20 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use super::super::command::Line;
+use super::super::command::ScriptCommandLine;
 use super::super::{MOUNT_BYTES, yaml};
-use super::{Plan, is_around, is_file, last};
-use crate::options::Opt;
-use crate::python::Value;
-use crate::repository::{Data, MODEL_ENDINGS, Script, is_relative, within};
-use crate::role::{Role, role};
+use super::{PipelineComposer, is_around, is_file, last};
+use crate::options::ScriptOption;
+use crate::python::PyValue;
+use crate::repository::{DataPath, MODEL_ENDINGS, Script, is_relative, within};
+use crate::role::{OptionRole, role};
 
-impl Plan<'_> {
+impl PipelineComposer<'_> {
     /// A model option's value: the folder, or the file in it that the script expects.
-    pub(super) fn model_path(&self, script: &Script, option: &Opt, folder: &str) -> String {
+    pub(super) fn model_path(
+        &self,
+        script: &Script,
+        option: &ScriptOption,
+        folder: &str,
+    ) -> String {
         let takes_folder = ["dir", "folder"].iter().any(|word| option.name.contains(word));
         let default = match &option.default {
-            Some(Value::Text(path)) => Some(path.trim_start_matches("./")),
+            Some(PyValue::Text(path)) => Some(path.trim_start_matches("./")),
             _ => None,
         };
         let below = |path: &str| match path.strip_prefix(folder) {
@@ -45,21 +50,25 @@ impl Plan<'_> {
     }
 
     /// `python train.py --lr "$RUNYARD_PARAM_LR" …`; parameters are declared on the way.
-    pub(super) fn command(&mut self, script: &Script, writes_model: bool) -> Line {
-        let mut line = Line::new(script);
+    pub(super) fn command(&mut self, script: &Script, writes_model: bool) -> ScriptCommandLine {
+        let mut line = ScriptCommandLine::new(script);
         let mut switches = Vec::new();
         for option in &script.options {
             match role(option, writes_model) {
-                Role::Value if option.switch => switches.push(option.flag.clone()),
-                Role::Value => self.parameter(script, option, &mut line),
-                Role::Data => self.data_option(script, option, &mut line),
-                Role::Path if option.required => self.parameter(script, option, &mut line),
-                Role::Path if option.told => {
-                    if let Some(Value::Text(path)) = &option.default {
+                OptionRole::Value if option.switch => switches.push(option.flag.clone()),
+                OptionRole::Value => self.parameter(script, option, &mut line),
+                OptionRole::Data => self.data_option(script, option, &mut line),
+                OptionRole::Path if option.required => self.parameter(script, option, &mut line),
+                OptionRole::Path if option.told => {
+                    if let Some(PyValue::Text(path)) = &option.default {
                         line.give(script, option, path);
                     }
                 }
-                Role::Out | Role::Model | Role::Port | Role::Host | Role::Path => {}
+                OptionRole::Out
+                | OptionRole::Model
+                | OptionRole::Port
+                | OptionRole::Host
+                | OptionRole::Path => {}
             }
         }
         if !switches.is_empty() {
@@ -70,7 +79,7 @@ impl Plan<'_> {
         line
     }
 
-    fn parameter(&mut self, script: &Script, option: &Opt, line: &mut Line) {
+    fn parameter(&mut self, script: &Script, option: &ScriptOption, line: &mut ScriptCommandLine) {
         // A default that is no literal stays the script's own.
         if !option.required && !yaml::fits(option) {
             return;
@@ -99,7 +108,12 @@ impl Plan<'_> {
     }
 
     /// Data lies where the script looks for it, so its own default serves where it has one.
-    fn data_option(&mut self, script: &Script, option: &Opt, line: &mut Line) {
+    fn data_option(
+        &mut self,
+        script: &Script,
+        option: &ScriptOption,
+        line: &mut ScriptCommandLine,
+    ) {
         let inside = |text: &str| {
             let text = text.trim_start_matches("./").trim_end_matches('/');
             self.repository
@@ -108,10 +122,10 @@ impl Plan<'_> {
                 .any(|data| text == data.path || text.starts_with(&format!("{}/", data.path)))
         };
         match (&option.default, self.repository.data.first()) {
-            (Some(Value::Text(path)), _) if option.told && is_relative(path) => {
+            (Some(PyValue::Text(path)), _) if option.told && is_relative(path) => {
                 line.give(script, option, path);
             }
-            (Some(Value::Text(path)), _)
+            (Some(PyValue::Text(path)), _)
                 if inside(path) || !option.required && path.contains(['/', '.']) => {}
             (None, Some(data)) => line.give(script, option, &self.data_path(data, option)),
             (None, None) if option.required => self.parameter(script, option, line),
@@ -121,7 +135,7 @@ impl Plan<'_> {
     }
 
     /// The data's place; the one file in a folder, where a file is asked for.
-    fn data_path(&self, data: &Data, option: &Opt) -> String {
+    fn data_path(&self, data: &DataPath, option: &ScriptOption) -> String {
         let wants_file = option.name.contains("csv") || option.name.contains("file");
         let only = fs_err::read_dir(self.root.join(&data.path)).ok().and_then(|entries| {
             let mut names =
@@ -138,11 +152,12 @@ impl Plan<'_> {
 
     pub(super) fn inputs(&mut self, script: &Script) {
         let data = &self.repository.data;
-        let named: Vec<&Data> = data.iter().filter(|data| script.speaks_of(&data.path)).collect();
-        let asks = script.options.iter().any(|option| role(option, false) == Role::Data);
+        let named: Vec<&DataPath> =
+            data.iter().filter(|data| script.speaks_of(&data.path)).collect();
+        let asks = script.options.iter().any(|option| role(option, false) == OptionRole::Data);
         let anyone =
             || self.repository.scripts().any(|s| data.iter().any(|d| s.speaks_of(&d.path)));
-        let inputs: Vec<Data> = match named.is_empty() {
+        let inputs: Vec<DataPath> = match named.is_empty() {
             false => named.into_iter().cloned().collect(),
             true if asks || !anyone() => data.clone(),
             true => Vec::new(),
@@ -181,7 +196,7 @@ impl Plan<'_> {
         }
     }
 
-    fn data(&mut self, name: &str, data: &Data) {
+    fn data(&mut self, name: &str, data: &DataPath) {
         let size = runyard_output::bytes(data.bytes);
         let at = yaml::text(&data.path);
         let file = serde_json::Value::from(format!("file:{}", data.path));

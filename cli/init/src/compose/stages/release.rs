@@ -1,8 +1,8 @@
 //! What a model must pass, and how it is served.
 
-use super::{OUT, Plan, Rows, commented, quoted};
+use super::{OUT, PipelineComposer, ResultsFormat, commented, quoted};
 use crate::repository::Script;
-use crate::role::{Role, role};
+use crate::role::{OptionRole, role};
 
 /// Columns and metrics by their usual names.
 const MORE_IS_BETTER: &[&str] = &["accuracy", "f1", "auc", "score", "exact_match", "r2"];
@@ -20,22 +20,24 @@ const OF_NUMBERS: &[&str] = &[
     "mean_absolute_error",
 ];
 
-impl Plan<'_> {
+impl PipelineComposer<'_> {
     pub(super) fn gate(&mut self) {
         let name = self.name;
         let named = self.metric();
         let metric = named.unwrap_or("accuracy");
         // How small an error can be depends on what is measured: the bound is there to be set.
         let checks = match (self.rows, LESS_IS_BETTER.contains(&metric)) {
-            (Rows::Flat, false) => format!("{metric}: {{ metric: {metric}, min: 0.5 }}"),
-            (Rows::Flat, true) => format!("{metric}: {{ metric: {metric}, goal: min, max: 1e9 }}"),
+            (ResultsFormat::Flat, false) => format!("{metric}: {{ metric: {metric}, min: 0.5 }}"),
+            (ResultsFormat::Flat, true) => {
+                format!("{metric}: {{ metric: {metric}, goal: min, max: 1e9 }}")
+            }
             (_, false) => format!("{metric}: {{ metric: {metric}, min: 0.5, margin: 2pt }}"),
             (_, true) => {
                 format!("{metric}: {{ metric: {metric}, goal: min, max: 1e9, margin: 0.02 }}")
             }
         };
         let against = match self.rows {
-            Rows::Flat => String::new(),
+            ResultsFormat::Flat => String::new(),
             _ => format!("      against: {{ model: {name}@champion, if-none: absolute }}\n"),
         };
         let gate = format!(
@@ -44,15 +46,17 @@ impl Plan<'_> {
         );
         self.line("\n  # Lets a model pass that is good enough and no worse than the champion, by its examples.");
         match self.rows {
-            Rows::Nothing => self.text.push_str(&commented(&gate)),
-            Rows::Flat if named.is_none() => {
+            ResultsFormat::Nothing => self.text.push_str(&commented(&gate)),
+            ResultsFormat::Flat if named.is_none() => {
                 self.text.push_str(&commented(&gate));
                 self.notes.push(
                     "the gate is commented out: name a metric of the evaluation in it".into(),
                 );
             }
-            Rows::Examples | Rows::Flat if self.commented => self.text.push_str(&gate),
-            Rows::Examples | Rows::Flat => {
+            ResultsFormat::Examples | ResultsFormat::Flat if self.commented => {
+                self.text.push_str(&gate)
+            }
+            ResultsFormat::Examples | ResultsFormat::Flat => {
                 self.text.push_str(&gate);
                 self.notes.push(format!(
                     "the gate's bounds on `{metric}` are guesses: set what a model must reach, and how much worse than the champion it may be"
@@ -67,13 +71,13 @@ impl Plan<'_> {
         let has = |word: &&&str| eval.literals.contains(**word);
         let predictions =
             ["y_true", "target", "label"].iter().any(|word| eval.literals.contains(*word));
-        if self.rows != Rows::Flat && (predictions || eval.literals.contains("correct")) {
+        if self.rows != ResultsFormat::Flat && (predictions || eval.literals.contains("correct")) {
             let scripts = || [&self.repository.train, &self.repository.eval].into_iter().flatten();
             let of_numbers = OF_NUMBERS.iter().any(|sign| scripts().any(|script| script.has(sign)));
             return Some(if of_numbers { "absolute_error" } else { "correct" });
         }
         let named = MORE_IS_BETTER.iter().chain(LESS_IS_BETTER).find(has).copied();
-        named.or((self.rows != Rows::Flat).then_some("correct"))
+        named.or((self.rows != ResultsFormat::Flat).then_some("correct"))
     }
 
     pub(super) fn serve(&mut self, script: &Script) {
@@ -81,9 +85,9 @@ impl Plan<'_> {
         let mut line = self.command(script, false);
         for option in &script.options {
             match (role(option, false), &self.model) {
-                (Role::Port, _) => line.give(script, option, "\"$PORT\""),
-                (Role::Host, _) => line.give(script, option, "\"$HOST\""),
-                (Role::Model, Some(folder)) => {
+                (OptionRole::Port, _) => line.give(script, option, "\"$PORT\""),
+                (OptionRole::Host, _) => line.give(script, option, "\"$HOST\""),
+                (OptionRole::Model, Some(folder)) => {
                     let path = self.model_path(script, option, folder);
                     line.give(
                         script,
@@ -95,15 +99,16 @@ impl Plan<'_> {
             }
         }
         let takes = |wanted| script.options.iter().any(|option| role(option, false) == wanted);
-        let listens = script.has("PORT") || script.launch.contains("$PORT") || takes(Role::Port);
-        let loads = match script.has("RUNYARD_MODEL") || takes(Role::Model) {
+        let listens =
+            script.has("PORT") || script.launch.contains("$PORT") || takes(OptionRole::Port);
+        let loads = match script.has("RUNYARD_MODEL") || takes(OptionRole::Model) {
             true => Some(String::new()),
             false => self.placed(script),
         };
         let lacks = match (listens, &loads, self.rows) {
             (false, ..) => Some("must listen on $PORT"),
             (_, None, _) => Some("must load its model from $RUNYARD_MODEL"),
-            (.., Rows::Nothing) => Some("needs the gate"),
+            (.., ResultsFormat::Nothing) => Some("needs the gate"),
             _ => None,
         };
         let command = format!("{}{}", loads.unwrap_or_default(), line.text(script));

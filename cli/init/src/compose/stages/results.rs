@@ -1,26 +1,26 @@
 //! What an evaluation hands over, found in its options and in the files that it names.
 
-use super::super::command::Line;
-use super::Rows;
-use crate::options::Opt;
-use crate::python::Value;
+use super::super::command::ScriptCommandLine;
+use super::ResultsFormat;
+use crate::options::ScriptOption;
+use crate::python::PyValue;
 use crate::repository::{Script, is_relative};
-use crate::role::{Role, is_of_rows, role};
+use crate::role::{OptionRole, is_of_rows, role};
 
 /// How results are handed over.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Handed {
+pub(super) struct ResultsLocation {
     /// For `results:`; none where the script writes to the folder of results itself, or writes nothing.
     pub(super) pattern: Option<String>,
-    pub(super) rows: Rows,
+    pub(super) rows: ResultsFormat,
     /// A folder that must be there before the script begins.
     pub(super) make: Option<String>,
 }
 
 /// Finds out, and gives the options that say where to write their values.
-pub(super) fn handed(script: &Script, line: &mut Line) -> Handed {
-    let outs: Vec<&Opt> =
-        script.options.iter().filter(|option| role(option, false) == Role::Out).collect();
+pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLocation {
+    let outs: Vec<&ScriptOption> =
+        script.options.iter().filter(|option| role(option, false) == OptionRole::Out).collect();
     // Rows go before flat metrics: of several options, the one that speaks of them.
     let chosen = outs
         .iter()
@@ -38,21 +38,31 @@ pub(super) fn handed(script: &Script, line: &mut Line) -> Handed {
         return by_option(script, option, line);
     }
     if let Some(path) = best(script.writes.iter().filter(|path| has_rows(path))) {
-        return Handed { pattern: Some(path.clone()), rows: Rows::Examples, make: None };
+        return ResultsLocation {
+            pattern: Some(path.clone()),
+            rows: ResultsFormat::Examples,
+            make: None,
+        };
     }
     if script.has("RUNYARD_RESULTS") {
-        return Handed { pattern: None, rows: Rows::Examples, make: None };
+        return ResultsLocation { pattern: None, rows: ResultsFormat::Examples, make: None };
     }
     if let Some(path) = named(script) {
-        return Handed { pattern: Some(path), rows: Rows::Examples, make: None };
+        return ResultsLocation { pattern: Some(path), rows: ResultsFormat::Examples, make: None };
     }
     match script.writes.iter().find(|path| path.ends_with(".json")) {
-        Some(path) => Handed { pattern: Some(path.clone()), rows: Rows::Flat, make: None },
-        None => Handed { pattern: None, rows: Rows::Nothing, make: None },
+        Some(path) => {
+            ResultsLocation { pattern: Some(path.clone()), rows: ResultsFormat::Flat, make: None }
+        }
+        None => ResultsLocation { pattern: None, rows: ResultsFormat::Nothing, make: None },
     }
 }
 
-fn by_option(script: &Script, option: &Opt, line: &mut Line) -> Handed {
+fn by_option(
+    script: &Script,
+    option: &ScriptOption,
+    line: &mut ScriptCommandLine,
+) -> ResultsLocation {
     let is_file = |path: &str| path.rsplit('/').next().is_some_and(|name| name.contains('.'));
     let given = default(option).filter(|path| is_relative(path)).map(str::to_owned);
     // A name of its own without a folder is joined to the folder that the option says.
@@ -64,7 +74,7 @@ fn by_option(script: &Script, option: &Opt, line: &mut Line) -> Handed {
         let folder = folder.trim_end_matches('/').to_owned();
         line.give(script, option, &folder);
         let pattern = Some(format!("{folder}/{name}"));
-        return Handed { pattern, rows: Rows::Examples, make: Some(folder) };
+        return ResultsLocation { pattern, rows: ResultsFormat::Examples, make: Some(folder) };
     }
     let value = given.unwrap_or_else(|| match folder_word {
         true => "results".into(),
@@ -79,12 +89,12 @@ fn by_option(script: &Script, option: &Opt, line: &mut Line) -> Handed {
             (format!("{folder}/*.{}", ending(script)), Some(folder))
         }
     };
-    let rows = if has_rows(&pattern) { Rows::Examples } else { Rows::Flat };
-    Handed { pattern: Some(pattern), rows, make }
+    let rows = if has_rows(&pattern) { ResultsFormat::Examples } else { ResultsFormat::Flat };
+    ResultsLocation { pattern: Some(pattern), rows, make }
 }
 
 /// A file for an option that has none.
-fn guess(option: &Opt, script: &Script) -> String {
+fn guess(option: &ScriptOption, script: &Script) -> String {
     if option.name.contains("metrics") {
         return "metrics.json".into();
     }
@@ -101,9 +111,9 @@ fn ending(script: &Script) -> &'static str {
     if lines { "jsonl" } else { "csv" }
 }
 
-fn default(option: &Opt) -> Option<&str> {
+fn default(option: &ScriptOption) -> Option<&str> {
     match &option.default {
-        Some(Value::Text(path)) => Some(path.trim_start_matches("./")),
+        Some(PyValue::Text(path)) => Some(path.trim_start_matches("./")),
         _ => None,
     }
 }

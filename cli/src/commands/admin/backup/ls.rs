@@ -2,23 +2,23 @@
 
 use std::path::Path;
 
-use runyard_client::{Env, retry};
+use runyard_client::{CommandContext, retry};
 use runyard_errors::Result;
-use runyard_output::{Cell, Column, Look, Output, Table, bytes, json_of};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes, json_of};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::Value;
 
-use crate::commands::list::List;
+use crate::commands::list::IndexedList;
 
 /// Lists what is in the group's blob store, or in the folder `dir` of one: there nobody has to answer.
-pub(super) async fn list(dir: Option<&Path>, env: &Env) -> Result<()> {
+pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()> {
     if let Some(dir) = dir {
         let folder = runyard_server::backups_of(dir);
         let found = runyard_server::list(&folder).map_err(super::explain)?;
         let items = found.into_iter().map(v1::BackupFile::from).collect();
         let empty = format!("No backups in {}.", folder.display());
-        return env.printer.show(&Files { list: List { index: 0, items }, empty });
+        return env.printer.show(&BackupList { list: IndexedList { index: 0, items }, empty });
     }
     let client = env.reader().await?;
     let read = client.read(|client| {
@@ -26,15 +26,18 @@ pub(super) async fn list(dir: Option<&Path>, env: &Env) -> Result<()> {
         async move { fleet.list_backups(v1::ListBackupsRequest {}).await }
     });
     let answer = read.await?;
-    let list = List { index: answer.index, items: answer.items };
-    env.printer.show(&Files { list, empty: "No backups by schedule yet.".to_owned() })?;
+    let list = IndexedList { index: answer.index, items: answer.items };
+    env.printer.show(&BackupList { list, empty: "No backups by schedule yet.".to_owned() })?;
     env.printer.note(&answer.schedule.as_ref().map(rule).unwrap_or_default());
     answer.schedule.iter().for_each(|schedule| warn(schedule, env));
     Ok(())
 }
 
 /// Changes the schedule, if anything of it is given, and says how it is.
-pub(super) async fn schedule(request: v1::ScheduleBackupsRequest, env: &Env) -> Result<()> {
+pub(super) async fn schedule(
+    request: v1::ScheduleBackupsRequest,
+    env: &CommandContext,
+) -> Result<()> {
     let client = env.client().await?;
     let schedule = if request == v1::ScheduleBackupsRequest::default() {
         let answer = retry(|| {
@@ -50,7 +53,7 @@ pub(super) async fn schedule(request: v1::ScheduleBackupsRequest, env: &Env) -> 
             })
             .await?
     };
-    env.printer.show(&Schedule(&schedule))?;
+    env.printer.show(&BackupScheduleView(&schedule))?;
     warn(&schedule, env);
     Ok(())
 }
@@ -66,15 +69,15 @@ fn rule(schedule: &v1::BackupSchedule) -> String {
 }
 
 /// Says what is in the way of the next one.
-fn warn(schedule: &v1::BackupSchedule, env: &Env) {
+fn warn(schedule: &v1::BackupSchedule, env: &CommandContext) {
     if !schedule.trouble.is_empty() {
         env.printer.warn(&format!("the next backup: {}", schedule.trouble));
     }
 }
 
-struct Schedule<'a>(&'a v1::BackupSchedule);
+struct BackupScheduleView<'a>(&'a v1::BackupSchedule);
 
-impl Output for Schedule<'_> {
+impl Printable for BackupScheduleView<'_> {
     fn json(&self) -> Result<Value> {
         json_of("BackupSchedule", self.0)
     }
@@ -83,7 +86,7 @@ impl Output for Schedule<'_> {
         Vec::new()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [Column::new("EVERY"), Column::new("KEPT"), Column::new("NEWEST")];
         let mut table = Table::new(columns, "");
         let every =
@@ -98,13 +101,13 @@ fn name_of(file: &str) -> &str {
     file.rsplit_once('/').map_or(file, |(_, name)| name)
 }
 
-struct Files {
-    list: List<v1::BackupFile>,
+struct BackupList {
+    list: IndexedList<v1::BackupFile>,
     /// Said where there are none.
     empty: String,
 }
 
-impl Output for Files {
+impl Printable for BackupList {
     fn json(&self) -> Result<Value> {
         self.list.to_json("BackupFile")
     }
@@ -113,7 +116,7 @@ impl Output for Files {
         self.list.items.iter().map(|one| one.file.clone()).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::whole("SAVED"),
             Column::new("AGE"),

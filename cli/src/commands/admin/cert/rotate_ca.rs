@@ -1,11 +1,11 @@
 //! `runyard cert rotate --authority`: another certificate authority in the place of the group's.
 
-use runyard_client::{Env, files, retry};
-use runyard_errors::{Error, Result};
+use runyard_client::{CommandContext, files, retry};
+use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
 
 use super::list;
-use crate::commands::host::server::Given;
+use crate::commands::host::server::ExternalCaArgs;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -19,7 +19,7 @@ pub(super) struct Args {
     #[arg(long, requires = "finish")]
     force: bool,
     #[command(flatten)]
-    given: Given,
+    given: ExternalCaArgs,
 }
 
 impl Args {
@@ -30,10 +30,10 @@ impl Args {
 }
 
 /// Begins, or ends, the time in which both are trusted.
-pub(super) async fn rotate(env: &Env, args: Args) -> Result<()> {
+pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
     let Args { authority, finish, force, given } = args;
     if given.is_given() && (finish || !authority) {
-        return Err(Error::usage(
+        return Err(CliError::usage(
             "--ca-cert and --ca-key go with --authority, and not with --finish",
         ));
     }

@@ -1,13 +1,13 @@
 //! What is to be done on the host of a new coordinator.
 
-use runyard_client::Env;
+use runyard_client::CommandContext;
 use runyard_errors::Result;
 use runyard_output::{json_of, time};
 use runyard_proto::v1;
 use serde_json::Value;
 
 /// Shows the two commands that let a coordinator in, or who has come already.
-pub(super) fn show(env: &Env, made: &v1::AddPeerResponse) -> Result<()> {
+pub(super) fn show(env: &CommandContext, made: &v1::AddPeerResponse) -> Result<()> {
     let commands = commands(made);
     if env.printer.structured() {
         let mut value = json_of("AddPeerResponse", made)?;

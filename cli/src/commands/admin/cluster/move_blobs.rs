@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use runyard_client::{Env, is_retryable, retry_for};
-use runyard_errors::{Exit, Kind, Result};
+use runyard_client::{CommandContext, is_retryable, retry_for};
+use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, json_of};
 use runyard_proto::v1::{MoveBlobsRequest, MoveBlobsResponse};
 
@@ -13,21 +13,21 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until all is there. Ctrl-C ends the waiting, and nothing else.
-pub(super) async fn move_to(env: &Env, dir: String) -> Result<Exit> {
+pub(super) async fn move_to(env: &CommandContext, dir: String) -> Result<ExitOutcome> {
     let again = format!("runyard cluster move-blobs {dir}");
     tokio::select! {
         // Dropped, it asks no more; the coordinator copies by itself.
-        moved = follow(env, dir) => moved.map(|()| Exit::OK),
+        moved = follow(env, dir) => moved.map(|()| ExitOutcome::OK),
         _ = tokio::signal::ctrl_c() => {
             env.printer.note("the coordinator goes on with it");
             env.printer.next(&again);
-            Ok(Exit::of(Kind::Interrupted))
+            Ok(ExitOutcome::of(CliErrorKind::Interrupted))
         }
     }
 }
 
 /// Asks for the move until it is done, and shows how far it is.
-async fn follow(env: &Env, dir: String) -> Result<()> {
+async fn follow(env: &CommandContext, dir: String) -> Result<()> {
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
     let bar = progress.bytes("copying");

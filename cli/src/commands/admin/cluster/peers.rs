@@ -1,12 +1,12 @@
 //! The coordinators as a table: what is the same for all stands below it.
 
-use runyard_client::Env;
+use runyard_client::CommandContext;
 use runyard_errors::Result;
-use runyard_output::{Cell, Column, Look, Output, Table, bytes, json_of, time};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes, json_of, time};
 use runyard_proto::v1;
 use serde_json::Value;
 
-use crate::commands::list::List;
+use crate::commands::list::IndexedList;
 
 /// A clock that is less off says nothing.
 const OFF_MS_MIN: u64 = 100;
@@ -14,22 +14,22 @@ const OFF_MS_MIN: u64 = 100;
 const TOLD_MS: u64 = 86_400_000;
 
 /// Shows the group, and what is wrong or under way in it.
-pub(super) fn show(env: &Env, status: v1::StatusResponse) -> Result<()> {
+pub(super) fn show(env: &CommandContext, status: v1::StatusResponse) -> Result<()> {
     let told = told(&status);
-    env.printer.show(&Peers(status))?;
-    let Told { summary, troubles } = told;
+    env.printer.show(&PeerList(status))?;
+    let ClusterSummary { summary, troubles } = told;
     env.printer.note(&summary);
     troubles.iter().for_each(|trouble| env.printer.warn(trouble));
     Ok(())
 }
 
 /// What is said beside the table.
-struct Told {
+struct ClusterSummary {
     summary: String,
     troubles: Vec<String>,
 }
 
-fn told(status: &v1::StatusResponse) -> Told {
+fn told(status: &v1::StatusResponse) -> ClusterSummary {
     let mut summary = vec![format!("term {}", status.term)];
     if let Some(version) = same(&status.peers, |peer| peer.version.clone()) {
         summary.push(format!("version {version}"));
@@ -67,7 +67,7 @@ fn told(status: &v1::StatusResponse) -> Told {
         };
         troubles.push(format!("{host} may join until {}{place}", time(*until_ms)));
     }
-    Told { summary: summary.join(" · "), troubles }
+    ClusterSummary { summary: summary.join(" · "), troubles }
 }
 
 /// Says of a coordinator that its disk damaged what can be built anew, if that was lately.
@@ -108,12 +108,12 @@ fn same<T: PartialEq>(peers: &[v1::PeerView], of: impl Fn(&v1::PeerView) -> T) -
     here.all(|other| other == first).then_some(first)
 }
 
-struct Peers(v1::StatusResponse);
+struct PeerList(v1::StatusResponse);
 
-impl Output for Peers {
+impl Printable for PeerList {
     fn json(&self) -> Result<Value> {
         let status = &self.0;
-        let peers = List { index: status.applied_index, items: status.peers.clone() };
+        let peers = IndexedList { index: status.applied_index, items: status.peers.clone() };
         let mut value = peers.to_json("PeerView")?;
         // Raft's: it grows with each election.
         value["term"] = status.term.into();
@@ -138,13 +138,13 @@ impl Output for Peers {
     }
 
     /// Of an old group those that were removed would be most: they are in wide tables, and for programs.
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let mut here = self.0.clone();
         here.peers.retain(|peer| look.wide || peer.role != "removed");
         Some(Self(here).table(look).render(look))
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let (peers, state_version) = (&self.0.peers, self.0.state_version);
         let all_heard = peers.iter().all(|peer| peer.silent_ms.is_none());
         let all_know = same(peers, |peer| peer.state_version) == Some(state_version);
@@ -208,7 +208,7 @@ fn role(peer: &v1::PeerView) -> Cell {
 }
 
 /// The first will do for people, unless they want all.
-fn addresses(look: &Look, peer: &v1::PeerView) -> Cell {
+fn addresses(look: &RenderOptions, peer: &v1::PeerView) -> Cell {
     let all = peer.addresses.join(",");
     match peer.addresses.first() {
         Some(first) if !look.wide => Cell::with_raw(first, all),
@@ -256,9 +256,9 @@ mod tests {
     }
 
     fn shown(status: &v1::StatusResponse, width: u16) -> String {
-        let look = Look { now_ms: 0, wide: false, width: Some(width), color: false };
-        let Told { summary, troubles } = told(status);
-        let table = Peers(status.clone()).table(&look).render(&look);
+        let look = RenderOptions { now_ms: 0, wide: false, width: Some(width), color: false };
+        let ClusterSummary { summary, troubles } = told(status);
+        let table = PeerList(status.clone()).table(&look).render(&look);
         format!("{table}{summary}\n{}", troubles.join("\n"))
     }
 
@@ -318,10 +318,10 @@ mod tests {
         let told = told(&status).troubles;
         assert!(told.len() == 3 && told[0].starts_with("no majority"), "{told:?}");
         assert!(told[2].starts_with(&status.peers[2].id), "{told:?}");
-        let look = Look { now_ms: 0, wide: false, width: Some(140), color: false };
-        let table = Peers(status.clone()).table(&look).render(&look);
+        let look = RenderOptions { now_ms: 0, wide: false, width: Some(140), color: false };
+        let table = PeerList(status.clone()).table(&look).render(&look);
         assert!(table.contains("HEARD") && table.contains("12 s ago"), "{table}");
-        assert_eq!(Peers(status).json().expect("JSON")["trouble"], told[0]);
+        assert_eq!(PeerList(status).json().expect("JSON")["trouble"], told[0]);
     }
 
     #[test]
@@ -330,7 +330,7 @@ mod tests {
         assert!(!told(&status).summary.contains("move-blobs"));
         status.peers[0].address.clear();
         assert!(told(&status).summary.contains("move-blobs DIR"));
-        assert_eq!(Peers(status).names().len(), 1);
+        assert_eq!(PeerList(status).names().len(), 1);
     }
 
     #[test]
@@ -347,6 +347,6 @@ mod tests {
         status.now_ms = 2 * 86_400_000;
         let ended = told(&status).troubles;
         assert!(ended[0].contains("Lab CA ended at 1970-01-02"), "{ended:?}");
-        assert_eq!(Peers(status).json().expect("JSON")["ending"][0]["kind"], "authority");
+        assert_eq!(PeerList(status).json().expect("JSON")["ending"][0]["kind"], "authority");
     }
 }

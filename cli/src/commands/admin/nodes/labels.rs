@@ -1,7 +1,7 @@
 //! `runyard nodes label`: what operators say that nodes are known by.
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Error, Result};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
 use runyard_types::Label;
 
@@ -18,7 +18,7 @@ pub(super) struct Args {
 }
 
 /// Changes the labels of a node.
-pub(super) async fn run(args: Args, client: &Client, env: &Env) -> Result<()> {
+pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<()> {
     let request = labelling(args)?;
     check_there(client, &request.name, "label", known_by, &request.remove).await?;
     let node = client
@@ -47,7 +47,7 @@ fn labelling(args: Args) -> Result<v1::LabelNodeRequest> {
             continue;
         }
         text.parse::<Label>().map_err(|error| {
-            Error::usage(format!("{text} can't be given to a node")).because(error)
+            CliError::usage(format!("{text} can't be given to a node")).because(error)
         })?;
         request.add.push(text);
     }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, json_of, minute};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, minute};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::{Value, json};
 
-use crate::commands::list::List;
+use crate::commands::list::IndexedList;
 use crate::commands::value_parsers::parse_duration;
 
 /// Flags of `nodes maintenance`.
@@ -17,13 +17,13 @@ use crate::commands::value_parsers::parse_duration;
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<MaintenanceCommand>,
     #[command(flatten)]
-    plan: Plan,
+    plan: MaintenanceArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum MaintenanceCommand {
     /// List what is planned
     Ls,
     /// Forget what was planned; nodes that it has closed are open again
@@ -34,7 +34,7 @@ enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-struct Plan {
+struct MaintenanceArgs {
     /// The node
     #[arg(required_unless_present = "label")]
     node: Option<String>,
@@ -60,15 +60,15 @@ struct Plan {
 
 impl Args {
     pub(super) fn only_reads(&self) -> bool {
-        matches!(self.verb, Some(Verb::Ls))
+        matches!(self.verb, Some(MaintenanceCommand::Ls))
     }
 }
 
 /// Does what the verb says.
-pub(super) async fn run(args: Args, client: &Client, env: &Env) -> Result<Exit> {
+pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
-        Some(Verb::Ls) => env.printer.show(&Planned(list(client).await?))?,
-        Some(Verb::Cancel { number }) => {
+        Some(MaintenanceCommand::Ls) => env.printer.show(&MaintenanceList(list(client).await?))?,
+        Some(MaintenanceCommand::Cancel { number }) => {
             let cancelled = client.write(|client| {
                 let mut fleet = client.fleet();
                 let request = v1::CancelMaintenanceRequest { number };
@@ -82,19 +82,19 @@ pub(super) async fn run(args: Args, client: &Client, env: &Env) -> Result<Exit> 
         }
         None => plan(client, env, args.plan).await?,
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-async fn list(client: &Client) -> Result<List<v1::Maintenance>> {
+async fn list(client: &Client) -> Result<IndexedList<v1::Maintenance>> {
     let read = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.list_maintenance(v1::ListMaintenanceRequest {}).await }
     });
     let answer = read.await?;
-    Ok(List { index: answer.index, items: answer.items })
+    Ok(IndexedList { index: answer.index, items: answer.items })
 }
 
-async fn plan(client: &Client, env: &Env, plan: Plan) -> Result<()> {
+async fn plan(client: &Client, env: &CommandContext, plan: MaintenanceArgs) -> Result<()> {
     let ms = |duration: Option<Duration>| {
         duration.map_or(0, |duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
     };
@@ -136,7 +136,7 @@ fn at(text: &str, now_ms: u64) -> Result<u64> {
         return Ok(now_ms.saturating_add(ahead.get()));
     }
     let at = humantime::parse_rfc3339_weak(text).map_err(|error| {
-        Error::usage(format!("`{text}` is no time for --at"))
+        CliError::usage(format!("`{text}` is no time for --at"))
             .because(error)
             .help("write a duration from now (2h) or an instant in UTC (2026-01-31T22:00:00Z)")
     })?;
@@ -151,9 +151,9 @@ fn whom(planned: &v1::Maintenance) -> String {
     }
 }
 
-struct Planned(List<v1::Maintenance>);
+struct MaintenanceList(IndexedList<v1::Maintenance>);
 
-impl Output for Planned {
+impl Printable for MaintenanceList {
     fn json(&self) -> Result<Value> {
         self.0.to_json("Maintenance")
     }
@@ -162,7 +162,7 @@ impl Output for Planned {
         self.0.items.iter().map(|planned| planned.number.to_string()).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::new("NUMBER"),
             Column::new("NODES"),

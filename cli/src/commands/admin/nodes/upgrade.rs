@@ -5,9 +5,9 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use runyard_client::{Client, Env};
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
-use runyard_output::{Cell, Column, Look, Output, Progress, Table, json_of, plain};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, Progress, RenderOptions, Table, json_of, plain};
 use runyard_proto::v1;
 use serde_json::Value;
 
@@ -22,13 +22,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<UpgradeCommand>,
     #[command(flatten)]
-    begin: Begin,
+    begin: StartUpgradeArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum UpgradeCommand {
     /// How far the newest upgrade is
     Status,
     /// Ask no further nodes; those that were asked go on
@@ -48,7 +48,7 @@ enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-struct Begin {
+struct StartUpgradeArgs {
     /// The new `runyard`; once for each kind of machine [default: this program itself]
     #[arg(long, value_name = "FILE")]
     to: Vec<PathBuf>,
@@ -63,7 +63,7 @@ struct Begin {
     selector: Vec<String>,
     /// So many nodes at one time, or a part of them, one at least
     #[arg(long, value_name = "N|N%", default_value = "10%", value_parser = share)]
-    max_unavailable: Share,
+    max_unavailable: MaxUnavailable,
     /// How long a node is to be ready and well as the new version before the next ones are asked
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     settle: Duration,
@@ -77,21 +77,21 @@ struct Begin {
 
 impl Args {
     pub(super) fn only_reads(&self) -> bool {
-        matches!(self.verb, Some(Verb::Status))
+        matches!(self.verb, Some(UpgradeCommand::Status))
     }
 }
 
 /// How many of the nodes go at one time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Share {
+enum MaxUnavailable {
     Nodes(u32),
     Percent(u32),
 }
 
-fn share(text: &str) -> Result<Share, String> {
-    let (digits, make): (_, fn(u32) -> Share) = match text.strip_suffix('%') {
-        Some(digits) => (digits, Share::Percent),
-        None => (text, Share::Nodes),
+fn share(text: &str) -> Result<MaxUnavailable, String> {
+    let (digits, make): (_, fn(u32) -> MaxUnavailable) = match text.strip_suffix('%') {
+        Some(digits) => (digits, MaxUnavailable::Percent),
+        None => (text, MaxUnavailable::Nodes),
     };
     match digits.parse() {
         Ok(number @ 1..) if text != digits && number > 100 => Err("that is more than all".into()),
@@ -100,16 +100,16 @@ fn share(text: &str) -> Result<Share, String> {
     }
 }
 
-pub(super) async fn run(args: Args, client: &Client, env: &Env) -> Result<Exit> {
+pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     let upgrade = match args.verb {
         None => return begin(client, env, args.begin).await,
-        Some(Verb::Status) => get(client).await?,
-        Some(Verb::Pause { reason }) => steer(client, "pause", reason).await?,
-        Some(Verb::Resume) => steer(client, "resume", String::new()).await?,
-        Some(Verb::Cancel { reason }) => steer(client, "cancel", reason).await?,
+        Some(UpgradeCommand::Status) => get(client).await?,
+        Some(UpgradeCommand::Pause { reason }) => steer(client, "pause", reason).await?,
+        Some(UpgradeCommand::Resume) => steer(client, "resume", String::new()).await?,
+        Some(UpgradeCommand::Cancel { reason }) => steer(client, "cancel", reason).await?,
     };
-    env.printer.show(&Upgrade(upgrade))?;
-    Ok(Exit::OK)
+    env.printer.show(&UpgradeView(upgrade))?;
+    Ok(ExitOutcome::OK)
 }
 
 async fn get(client: &Client) -> Result<v1::NodesUpgrade> {
@@ -129,16 +129,22 @@ async fn steer(client: &Client, to: &str, reason: String) -> Result<v1::NodesUpg
     steered.await
 }
 
-async fn begin(client: &Client, env: &Env, begin: Begin) -> Result<Exit> {
-    let labels = begin.selector.iter().map(|text| match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err(Error::usage(format!("--selector {text} names no label")).help("write KEY=VALUE")),
-    });
+async fn begin(
+    client: &Client,
+    env: &CommandContext,
+    begin: StartUpgradeArgs,
+) -> Result<ExitOutcome> {
+    let labels =
+        begin.selector.iter().map(|text| match text.split_once('=') {
+            Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+            _ => Err(CliError::usage(format!("--selector {text} names no label"))
+                .help("write KEY=VALUE")),
+        });
     let labels = labels.collect::<Result<BTreeMap<_, _>>>()?;
     let files = match begin.to.as_slice() {
         [] => vec![
             std::env::current_exe()
-                .context(Kind::Failed, || "cannot find this program's own file".into())?,
+                .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?,
         ],
         files => files.to_vec(),
     };
@@ -151,8 +157,8 @@ async fn begin(client: &Client, env: &Env, begin: Begin) -> Result<Exit> {
         programs.push(v1::AgentProgram { platform, root: sent.root, bytes: sent.bytes });
     }
     let (max_unavailable, max_unavailable_percent) = match begin.max_unavailable {
-        Share::Nodes(count) => (count, 0),
-        Share::Percent(part) => (0, part),
+        MaxUnavailable::Nodes(count) => (count, 0),
+        MaxUnavailable::Percent(part) => (0, part),
     };
     let request = v1::UpgradeNodesRequest {
         version,
@@ -170,9 +176,9 @@ async fn begin(client: &Client, env: &Env, begin: Begin) -> Result<Exit> {
     });
     let upgrade = begun.await?;
     if begin.detach {
-        env.printer.show(&Upgrade(upgrade))?;
+        env.printer.show(&UpgradeView(upgrade))?;
         env.printer.next("runyard nodes upgrade status");
-        return Ok(Exit::OK);
+        return Ok(ExitOutcome::OK);
     }
     follow(client, env, upgrade).await
 }
@@ -191,7 +197,7 @@ async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
                 None => return Ok(version),
                 Some(said) => {
                     let text = format!("`{}` is version {version}, not {said}", file.display());
-                    return Err(Error::usage(text).help("leave out --as"));
+                    return Err(CliError::usage(text).help("leave out --as"));
                 }
             },
             Err(error) => refused = Some(error),
@@ -201,7 +207,7 @@ async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
         (Some(said), _) => Ok(said),
         (None, Some(error)) => Err(error
             .help("if it is for another kind of machine, say which version it is: --as VERSION")),
-        (None, None) => Err(Error::usage("no program was named")),
+        (None, None) => Err(CliError::usage("no program was named")),
     }
 }
 
@@ -209,7 +215,7 @@ async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
 fn platform(file: &Path) -> Result<String> {
     let mut head = [0; 20];
     let read = fs_err::File::open(file).and_then(|mut file| file.read_exact(&mut head));
-    read.context(Kind::Failed, || format!("cannot read `{}`", file.display()))?;
+    read.context(CliErrorKind::Failed, || format!("cannot read `{}`", file.display()))?;
     let machine = match head {
         [b'#', b'!', ..] => return Ok("linux".to_owned()),
         // The machine of an ELF file, whose bytes are in the order of the machine.
@@ -219,13 +225,17 @@ fn platform(file: &Path) -> Result<String> {
     match machine {
         62 => Ok("linux-x86_64".to_owned()),
         183 => Ok("linux-aarch64".to_owned()),
-        _ => Err(Error::usage(format!("`{}` is no program for Linux", file.display()))
+        _ => Err(CliError::usage(format!("`{}` is no program for Linux", file.display()))
             .help("name the file `runyard` itself, not its archive")),
     }
 }
 
 /// Tells what becomes of each node, to the end.
-async fn follow(client: &Client, env: &Env, mut upgrade: v1::NodesUpgrade) -> Result<Exit> {
+async fn follow(
+    client: &Client,
+    env: &CommandContext,
+    mut upgrade: v1::NodesUpgrade,
+) -> Result<ExitOutcome> {
     let mut told = BTreeMap::new();
     let mut state = String::new();
     // One for all rounds: it may come between two of them.
@@ -256,17 +266,17 @@ async fn follow(client: &Client, env: &Env, mut upgrade: v1::NodesUpgrade) -> Re
             _ = &mut interrupted => {
                 env.printer.note("the upgrade goes on");
                 env.printer.next("runyard nodes upgrade status");
-                return Ok(Exit::of(Kind::Interrupted));
+                return Ok(ExitOutcome::of(CliErrorKind::Interrupted));
             }
         }
     }
     let exit = match state.as_str() {
-        "done" => Exit::OK,
-        "cancelled" => Exit::of(Kind::Cancelled),
-        _ => Exit::of(Kind::Failed),
+        "done" => ExitOutcome::OK,
+        "cancelled" => ExitOutcome::of(CliErrorKind::Cancelled),
+        _ => ExitOutcome::of(CliErrorKind::Failed),
     };
     let halted = (state == "halted").then(|| plain(&upgrade.reason));
-    env.printer.show(&Upgrade(upgrade))?;
+    env.printer.show(&UpgradeView(upgrade))?;
     if let Some(reason) = halted {
         env.printer.warn(&format!("halted, no further node is asked: {reason}"));
         env.printer.next("runyard nodes upgrade resume, or cancel");
@@ -281,9 +291,9 @@ fn in_words(node: &v1::NodeUpgrade) -> String {
     }
 }
 
-struct Upgrade(v1::NodesUpgrade);
+struct UpgradeView(v1::NodesUpgrade);
 
-impl Output for Upgrade {
+impl Printable for UpgradeView {
     fn json(&self) -> Result<Value> {
         json_of("NodesUpgrade", &self.0)
     }
@@ -292,7 +302,7 @@ impl Output for Upgrade {
         self.0.items.iter().map(|node| node.name.clone()).collect()
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("NODE"),
             Column::new("UPGRADE"),
@@ -311,7 +321,7 @@ impl Output for Upgrade {
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let v1::NodesUpgrade { version, state, reason, principal, max_unavailable, .. } = &self.0;
         let why = if reason.is_empty() { String::new() } else { format!(": {}", plain(reason)) };
         Some(format!(
@@ -329,9 +339,9 @@ mod tests {
 
     #[test]
     fn a_share_is_a_number_or_a_part() {
-        assert_eq!(share("2"), Ok(Share::Nodes(2)));
-        assert_eq!(share("200"), Ok(Share::Nodes(200)));
-        assert_eq!(share("25%"), Ok(Share::Percent(25)));
+        assert_eq!(share("2"), Ok(MaxUnavailable::Nodes(2)));
+        assert_eq!(share("200"), Ok(MaxUnavailable::Nodes(200)));
+        assert_eq!(share("25%"), Ok(MaxUnavailable::Percent(25)));
         for bad in ["", "0", "0%", "101%", "-1", "ten", "%"] {
             share(bad).expect_err(bad);
         }

@@ -10,23 +10,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
-use runyard_errors::{Context as _, Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_transport::task;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 /// Whether this process was asked to begin anew, and as what.
 #[derive(Debug)]
-pub(super) struct Again {
+pub(super) struct ReexecRequest {
     program: PathBuf,
     is_asked: Arc<AtomicBool>,
 }
 
-impl Again {
-    /// Stops the agent at the signal; [`Again::start_if_asked`] does the rest.
+impl ReexecRequest {
+    /// Stops the agent at the signal; [`ReexecRequest::start_if_asked`] does the rest.
     pub(super) fn on_signal(stop: CancellationToken) -> Result<Self> {
         let mut asked = signal(SignalKind::user_defined2())
-            .context(Kind::Failed, || "cannot listen for signals".into())?;
+            .context(CliErrorKind::Failed, || "cannot listen for signals".into())?;
         let again = Self { program: current_binary()?, is_asked: Arc::default() };
         let is_asked = again.is_asked.clone();
         drop(task::spawn("again", async move {
@@ -57,9 +57,9 @@ impl Again {
 }
 
 /// Becomes `program`, with the arguments of this process. Returns if it can't be started.
-pub(crate) fn exec_binary(program: &Path) -> Error {
+pub(crate) fn exec_binary(program: &Path) -> CliError {
     let error = Command::new(program).args(std::env::args_os().skip(1)).exec();
-    Error::failed(format!("cannot go on as `{}`", program.display())).because(error)
+    CliError::failed(format!("cannot go on as `{}`", program.display())).because(error)
 }
 
 /// Buries, each at its end, those whom the program before this one has started: they are children of this process, and nobody
@@ -81,6 +81,6 @@ pub(crate) fn current_binary() -> Result<PathBuf> {
     match called {
         Some(path) => Ok(path),
         None => std::env::current_exe()
-            .context(Kind::Failed, || "cannot find this program's own file".into()),
+            .context(CliErrorKind::Failed, || "cannot find this program's own file".into()),
     }
 }

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use runyard_daemon::AgentPhase;
-use runyard_devcluster::Identity;
-use runyard_errors::{Context as _, Kind, Result};
+use runyard_devcluster::ProcessIdentity;
+use runyard_errors::{CliErrorKind, ErrorContext as _, Result};
 use serde::{Deserialize, Serialize};
 
 /// A process at work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Running {
-    pub(super) process: Identity,
+pub(super) struct AgentProcessInfo {
+    pub(super) process: ProcessIdentity,
     /// The file that it is started from again.
     pub(super) program: PathBuf,
     pub(super) version: String,
@@ -20,11 +20,11 @@ pub(super) struct Running {
     pub(super) connected: bool,
 }
 
-impl Running {
+impl AgentProcessInfo {
     /// This process; `None` where there is no `/proc` to tell it from others by.
     pub(super) fn now(program: &Path) -> Option<Self> {
         Some(Self {
-            process: Identity::of(std::process::id().cast_signed())?,
+            process: ProcessIdentity::of(std::process::id().cast_signed())?,
             program: program.to_path_buf(),
             version: runyard_server::VERSION.to_owned(),
             started_ms: runyard_output::now_ms(),
@@ -41,10 +41,10 @@ impl Running {
         let path = Self::file(dir);
         let text = match fs_err::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            text => text.context(Kind::Failed, || "cannot ask for the agent".into())?,
+            text => text.context(CliErrorKind::Failed, || "cannot ask for the agent".into())?,
         };
         let read = serde_json::from_slice(&text);
-        read.context(Kind::Failed, || format!("`{}` is damaged", path.display())).map(Some)
+        read.context(CliErrorKind::Failed, || format!("`{}` is damaged", path.display())).map(Some)
     }
 
     /// Says how far it is.

@@ -15,14 +15,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use runyard_devcluster::workers;
-use runyard_errors::{Context as _, Exit, Kind, Result};
+use runyard_errors::{CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_transport::task;
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::reexec::current_binary;
-use super::status_file::Running;
+use super::status_file::AgentProcessInfo;
 
 /// Between the start of an agent and that of the next.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -31,10 +31,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// What the agent has after the grace to bring the last outputs and ends to the group.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// After these ends of the first agent another try would be the same: wrong flags, a refused token.
-const FINAL: [Kind; 2] = [Kind::Usage, Kind::Auth];
+const FINAL: [CliErrorKind; 2] = [CliErrorKind::Usage, CliErrorKind::Auth];
 
 /// Runs agents, one after the other, until a signal; then their workers leave, and have `grace` to do so in order.
-pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<Exit> {
+pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
     // Into the agent's leaf of the control group, before there are others who would have to move.
     runyard_daemon::join_agent_cgroup();
     // What a worker leaves comes here, to be buried.
@@ -45,7 +45,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<Exit> {
         (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
     let program = current_binary()?;
     // Of an agent before this process, if there was one.
-    let before = Running::read(&dir).ok().flatten();
+    let before = AgentProcessInfo::read(&dir).ok().flatten();
     let (mut agent, mut next) = (Some(start(&program)?), Instant::now() + RESTART_DELAY);
     loop {
         // Cancel-safe: a signal that was not received yet stays pending in its stream, and the other is a clock.
@@ -53,9 +53,9 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<Exit> {
             _ = ended.recv() => {
                 let Some(code) = bury(agent) else { continue };
                 agent = None;
-                let has_worked = Running::read(&dir).ok().flatten() != before;
+                let has_worked = AgentProcessInfo::read(&dir).ok().flatten() != before;
                 if let Some(kind) = last_word(code, has_worked) {
-                    return Ok(Exit::of(kind));
+                    return Ok(ExitOutcome::of(kind));
                 }
                 tracing::warn!(code, "the agent has ended; its workers run on, and another begins");
             }
@@ -90,7 +90,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<Exit> {
     tell(agent, Signal::SIGTERM);
     gone(&mut agent, &mut ended).await;
     tracing::info!(stopped = stopped.unwrap_or_default(), "this host is left");
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// The agent's part of it: cancelled when the first process says that this host is about to go.
@@ -108,7 +108,7 @@ pub(super) fn leave_on_signal() -> Result<CancellationToken> {
 
 /// The kind of an end after which no other agent is to begin. Once one has worked there may be workers, which would end
 /// with this process: then it is a new program that does not come up, and the old one may return.
-fn last_word(code: i32, has_worked: bool) -> Option<Kind> {
+fn last_word(code: i32, has_worked: bool) -> Option<CliErrorKind> {
     FINAL.into_iter().find(|kind| !has_worked && i32::from(kind.code()) == code)
 }
 
@@ -126,7 +126,7 @@ async fn gone(agent: &mut Option<Pid>, ended: &mut Signals) {
 }
 
 fn listen(kind: SignalKind) -> Result<Signals> {
-    signal(kind).context(Kind::Failed, || "cannot listen for signals".into())
+    signal(kind).context(CliErrorKind::Failed, || "cannot listen for signals".into())
 }
 
 /// The same call without the flag that led here.
@@ -135,8 +135,8 @@ fn start(program: &Path) -> Result<Pid> {
         std::env::args_os().skip(1).filter(|word| word != "--supervise").collect();
     // What ends this process may be told to its whole group, as by Ctrl-C or `scancel`: the agent has to be there until the end.
     let started = Command::new(program).args(words).process_group(0).spawn();
-    let child =
-        started.context(Kind::Failed, || format!("cannot start `{}`", program.display()))?;
+    let child = started
+        .context(CliErrorKind::Failed, || format!("cannot start `{}`", program.display()))?;
     Ok(Pid::from_raw(child.id().cast_signed()))
 }
 
@@ -169,10 +169,11 @@ mod tests {
 
     #[test]
     fn an_end_is_the_last_word_only_before_an_agent_has_worked() {
-        let (usage, auth) = (i32::from(Kind::Usage.code()), i32::from(Kind::Auth.code()));
-        assert_eq!(last_word(usage, false), Some(Kind::Usage));
-        assert_eq!(last_word(auth, false), Some(Kind::Auth));
-        assert_eq!(last_word(i32::from(Kind::Conflict.code()), false), None);
+        let (usage, auth) =
+            (i32::from(CliErrorKind::Usage.code()), i32::from(CliErrorKind::Auth.code()));
+        assert_eq!(last_word(usage, false), Some(CliErrorKind::Usage));
+        assert_eq!(last_word(auth, false), Some(CliErrorKind::Auth));
+        assert_eq!(last_word(i32::from(CliErrorKind::Conflict.code()), false), None);
         for code in [usage, auth, 0, 128 + 9] {
             assert_eq!(last_word(code, true), None, "{code}: its workers would end");
         }

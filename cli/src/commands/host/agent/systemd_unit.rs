@@ -7,13 +7,13 @@ use std::path::Path;
 
 /// A service of systemd.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Unit {
+pub(super) struct SystemdUnit {
     name: String,
     /// It is one of a user's own manager.
     is_users: bool,
 }
 
-impl Unit {
+impl SystemdUnit {
     /// That of a process that lives.
     pub(super) fn of(pid: i32) -> Option<Self> {
         // What looks after services has this folder, and nobody else.
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn the_unit_of_a_process_is_found_by_its_control_group() {
-        let unit = |text: &str| Unit::in_groups(text).map(|unit| (unit.name, unit.is_users));
+        let unit = |text: &str| SystemdUnit::in_groups(text).map(|unit| (unit.name, unit.is_users));
         let agent = "runyard-agent.service".to_owned();
         assert_eq!(unit("0::/system.slice/runyard-agent.service\n"), Some((agent.clone(), false)));
         // As on a host that has both kinds, and uses one.

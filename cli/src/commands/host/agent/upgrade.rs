@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_client::Env;
+use runyard_client::CommandContext;
 use runyard_daemon::UpgradeRecord;
-use runyard_errors::{Context as _, Error, Exit, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use serde_json::json;
 
-use super::Dir;
-use super::status_file::Running;
-use super::systemd_unit::Unit;
+use super::AgentDirArgs;
+use super::status_file::AgentProcessInfo;
+use super::systemd_unit::SystemdUnit;
 
 /// Flags of `agent upgrade`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
-    dir: Dir,
+    dir: AgentDirArgs,
     /// The new `runyard`, as a file of this host [default: this program itself]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -41,28 +41,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A program that can run here says its version within this.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) async fn run(args: Args, env: &Env) -> Result<Exit> {
+pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let (dir, order) = (args.dir.resolve()?, args.order);
     let note = |done, failed| match order {
-        Some(order) => UpgradeRecord { order, done, failed }
-            .note(&dir)
-            .context(Kind::Failed, || "the group can't be told what came of its order".into()),
+        Some(order) => {
+            UpgradeRecord { order, done, failed }.note(&dir).context(CliErrorKind::Failed, || {
+                "the group can't be told what came of its order".into()
+            })
+        }
         None => Ok(()),
     };
     note(false, String::new())?;
     let upgraded = upgrade(&dir, args.file, args.expect, Duration::from_secs(args.within)).await;
-    let failed = upgraded.as_ref().err().map(Error::to_single_line).unwrap_or_default();
+    let failed = upgraded.as_ref().err().map(CliError::to_single_line).unwrap_or_default();
     note(upgraded.is_ok(), failed)?;
-    let Changed { from, to, program } = upgraded?;
+    let UpgradeSummary { from, to, program } = upgraded?;
     if env.printer.structured() {
         env.printer.answer(&json!({ "from": from, "to": to, "program": program }))?;
     } else {
         env.printer.data(format!("{from} → {to}  {}\n", program.display()).as_bytes())?;
     }
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
-struct Changed {
+struct UpgradeSummary {
     from: String,
     to: String,
     program: PathBuf,
@@ -73,27 +75,29 @@ async fn upgrade(
     file: Option<PathBuf>,
     expected: Option<String>,
     within: Duration,
-) -> Result<Changed> {
-    let old = Running::read(dir)?.filter(|agent| agent.process.is_alive()).ok_or_else(|| {
-        Error::new(Kind::NotFound, format!("no agent runs in `{}`", dir.display()))
+) -> Result<UpgradeSummary> {
+    let old = AgentProcessInfo::read(dir)?.filter(|agent| agent.process.is_alive()).ok_or_else(|| {
+        CliError::new(CliErrorKind::NotFound, format!("no agent runs in `{}`", dir.display()))
             .help("--dir DIR names another directory; an agent that is stopped is upgraded by starting the new one")
     })?;
     let _alone = alone(dir)?;
     let file = match file {
         Some(file) => file,
         None => std::env::current_exe()
-            .context(Kind::Failed, || "cannot find this program's own file".into())?,
+            .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?,
     };
-    let program = Program::new(&old.program);
+    let program = BinaryPaths::new(&old.program);
     let version = program.bring(&file).await?;
     if let Some(expected) = expected.filter(|expected| *expected != version) {
         program.forget_new();
         let says = format!("`{}` is version {version}, not {expected}", file.display());
-        return Err(Error::failed(says).help("send the program again, or say which version it is"));
+        return Err(
+            CliError::failed(says).help("send the program again, or say which version it is")
+        );
     }
     program.put()?;
     // Asked while the old one lives: a service manager does not always start again what has ended.
-    let unit = Unit::of(old.process.pid);
+    let unit = SystemdUnit::of(old.process.pid);
     let came = match ask(&old) {
         Ok(()) => wait(dir, &old, &version, within).await,
         Err(why) => Err(why),
@@ -102,16 +106,17 @@ async fn upgrade(
         return Err(go_back(dir, &old, &program, unit.as_ref(), &why, within).await);
     }
     program.forget_old();
-    Ok(Changed { from: old.version, to: version, program: old.program })
+    Ok(UpgradeSummary { from: old.version, to: version, program: old.program })
 }
 
 /// Keeps a second upgrade of the same agent away: each would take the other's program for the old one.
 fn alone(dir: &Path) -> Result<Flock<File>> {
     let file = File::options().create(true).append(true).open(dir.join("upgrade.lock"));
-    let file =
-        file.context(Kind::Failed, || format!("cannot upgrade the agent in `{}`", dir.display()))?;
+    let file = file.context(CliErrorKind::Failed, || {
+        format!("cannot upgrade the agent in `{}`", dir.display())
+    })?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| {
-        Error::new(Kind::Conflict, "this agent is being upgraded already")
+        CliError::new(CliErrorKind::Conflict, "this agent is being upgraded already")
             .because(std::io::Error::from(errno))
             .help("wait a minute; then it is the new version, or the old one again")
     })
@@ -125,16 +130,16 @@ pub(crate) async fn version_of(copy: &Path, original: &Path) -> Result<String> {
     command.args(["version", "--client", "-o", "json"]).kill_on_drop(true);
     let said = tokio::time::timeout(VERSION_TIMEOUT, command.output())
         .await
-        .map_err(|_| Error::failed(failed()).help(help))?
-        .context(Kind::Failed, failed)
+        .map_err(|_| CliError::failed(failed()).help(help))?
+        .context(CliErrorKind::Failed, failed)
         .map_err(|error| error.help(help))?;
     let answer: serde_json::Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
     let version = answer["client"]["version"].as_str();
-    version.map(ToOwned::to_owned).ok_or_else(|| Error::failed(failed()).help(help))
+    version.map(ToOwned::to_owned).ok_or_else(|| CliError::failed(failed()).help(help))
 }
 
 /// Has an agent begin anew as what lies in its program's place.
-fn ask(agent: &Running) -> Result<(), String> {
+fn ask(agent: &AgentProcessInfo) -> Result<(), String> {
     let pid = agent.process.pid;
     if !agent.process.is_alive() {
         return Err(format!("process {pid} has ended"));
@@ -144,10 +149,15 @@ fn ask(agent: &Running) -> Result<(), String> {
 }
 
 /// Waits until another start than `old` has come as far, as this version.
-async fn wait(dir: &Path, old: &Running, version: &str, within: Duration) -> Result<(), String> {
+async fn wait(
+    dir: &Path,
+    old: &AgentProcessInfo,
+    version: &str,
+    within: Duration,
+) -> Result<(), String> {
     let give_up = Instant::now() + within;
     loop {
-        let now = Running::read(dir).ok().flatten();
+        let now = AgentProcessInfo::read(dir).ok().flatten();
         let new = now.filter(|now| now.started_ms != old.started_ms);
         match &new {
             Some(new) if new.version == version && (new.connected || !old.connected) => {
@@ -163,13 +173,13 @@ async fn wait(dir: &Path, old: &Running, version: &str, within: Duration) -> Res
 /// Puts the old program back, and has it start.
 async fn go_back(
     dir: &Path,
-    old: &Running,
-    program: &Program,
-    unit: Option<&Unit>,
+    old: &AgentProcessInfo,
+    program: &BinaryPaths,
+    unit: Option<&SystemdUnit>,
     why: &str,
     within: Duration,
-) -> Error {
-    let failed = Error::failed(format!("the new version was not kept: {why}"));
+) -> CliError {
+    let failed = CliError::failed(format!("the new version was not kept: {why}"));
     if let Err(error) = program.put_back() {
         return failed.because(error).help(format!(
             "`{}` is the old program; put it in the place of `{}`",
@@ -177,7 +187,7 @@ async fn go_back(
             program.path.display()
         ));
     }
-    let now = Running::read(dir).ok().flatten().unwrap_or_else(|| old.clone());
+    let now = AgentProcessInfo::read(dir).ok().flatten().unwrap_or_else(|| old.clone());
     // Where the new one has ended, its service manager may take that for the last word.
     if ask(&now).is_err()
         && let Some(unit) = unit
@@ -195,13 +205,13 @@ async fn go_back(
 
 /// The file of an agent's program, with the one that was there before and the one that is to come.
 #[derive(Debug)]
-struct Program {
+struct BinaryPaths {
     path: PathBuf,
     old: PathBuf,
     new: PathBuf,
 }
 
-impl Program {
+impl BinaryPaths {
     fn new(path: &Path) -> Self {
         // What a link names is replaced, not the link.
         let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
@@ -248,8 +258,8 @@ impl Program {
     }
 }
 
-fn not_put(error: std::io::Error) -> Error {
-    Error::failed("the new program can't be put in place; the agent goes on as it was")
+fn not_put(error: std::io::Error) -> CliError {
+    CliError::failed("the new program can't be put in place; the agent goes on as it was")
         .because(error)
         .help("run this as the user who owns the program, as root usually")
 }

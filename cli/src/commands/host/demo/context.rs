@@ -3,38 +3,38 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use runyard_client::{Client, Env, retry};
-use runyard_errors::{Context as _, Error, Kind, Result};
+use runyard_client::{Client, CommandContext, retry};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::{Progress, plain};
 use runyard_proto::v1;
 
-use super::narrator::Voice;
-use super::traffic::{Asker, Tally};
-use crate::commands::host::dev::handle::Handle;
-use crate::commands::runs::run::{Source, submission};
+use super::narrator::Narrator;
+use super::traffic::{PredictionClient, TrafficStats};
+use crate::commands::host::dev::handle::DevClusterHandle;
+use crate::commands::runs::run::{RunSourceArgs, submission};
 
 /// The model, and the deployment, of the example.
 pub(super) const MODEL: &str = "digits";
 
 /// A running demo.
-pub(super) struct Scene<'a> {
-    pub(super) env: &'a Env,
-    pub(super) handle: Handle,
+pub(super) struct DemoContext<'a> {
+    pub(super) env: &'a CommandContext,
+    pub(super) handle: DevClusterHandle,
     pub(super) client: Client,
-    pub(super) narrator: Voice,
-    pub(super) asker: Asker,
+    pub(super) narrator: Narrator,
+    pub(super) asker: PredictionClient,
     /// The example's pipeline file.
     pub(super) file: PathBuf,
 }
 
 /// `run`'s own flags, so that the demo submits by the path that people use.
 #[derive(Debug, Parser)]
-struct Submit {
+struct DemoSubmitArgs {
     #[command(flatten)]
-    source: Source,
+    source: RunSourceArgs,
 }
 
-impl Scene<'_> {
+impl DemoContext<'_> {
     /// Submits the example with these parameters; returns the run's name.
     pub(super) async fn submit(&self, params: &[&str]) -> Result<String> {
         let file = self.file.display().to_string();
@@ -42,8 +42,8 @@ impl Scene<'_> {
         flags.extend(params.iter().flat_map(|param| ["-p", param]));
         let shown: String = flags[3..].iter().map(|flag| format!(" {flag}")).collect();
         self.narrator.event("running", &format!("$ runyard run{shown}"))?;
-        let source = Submit::try_parse_from(&flags)
-            .context(Kind::Internal, || "the demo's own flags".into())?
+        let source = DemoSubmitArgs::try_parse_from(&flags)
+            .context(CliErrorKind::Internal, || "the demo's own flags".into())?
             .source;
         let file = source.load(self.env)?;
         let progress = Progress::new(&self.env.printer);
@@ -107,7 +107,7 @@ impl Scene<'_> {
     }
 
     /// Tells what came of the requests.
-    pub(super) fn show_tally(&self, tally: &Tally) -> Result<()> {
+    pub(super) fn show_tally(&self, tally: &TrafficStats) -> Result<()> {
         let versions: Vec<String> =
             tally.versions.iter().map(|(version, n)| format!("{n} by version {version}")).collect();
         let state = if tally.answered == tally.sent { "ok" } else { "warn" };
@@ -119,8 +119,8 @@ impl Scene<'_> {
 }
 
 /// The story did not go as it was told.
-pub(super) fn failed_expectation(what: impl Into<String>) -> Error {
-    Error::failed(format!("the demo did not end as described: {}", what.into()))
+pub(super) fn failed_expectation(what: impl Into<String>) -> CliError {
+    CliError::failed(format!("the demo did not end as described: {}", what.into()))
 }
 
 /// Holds the story to its promise.

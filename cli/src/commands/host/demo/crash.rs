@@ -6,14 +6,14 @@ use runyard_devcluster::COORDINATOR;
 use runyard_errors::Result;
 use runyard_proto::v1;
 
-use super::context::{Scene, ensure, failed_expectation};
-use super::run_follower::{Telling, stage_of};
+use super::context::{DemoContext, ensure, failed_expectation};
+use super::run_follower::{RunFollower, stage_of};
 
 /// How long the coordinator stays down.
 const DOWNTIME: Duration = Duration::from_millis(1_500);
 
 /// What the crash was.
-pub(super) struct Crash {
+pub(super) struct CrashReport {
     /// From the kill until it served again.
     pub(super) away: Duration,
 }
@@ -31,7 +31,7 @@ pub(super) fn is_in_the_middle(line: &str) -> bool {
 }
 
 /// Kills it, waits, starts it again.
-pub(super) async fn crash(scene: &Scene<'_>, line: &str) -> Result<Crash> {
+pub(super) async fn crash(scene: &DemoContext<'_>, line: &str) -> Result<CrashReport> {
     let begun = Instant::now();
     let pid = scene.handle.try_with(|cluster| cluster.kill(COORDINATOR)).await?;
     let pid = pid.ok_or_else(|| failed_expectation("there was no coordinator to kill"))?;
@@ -44,12 +44,12 @@ pub(super) async fn crash(scene: &Scene<'_>, line: &str) -> Result<Crash> {
         "ok",
         "the coordinator is back, from its log on disk; the search went on meanwhile",
     )?;
-    Ok(Crash { away })
+    Ok(CrashReport { away })
 }
 
 /// Holds the log that was followed through the crash, and the one that is stored, to what the search
 /// must have written. Returns the number of its lines.
-pub(super) async fn check_log(scene: &Scene<'_>, follower: &Telling) -> Result<usize> {
+pub(super) async fn check_log(scene: &DemoContext<'_>, follower: &RunFollower) -> Result<usize> {
     let train = follower.stage("train").and_then(|stage| stage.tasks.first());
     let attempts = train.map_or(0, |task| task.attempts.len());
     ensure(attempts == 1, || format!("the search had {attempts} attempts, not one"))?;

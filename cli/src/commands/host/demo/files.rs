@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use runyard_errors::{Context as _, Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use serde::Deserialize;
 
 use super::prerequisites::answers;
@@ -27,7 +27,7 @@ const FILES: &[(&str, &str)] = example![
 pub(super) const DIGITS: [u64; 3] = [4, 2, 7];
 
 #[derive(Deserialize)]
-struct WarmUp {
+struct WarmUpSample {
     body: serde_json::Value,
 }
 
@@ -36,9 +36,9 @@ pub(super) fn request() -> Result<String> {
     let (_, lines) = FILES
         .iter()
         .find(|(name, _)| *name == "warmup.jsonl")
-        .ok_or_else(|| Error::new(Kind::Internal, "the example has no warm-up"))?;
-    let warm_up: WarmUp = serde_json::from_str(lines.lines().next().unwrap_or_default())
-        .context(Kind::Internal, || "the example's warm-up is no JSON".into())?;
+        .ok_or_else(|| CliError::new(CliErrorKind::Internal, "the example has no warm-up"))?;
+    let warm_up: WarmUpSample = serde_json::from_str(lines.lines().next().unwrap_or_default())
+        .context(CliErrorKind::Internal, || "the example's warm-up is no JSON".into())?;
     Ok(warm_up.body.to_string())
 }
 
@@ -47,10 +47,10 @@ pub(super) fn request() -> Result<String> {
 pub(super) async fn write(dir: &Path) -> Result<PathBuf> {
     let folder = dir.join("digits");
     fs_err::create_dir_all(&folder)
-        .context(Kind::Failed, || "cannot make the example's folder".into())?;
+        .context(CliErrorKind::Failed, || "cannot make the example's folder".into())?;
     for (name, text) in FILES {
         fs_err::write(folder.join(name), text)
-            .context(Kind::Failed, || "cannot write the example".into())?;
+            .context(CliErrorKind::Failed, || "cannot write the example".into())?;
     }
     if answers("git", &["--version"]).await {
         for step in [

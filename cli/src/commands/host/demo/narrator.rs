@@ -9,13 +9,13 @@ use runyard_output::{Printer, glyph, plain, tone};
 
 /// Prints on stdout, for it is what was asked for.
 #[derive(Debug, Clone)]
-pub(super) struct Voice {
+pub(super) struct Narrator {
     printer: Printer,
     begun: Arc<Instant>,
     color: bool,
 }
 
-impl Voice {
+impl Narrator {
     pub(super) fn new(printer: &Printer) -> Self {
         Self {
             printer: printer.clone(),

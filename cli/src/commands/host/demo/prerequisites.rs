@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use runyard_errors::{Error, Result};
+use runyard_errors::{CliError, Result};
 
 /// Bytes that the Python environment, the logs and the blobs take, generously.
 const SPACE: u64 = 1 << 30;
@@ -30,10 +30,10 @@ pub(super) async fn check(dir: &Path, cache: &Path) -> Result<()> {
     }
     match missing.as_slice() {
         [] => Ok(()),
-        [one] => Err(Error::failed(format!("the demo cannot start: {one}"))),
+        [one] => Err(CliError::failed(format!("the demo cannot start: {one}"))),
         many => {
             let lines: String = many.iter().map(|line| format!("\n  - {line}")).collect();
-            Err(Error::failed(format!(
+            Err(CliError::failed(format!(
                 "the demo cannot start, {} things are missing:{lines}",
                 many.len()
             )))

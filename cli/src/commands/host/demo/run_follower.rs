@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use runyard_client::{Client, Follow, Happening};
-use runyard_errors::{Error, Kind, Result};
+use runyard_client::{Client, RunUpdate, RunUpdateStream};
+use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{bytes, duration, number, percent, plain};
 use runyard_proto::v1;
 
-use super::narrator::Voice;
+use super::narrator::Narrator;
 use crate::commands::host::dev::handle::nodes;
 
 /// How often devices are told about.
@@ -21,23 +21,23 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Follows one run.
-pub(super) struct Telling {
+pub(super) struct RunFollower {
     client: Client,
-    narrator: Voice,
-    follow: Follow,
+    narrator: Narrator,
+    follow: RunUpdateStream,
     run: v1::Run,
     /// The words last told of each stage.
     told: BTreeMap<String, String>,
     details: BTreeMap<String, (Instant, String)>,
     /// What was read of each worker's log.
-    logs: BTreeMap<String, Log>,
+    logs: BTreeMap<String, WorkerLogBuffer>,
     telemetry: tokio::time::Interval,
     give_up: tokio::time::Instant,
 }
 
 /// The log of one worker, as it came.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Log {
+pub(super) struct WorkerLogBuffer {
     pub(super) bytes: Vec<u8>,
     /// Records that left a gap, or said something else at an offset than before.
     pub(super) breaks: u32,
@@ -45,14 +45,14 @@ pub(super) struct Log {
 }
 
 /// What was told.
-pub(super) enum Told {
+pub(super) enum FollowerEvent {
     /// The run's state has changed.
     Run,
     /// A stage wrote this line.
     Line { stage: String, line: String },
 }
 
-impl Log {
+impl WorkerLogBuffer {
     /// Takes what is new of a record: who follows anew begins at the front.
     fn take(&mut self, record: &v1::LogRecord) {
         let reached = self.bytes.len() as u64;
@@ -69,8 +69,8 @@ impl Log {
     }
 }
 
-impl Telling {
-    pub(super) fn new(client: &Client, narrator: &Voice, run: &str) -> Self {
+impl RunFollower {
+    pub(super) fn new(client: &Client, narrator: &Narrator, run: &str) -> Self {
         Self {
             client: client.clone(),
             narrator: narrator.clone(),
@@ -96,7 +96,7 @@ impl Telling {
     }
 
     /// What was read of the logs.
-    pub(super) fn logs(&self) -> &BTreeMap<String, Log> {
+    pub(super) fn logs(&self) -> &BTreeMap<String, WorkerLogBuffer> {
         &self.logs
     }
 
@@ -106,7 +106,7 @@ impl Telling {
     }
 
     /// Tells the next thing; `None` when the run is over and its logs are complete.
-    pub(super) async fn next(&mut self) -> Result<Option<Told>> {
+    pub(super) async fn next(&mut self) -> Result<Option<FollowerEvent>> {
         loop {
             if let Some(told) = self.next_line()? {
                 return Ok(Some(told));
@@ -115,28 +115,28 @@ impl Telling {
                 // Cancel-safe: a happening that is not taken stays in the channel.
                 next = self.follow.next() => match next {
                     None => return Ok(None),
-                    Some(Ok(Happening::Run(run))) => {
+                    Some(Ok(RunUpdate::Run(run))) => {
                         self.run = *run;
                         self.report_stages()?;
-                        return Ok(Some(Told::Run));
+                        return Ok(Some(FollowerEvent::Run));
                     }
-                    Some(Ok(Happening::Log(record))) => self.keep(&record),
-                    Some(Ok(Happening::Waits(_))) => {}
+                    Some(Ok(RunUpdate::Log(record))) => self.keep(&record),
+                    Some(Ok(RunUpdate::Waits(_))) => {}
                     Some(Err(error)) => self.reconnect(error).await?,
                 },
                 // Cancel-safe: a beat that is not taken comes again.
                 _ = self.telemetry.tick() => self.report_devices().await?,
                 () = tokio::time::sleep_until(self.give_up) => {
                     let told = format!("{} is not over after {} s", self.run.name, RUN_TIMEOUT.as_secs());
-                    return Err(Error::new(Kind::Failed, told));
+                    return Err(CliError::new(CliErrorKind::Failed, told));
                 }
             }
         }
     }
 
     /// Follows anew when the stream broke off because the coordinator went away.
-    async fn reconnect(&mut self, error: Error) -> Result<()> {
-        if error.kind != Kind::Unreachable {
+    async fn reconnect(&mut self, error: CliError) -> Result<()> {
+        if error.kind != CliErrorKind::Unreachable {
             return Err(error);
         }
         tracing::info!(error = error.message(), "following anew");
@@ -150,7 +150,7 @@ impl Telling {
     }
 
     /// The next whole line that was not told yet.
-    fn next_line(&mut self) -> Result<Option<Told>> {
+    fn next_line(&mut self) -> Result<Option<FollowerEvent>> {
         for (worker, log) in &mut self.logs {
             let rest = &log.bytes[log.shown..];
             let Some(end) = rest.iter().position(|byte| *byte == b'\n') else { continue };
@@ -158,7 +158,7 @@ impl Telling {
             log.shown += end + 1;
             let stage = stage_of(worker);
             self.narrator.quote(&stage, &line)?;
-            return Ok(Some(Told::Line { stage, line }));
+            return Ok(Some(FollowerEvent::Line { stage, line }));
         }
         Ok(None)
     }
@@ -261,7 +261,7 @@ mod tests {
             data: bytes::Bytes::copy_from_slice(data.as_bytes()),
             ..Default::default()
         };
-        let mut log = Log::default();
+        let mut log = WorkerLogBuffer::default();
         for (offset, data) in [(0, "abc"), (3, "def"), (0, "ab"), (2, "cdefgh")] {
             log.take(&record(offset, data));
         }

@@ -6,10 +6,10 @@ use runyard_errors::Result;
 use runyard_output::plain;
 use runyard_proto::v1;
 
-use super::context::{Scene, ensure, failed_expectation};
+use super::context::{DemoContext, ensure, failed_expectation};
 use super::crash;
-use super::run_follower::{Telling, Told};
-use super::traffic::{RATE, Tally, Traffic};
+use super::run_follower::{FollowerEvent, RunFollower};
+use super::traffic::{RATE, TrafficGenerator, TrafficStats};
 
 /// How long a rollback may take to be known everywhere after the run is over.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -20,20 +20,20 @@ const TRAILING_TRAFFIC: Duration = Duration::from_millis(1_500);
 
 /// What the last table shows of a step.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct StepSummary {
     pub(super) what: &'static str,
     pub(super) came: String,
 }
 
 /// A first model.
-pub(super) async fn first(scene: &Scene<'_>) -> Result<Seen> {
+pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
     scene.narrator.heading("1 of 4  A first model")?;
     scene.narrator.say(
         "A logistic regression on half of scikit-learn's digits. There is no champion yet, so the gate\n\
          asks only whether its accuracy is above 0.85, by the lower bound of the confidence interval.",
     )?;
     let run = scene.submit(&[]).await?;
-    let mut follower = Telling::new(&scene.client, &scene.narrator, &run);
+    let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
     while follower.next().await?.is_some() {
         show_gate(scene, &follower, &mut gate).await?;
@@ -63,14 +63,14 @@ pub(super) async fn first(scene: &Scene<'_>) -> Result<Seen> {
             super::files::DIGITS
         )
     })?;
-    Ok(Seen {
+    Ok(StepSummary {
         what: "a first model",
         came: "passed on its own, registered as version 1, champion, serving".into(),
     })
 }
 
 /// A better one, and a coordinator killed in its middle.
-pub(super) async fn better(scene: &Scene<'_>) -> Result<Seen> {
+pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
     scene.narrator.heading("2 of 4  A better model, and a crash in the middle")?;
     scene.narrator.say(&format!(
         "A cross-validated search. The stages that did not change come from the cache. While it\n\
@@ -79,11 +79,11 @@ pub(super) async fn better(scene: &Scene<'_>) -> Result<Seen> {
          requests a second."
     ))?;
     let run = scene.submit(&["model=search"]).await?;
-    let mut follower = Telling::new(&scene.client, &scene.narrator, &run);
+    let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let (mut crash, mut gate) = (None, None);
-    let mut traffic: Option<Traffic> = None;
+    let mut traffic: Option<TrafficGenerator> = None;
     while let Some(told) = follower.next().await? {
-        if let Told::Line { stage, line } = &told
+        if let FollowerEvent::Line { stage, line } = &told
             && crash.is_none()
             && stage == "train"
             && crash::is_in_the_middle(line)
@@ -122,7 +122,7 @@ pub(super) async fn better(scene: &Scene<'_>) -> Result<Seen> {
             crash.away.as_secs_f64()
         ),
     )?;
-    Ok(Seen {
+    Ok(StepSummary {
         what: "a better model, a killed coordinator",
         came: format!(
             "no log line lost; version 2 replaced version 1: {} sent, {} answered",
@@ -132,14 +132,14 @@ pub(super) async fn better(scene: &Scene<'_>) -> Result<Seen> {
 }
 
 /// A worse one.
-pub(super) async fn worse(scene: &Scene<'_>) -> Result<Seen> {
+pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
     scene.narrator.heading("3 of 4  A worse model")?;
     scene
         .narrator
         .say("Trained on a fiftieth of the data. The gate has to see it, and to say why.")?;
     let before = scene.deployment().await?.revisions.len();
     let run = scene.submit(&["model=starved"]).await?;
-    let mut follower = Telling::new(&scene.client, &scene.narrator, &run);
+    let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
     while follower.next().await?.is_some() {
         show_gate(scene, &follower, &mut gate).await?;
@@ -155,20 +155,20 @@ pub(super) async fn worse(scene: &Scene<'_>) -> Result<Seen> {
         format!("champion is version {champion}, version {serving} serves, {after} revisions")
     })?;
     scene.narrator.event("ok", "digits@champion is still version 2, and nothing was deployed")?;
-    Ok(Seen { what: "a worse model", came: "rejected by the gate; nothing moved".into() })
+    Ok(StepSummary { what: "a worse model", came: "rejected by the gate; nothing moved".into() })
 }
 
 /// One that is broken once it is live.
-pub(super) async fn broken(scene: &Scene<'_>) -> Result<Seen> {
+pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
     scene.narrator.heading("4 of 4  A model that is fine offline, and broken once it is live")?;
     scene.narrator.say(
         "As good as the champion in the evaluation, but its server answers 500 to every fifth request.\n\
          Only real traffic can tell. The gateway watches the first 20 % of it.",
     )?;
     let run = scene.submit(&["model=svc", "fault=true"]).await?;
-    let mut follower = Telling::new(&scene.client, &scene.narrator, &run);
+    let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
-    let mut traffic: Option<Traffic> = None;
+    let mut traffic: Option<TrafficGenerator> = None;
     while follower.next().await?.is_some() {
         if traffic.is_none() && begun(&follower, "serve") {
             scene.narrator.event("running", &format!("{RATE} requests a second from now on"))?;
@@ -210,14 +210,14 @@ pub(super) async fn broken(scene: &Scene<'_>) -> Result<Seen> {
     ensure((champion, serving) == (2, 2), || {
         format!("champion is version {champion}, and version {serving} serves")
     })?;
-    Ok(Seen {
+    Ok(StepSummary {
         what: "a model that is broken live",
         came: format!("rolled back by itself; {affected} of {} requests affected", tally.sent),
     })
 }
 
 /// The revision that was rolled back, once that and the alias's way back are known.
-async fn rolled_back(scene: &Scene<'_>) -> Result<v1::Revision> {
+async fn rolled_back(scene: &DemoContext<'_>) -> Result<v1::Revision> {
     let give_up = Instant::now() + SETTLE_TIMEOUT;
     loop {
         let deployment = scene.deployment().await?;
@@ -239,8 +239,8 @@ async fn rolled_back(scene: &Scene<'_>) -> Result<v1::Revision> {
 
 /// Shows the gate's words once it has decided.
 async fn show_gate(
-    scene: &Scene<'_>,
-    follower: &Telling,
+    scene: &DemoContext<'_>,
+    follower: &RunFollower,
     shown: &mut Option<v1::GateView>,
 ) -> Result<()> {
     if shown.is_none() && follower.is_decided("gate") {
@@ -253,7 +253,7 @@ fn decided(gate: Option<v1::GateView>) -> Result<v1::GateView> {
     gate.ok_or_else(|| failed_expectation("the gate was not reached; the reasons stand above"))
 }
 
-fn begun(follower: &Telling, stage: &str) -> bool {
+fn begun(follower: &RunFollower, stage: &str) -> bool {
     follower
         .stage(stage)
         .is_some_and(|s| !matches!(s.state.as_str(), "waiting" | "queued" | "skipped"))
@@ -263,7 +263,7 @@ fn succeeded(run: &v1::Run) -> Result<()> {
     ensure(run.state == "succeeded", || format!("{} is {}: {}", run.name, run.state, run.reason))
 }
 
-fn unanswered(tally: &Tally) -> String {
+fn unanswered(tally: &TrafficStats) -> String {
     format!(
         "of {} requests, {} were answered, {} with an error, {} not or wrongly ({})",
         tally.sent, tally.answered, tally.errors, tally.lost, tally.note

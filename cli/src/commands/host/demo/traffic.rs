@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use runyard_errors::{Context as _, Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_transport::task;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
@@ -31,7 +31,7 @@ pub(super) struct Prediction {
 
 /// Asks one deployment.
 #[derive(Debug, Clone)]
-pub(super) struct Asker {
+pub(super) struct PredictionClient {
     client: Client<HttpConnector, Full<Bytes>>,
     uri: http::Uri,
     body: Bytes,
@@ -39,7 +39,7 @@ pub(super) struct Asker {
 
 /// What came of a stream of requests.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Tally {
+pub(super) struct TrafficStats {
     pub(super) sent: u64,
     /// Answered with 200 and the right digits.
     pub(super) answered: u64,
@@ -58,23 +58,24 @@ pub(super) struct Tally {
 
 /// A stream of requests that goes on until it is finished.
 #[derive(Debug)]
-pub(super) struct Traffic {
+pub(super) struct TrafficGenerator {
     stop: CancellationToken,
     tracker: TaskTracker,
-    tally: Arc<Mutex<Tally>>,
+    tally: Arc<Mutex<TrafficStats>>,
 }
 
 /// What came of one request.
-enum Outcome {
+enum RequestOutcome {
     Good(Prediction),
     Status(u16),
     Lost(String),
 }
 
-impl Asker {
+impl PredictionClient {
     pub(super) fn new(gateway: SocketAddr, deployment: &str, body: String) -> Result<Self> {
         let uri = format!("http://{gateway}/{deployment}/predict");
-        let uri = uri.parse().context(Kind::Internal, || format!("`{uri}` is no address"))?;
+        let uri =
+            uri.parse().context(CliErrorKind::Internal, || format!("`{uri}` is no address"))?;
         let client = Client::builder(TokioExecutor::new()).build_http();
         Ok(Self { client, uri, body: body.into() })
     }
@@ -86,17 +87,17 @@ impl Asker {
     /// One prediction.
     pub(super) async fn ask(&self) -> Result<Prediction> {
         match self.outcome().await {
-            Outcome::Good(prediction) => Ok(prediction),
-            Outcome::Status(status) => {
-                Err(Error::failed(format!("POST {} answered {status}", self.uri)))
+            RequestOutcome::Good(prediction) => Ok(prediction),
+            RequestOutcome::Status(status) => {
+                Err(CliError::failed(format!("POST {} answered {status}", self.uri)))
             }
-            Outcome::Lost(why) => {
-                Err(Error::failed(format!("POST {} was not answered: {why}", self.uri)))
+            RequestOutcome::Lost(why) => {
+                Err(CliError::failed(format!("POST {} was not answered: {why}", self.uri)))
             }
         }
     }
 
-    async fn outcome(&self) -> Outcome {
+    async fn outcome(&self) -> RequestOutcome {
         let mut request = http::Request::new(Full::new(self.body.clone()));
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = self.uri.clone();
@@ -110,19 +111,19 @@ impl Asker {
             Ok::<_, String>((status, body))
         };
         match tokio::time::timeout(REQUEST_TIMEOUT, exchange).await {
-            Err(_) => Outcome::Lost(format!("no answer in {} s", REQUEST_TIMEOUT.as_secs())),
-            Ok(Err(why)) => Outcome::Lost(why),
+            Err(_) => RequestOutcome::Lost(format!("no answer in {} s", REQUEST_TIMEOUT.as_secs())),
+            Ok(Err(why)) => RequestOutcome::Lost(why),
             Ok(Ok((status, body))) if status.is_success() => match serde_json::from_slice(&body) {
-                Ok(prediction) => Outcome::Good(prediction),
-                Err(error) => Outcome::Lost(format!("an answer that is none: {error}")),
+                Ok(prediction) => RequestOutcome::Good(prediction),
+                Err(error) => RequestOutcome::Lost(format!("an answer that is none: {error}")),
             },
-            Ok(Ok((status, _))) => Outcome::Status(status.as_u16()),
+            Ok(Ok((status, _))) => RequestOutcome::Status(status.as_u16()),
         }
     }
 
     /// Begins a steady stream.
-    pub(super) fn stream(&self) -> Traffic {
-        let traffic = Traffic {
+    pub(super) fn stream(&self) -> TrafficGenerator {
+        let traffic = TrafficGenerator {
             stop: CancellationToken::new(),
             tracker: TaskTracker::new(),
             tally: Arc::default(),
@@ -153,14 +154,14 @@ impl Asker {
     }
 }
 
-impl Traffic {
+impl TrafficGenerator {
     /// What came of it so far.
-    pub(super) fn now(&self) -> Tally {
+    pub(super) fn now(&self) -> TrafficStats {
         lock(&self.tally).clone()
     }
 
     /// Ends it and waits for the last answers.
-    pub(super) async fn finish(self) -> Tally {
+    pub(super) async fn finish(self) -> TrafficStats {
         self.stop.cancel();
         self.tracker.close();
         self.tracker.wait().await;
@@ -168,30 +169,30 @@ impl Traffic {
     }
 }
 
-impl Drop for Traffic {
+impl Drop for TrafficGenerator {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
-impl Tally {
-    fn add(&mut self, outcome: Outcome) {
+impl TrafficStats {
+    fn add(&mut self, outcome: RequestOutcome) {
         match outcome {
-            Outcome::Good(prediction) if prediction.digits == super::files::DIGITS => {
+            RequestOutcome::Good(prediction) if prediction.digits == super::files::DIGITS => {
                 self.answered += 1;
                 *self.versions.entry(prediction.version).or_default() += 1;
             }
-            Outcome::Good(prediction) => {
+            RequestOutcome::Good(prediction) => {
                 self.lost += 1;
                 self.note = format!("version {} read {:?}", prediction.version, prediction.digits);
             }
-            Outcome::Status(_) => {
+            RequestOutcome::Status(_) => {
                 self.errors += 1;
                 let now = Instant::now();
                 self.error_first.get_or_insert(now);
                 self.error_last = Some(now);
             }
-            Outcome::Lost(why) => {
+            RequestOutcome::Lost(why) => {
                 self.lost += 1;
                 self.note = why;
             }
@@ -199,7 +200,7 @@ impl Tally {
     }
 }
 
-fn lock(tally: &Mutex<Tally>) -> std::sync::MutexGuard<'_, Tally> {
+fn lock(tally: &Mutex<TrafficStats>) -> std::sync::MutexGuard<'_, TrafficStats> {
     tally.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

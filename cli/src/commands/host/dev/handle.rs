@@ -2,19 +2,19 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use runyard_client::{Client, Connection, Env, retry};
-use runyard_devcluster::{Cluster, ClusterError, Options};
-use runyard_errors::{Error, Kind, Result};
+use runyard_client::{Client, CommandContext, ConnectionConfig, retry};
+use runyard_devcluster::{Cluster, ClusterError, ClusterOptions};
+use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_proto::v1;
 use runyard_transport::CredentialsFile;
 
 /// A cluster that several tasks use in turn.
 #[derive(Debug, Clone)]
-pub(crate) struct Handle(Arc<Mutex<Cluster>>);
+pub(crate) struct DevClusterHandle(Arc<Mutex<Cluster>>);
 
-impl Handle {
+impl DevClusterHandle {
     /// See [`Cluster::open`].
-    pub(crate) async fn open(options: Options) -> Result<Self> {
+    pub(crate) async fn open(options: ClusterOptions) -> Result<Self> {
         let opened = tokio::task::spawn_blocking(move || Cluster::open(options)).await;
         Ok(Self(Arc::new(Mutex::new(opened.map_err(lost)?.map_err(cluster_error)?))))
     }
@@ -33,7 +33,7 @@ impl Handle {
         .map_err(lost)
     }
 
-    /// Like [`Handle::with`], for an operation that can fail.
+    /// Like [`DevClusterHandle::with`], for an operation that can fail.
     pub(crate) async fn try_with<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Cluster) -> Result<T, ClusterError> + Send + 'static,
@@ -42,10 +42,10 @@ impl Handle {
     }
 
     /// A client with the admin's token.
-    pub(crate) async fn client(&self, env: &Env) -> Result<Client> {
+    pub(crate) async fn client(&self, env: &CommandContext) -> Result<Client> {
         let path = self.with(|cluster| cluster.layout().credentials()).await?;
         let credentials = CredentialsFile::load(&path)?;
-        let connection = Connection {
+        let connection = ConnectionConfig {
             addresses: credentials.addresses,
             ca: credentials.ca,
             token: credentials.token,
@@ -83,30 +83,33 @@ pub(crate) async fn nodes_ready(
             let seen: Vec<String> =
                 nodes.iter().map(|node| format!("{} is {}", node.name, node.liveness)).collect();
             let seen = if seen.is_empty() { "none is there".to_owned() } else { seen.join(", ") };
-            return Err(Error::failed(format!("not all of {wanted} agents are ready: {seen}"))
+            return Err(CliError::failed(format!("not all of {wanted} agents are ready: {seen}"))
                 .help("their logs are in the folder `logs` of the cluster's directory"));
         }
         tokio::time::sleep(std::time::Duration::from_millis(30)).await;
     }
 }
 
-fn lost(error: tokio::task::JoinError) -> Error {
-    Error::new(Kind::Internal, "a call of the cluster broke off").because(error)
+fn lost(error: tokio::task::JoinError) -> CliError {
+    CliError::new(CliErrorKind::Internal, "a call of the cluster broke off").because(error)
 }
 
 /// Converts a supervisor error into a user-facing error with a hint.
-pub(crate) fn cluster_error(error: ClusterError) -> Error {
+pub(crate) fn cluster_error(error: ClusterError) -> CliError {
     let (kind, help) = match &error {
-        ClusterError::Locked(_) => (Kind::Conflict, "two would start everything twice"),
-        ClusterError::Io { .. } => {
-            (Kind::Failed, "the directory must be writable by this user; --dir names another")
-        }
+        ClusterError::Locked(_) => (CliErrorKind::Conflict, "two would start everything twice"),
+        ClusterError::Io { .. } => (
+            CliErrorKind::Failed,
+            "the directory must be writable by this user; --dir names another",
+        ),
         ClusterError::Ended { .. } | ClusterError::Slow { .. } => {
-            (Kind::Failed, "`runyard doctor` checks this host")
+            (CliErrorKind::Failed, "`runyard doctor` checks this host")
         }
-        ClusterError::Undying { .. } => (Kind::Failed, "it waits in the kernel, mostly for a disk"),
-        ClusterError::Verb { .. } | ClusterError::Damaged { .. } => (Kind::Failed, ""),
+        ClusterError::Undying { .. } => {
+            (CliErrorKind::Failed, "it waits in the kernel, mostly for a disk")
+        }
+        ClusterError::Verb { .. } | ClusterError::Damaged { .. } => (CliErrorKind::Failed, ""),
     };
-    let shown = Error::new(kind, error.to_string()).because(error);
+    let shown = CliError::new(kind, error.to_string()).because(error);
     if help.is_empty() { shown } else { shown.help(help) }
 }

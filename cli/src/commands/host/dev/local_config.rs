@@ -2,33 +2,33 @@
 
 use std::path::Path;
 
-use runyard_client::Env;
-use runyard_errors::{Context as _, Kind, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{CliErrorKind, ErrorContext as _, Result};
 use runyard_transport::{ContextStore, CredentialsFile};
 use runyard_types::Name;
 
-use super::handle::Handle;
+use super::handle::DevClusterHandle;
 
 /// The first line of a file that is ours to replace.
 const OURS: &str = "# Written by `runyard dev`.";
 
 /// Points verbs that are run below the working directory at the cluster.
-pub(super) async fn write(handle: &Handle, env: &Env) -> Result<()> {
+pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
     let credentials = handle.with(|cluster| cluster.layout().credentials()).await?;
     let folder = Path::new(".runyard");
     let failed = || "cannot write `.runyard/config.toml`".to_owned();
-    fs_err::create_dir_all(folder).context(Kind::Failed, failed)?;
+    fs_err::create_dir_all(folder).context(CliErrorKind::Failed, failed)?;
     // Nothing below belongs into a repository.
     let ignore = folder.join(".gitignore");
     if !ignore.exists() {
-        fs_err::write(&ignore, "*\n").context(Kind::Failed, failed)?;
+        fs_err::write(&ignore, "*\n").context(CliErrorKind::Failed, failed)?;
     }
     let config = folder.join("config.toml");
     let text = toml::to_string(&toml::Table::from_iter([(
         "credentials".to_owned(),
         toml::Value::String(credentials.display().to_string()),
     )]))
-    .context(Kind::Internal, failed)?;
+    .context(CliErrorKind::Internal, failed)?;
     match fs_err::read_to_string(&config) {
         Ok(there) if !there.starts_with(OURS) => {
             env.printer.warn(
@@ -36,9 +36,10 @@ pub(super) async fn write(handle: &Handle, env: &Env) -> Result<()> {
                  use `--context dev` to talk to this cluster",
             );
         }
-        _ => fs_err::write(&config, format!("{OURS}\n{text}")).context(Kind::Failed, failed)?,
+        _ => fs_err::write(&config, format!("{OURS}\n{text}"))
+            .context(CliErrorKind::Failed, failed)?,
     }
-    let name = Name::new("dev").context(Kind::Internal, || "the context's name".into())?;
+    let name = Name::new("dev").context(CliErrorKind::Internal, || "the context's name".into())?;
     let context =
         ContextStore::at(&env.paths.config).save(&name, &CredentialsFile::load(&credentials)?);
     if let Err(error) = context {

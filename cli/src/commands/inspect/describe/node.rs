@@ -2,8 +2,8 @@
 
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Look, Output, Table, Tone, age, bytes, cpus, glyph, json_of, minute, percent,
-    plain, wrapped,
+    Cell, Column, Printable, RenderOptions, Table, Tone, age, bytes, cpus, glyph, json_of, minute,
+    percent, plain, wrapped,
 };
 use runyard_proto::v1;
 use runyard_types::DurationMs;
@@ -17,7 +17,7 @@ use crate::commands::admin::nodes::known_by;
 pub(crate) struct NodeView(pub(crate) v1::Node);
 
 /// When programs last ran on a device to see whether it is well, and what they showed.
-fn checked(check: &v1::DeviceCheck, look: &Look) -> String {
+fn checked(check: &v1::DeviceCheck, look: &RenderOptions) -> String {
     let ago = age(look.now_ms, check.at_ms);
     match (check.passed, check.copied_bytes_per_second) {
         (Some(true), Some(copied)) => format!("{ago} ago, copies {}/s", bytes(copied)),
@@ -62,7 +62,7 @@ fn memory(device: &v1::Device) -> Option<String> {
     (device.memory_bytes > 0).then(|| bytes(device.memory_bytes))
 }
 
-impl Output for NodeView {
+impl Printable for NodeView {
     fn json(&self) -> Result<Value> {
         json_of("Node", &self.0)
     }
@@ -71,7 +71,7 @@ impl Output for NodeView {
         vec![self.0.name.clone()]
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::new("GPU"),
             // Of devices that are all alike the head says it once.
@@ -119,7 +119,7 @@ impl Output for NodeView {
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let node = &self.0;
         let eligibility = match node.reason.is_empty() {
             true => node.eligibility.clone(),

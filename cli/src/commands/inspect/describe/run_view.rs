@@ -1,10 +1,10 @@
 //! A run, or a part of it.
 
-use runyard_client::Target;
-use runyard_errors::{Error, Result};
+use runyard_client::RunTarget;
+use runyard_errors::{CliError, Result};
 use runyard_output::{
-    Cell, Column, Look, Output, Table, bytes, count, duration, energy, glyph, json_of, money,
-    number, plain, time,
+    Cell, Column, Printable, RenderOptions, Table, bytes, count, duration, energy, glyph, json_of,
+    money, number, plain, time,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -35,7 +35,7 @@ impl RunView {
     }
 
     /// The stage or task that a target names.
-    pub(crate) fn part(mut run: v1::Run, target: &Target) -> Result<Self> {
+    pub(crate) fn part(mut run: v1::Run, target: &RunTarget) -> Result<Self> {
         if target.rest.is_empty() {
             return Ok(Self::new(run));
         }
@@ -47,7 +47,7 @@ impl RunView {
         }
         run.stages.retain(|stage| !stage.tasks.is_empty());
         match run.stages.is_empty() {
-            true => Err(Error::not_found(format!("there is no `{}`", target.key()))
+            true => Err(CliError::not_found(format!("there is no `{}`", target.key()))
                 .help(format!("`runyard describe {}` shows its stages", target.run))),
             false => Ok(Self { run, part: target.rest.clone() }),
         }
@@ -57,7 +57,7 @@ impl RunView {
         self.run.stages.iter().flat_map(|stage| stage.tasks.iter().map(move |task| (stage, task)))
     }
 
-    fn head(&self, look: &Look) -> String {
+    fn head(&self, look: &RenderOptions) -> String {
         let run = &self.run;
         let git = run.git.clone().unwrap_or_default();
         let mut params: Vec<String> = run.params.iter().map(|(k, v)| format!("{k}={v}")).collect();
@@ -96,7 +96,7 @@ impl RunView {
     }
 
     /// More of each task; of many that are alike only of those that ask for somebody.
-    fn detail(&self, look: &Look) -> String {
+    fn detail(&self, look: &RenderOptions) -> String {
         let mut out = String::new();
         for stage in &self.run.stages {
             let asks = |task: &&v1::Task| {
@@ -122,7 +122,7 @@ impl RunView {
         out
     }
 
-    fn task(&self, task: &v1::Task, look: &Look) -> String {
+    fn task(&self, task: &v1::Task, look: &RenderOptions) -> String {
         let mut out = String::new();
         let pairs = |all: Vec<(&String, String)>| {
             let mut all: Vec<String> =
@@ -165,7 +165,7 @@ impl RunView {
     }
 }
 
-fn attempt(attempt: &v1::Attempt, look: &Look) -> String {
+fn attempt(attempt: &v1::Attempt, look: &RenderOptions) -> String {
     let state = if attempt.outcome.is_empty() { &attempt.state } else { &attempt.outcome };
     let held = match attempt.released || attempt.ended_ms == 0 {
         true => "",
@@ -234,7 +234,7 @@ fn checkpoints(attempt: &v1::Attempt) -> String {
     said.join(", ")
 }
 
-impl Output for RunView {
+impl Printable for RunView {
     fn json(&self) -> Result<Value> {
         let mut value = json_of("Run", &self.run)?;
         if let Some(map) = value.as_object_mut() {
@@ -250,7 +250,7 @@ impl Output for RunView {
         }
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::new("TASK"),
             Column::new("STATE"),
@@ -291,7 +291,7 @@ impl Output for RunView {
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let head = self.head(look);
         let table = self.table(look).render(look);
         Some(format!("{head}\n{table}{}", self.detail(look)))

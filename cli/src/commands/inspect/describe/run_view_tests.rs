@@ -54,8 +54,8 @@ fn run() -> v1::Run {
     }
 }
 
-fn look() -> Look {
-    Look { now_ms: 10_000, wide: false, width: None, color: false }
+fn look() -> RenderOptions {
+    RenderOptions { now_ms: 10_000, wide: false, width: None, color: false }
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_reason_that_has_no_room_in_its_row_stands_below_it() {
     let mut run = run();
     run.stages[0].tasks[1].reason =
         "the difference is -8.40 pt: lower than the champion by more than the margin".into();
-    let look = Look { width: Some(60), ..look() };
+    let look = RenderOptions { width: Some(60), ..look() };
     let text = RunView::new(run).text(&look).expect("text");
     let below =
         "  the difference is -8.40 pt: lower than the champion by\n  more than the margin\n";
@@ -99,7 +99,7 @@ fn what_gpus_cost_is_told_of_the_run_and_of_its_stages() {
 
 #[test]
 fn a_task_shows_its_attempts_and_workers() {
-    let target = Target { run: "d-1".into(), rest: "train[1]".into() };
+    let target = RunTarget { run: "d-1".into(), rest: "train[1]".into() };
     let view = RunView::part(run(), &target).expect("is there");
     assert_eq!(view.names(), ["d-1/train[1]"]);
     insta::assert_snapshot!(view.text(&look()).expect("text"));
@@ -120,10 +120,10 @@ fn of_many_tasks_only_those_are_told_of_that_ask_for_somebody() {
 
 #[test]
 fn a_part_that_is_not_there_is_not_found() {
-    let target = Target { run: "d-1".into(), rest: "eval".into() };
+    let target = RunTarget { run: "d-1".into(), rest: "eval".into() };
     assert_eq!(
         RunView::part(run(), &target).expect_err("no eval").kind,
-        runyard_errors::Kind::NotFound
+        runyard_errors::CliErrorKind::NotFound
     );
 }
 

@@ -1,7 +1,7 @@
 //! A model and a deployment.
 
 use runyard_errors::Result;
-use runyard_output::{Cell, Column, Look, Output, Table, age, glyph, json_of, plain};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, age, glyph, json_of, plain};
 use runyard_proto::v1;
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ use super::fields;
 #[derive(Debug)]
 pub(crate) struct ModelView(pub(crate) v1::Model);
 
-impl Output for ModelView {
+impl Printable for ModelView {
     fn json(&self) -> Result<Value> {
         json_of("Model", &self.0)
     }
@@ -20,7 +20,7 @@ impl Output for ModelView {
         self.0.versions.iter().map(|v| format!("{}@{}", self.0.name, v.version)).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::new("VERSION"),
             Column::new("ALIASES"),
@@ -54,7 +54,7 @@ impl Output for ModelView {
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let aliases: Vec<String> = self
             .0
             .aliases
@@ -90,7 +90,7 @@ pub(crate) fn last_rollout(deployment: &v1::Deployment) -> Option<String> {
 #[derive(Debug)]
 pub(crate) struct DeploymentView(pub(crate) v1::Deployment);
 
-impl Output for DeploymentView {
+impl Printable for DeploymentView {
     fn json(&self) -> Result<Value> {
         json_of("Deployment", &self.0)
     }
@@ -99,7 +99,7 @@ impl Output for DeploymentView {
         vec![self.0.name.clone()]
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::new("REVISION"),
             Column::new("STATE"),
@@ -138,7 +138,7 @@ impl Output for DeploymentView {
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let deployment = &self.0;
         let alias = if deployment.alias.is_empty() {
             String::new()
@@ -203,7 +203,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(last_rollout(&shown).as_deref(), Some("revision 2 failed"));
-        let look = Look { now_ms: 0, wide: false, width: None, color: false };
+        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
         let text = DeploymentView(shown.clone()).text(&look).expect("text");
         assert!(text.contains("serving:      revision 3"), "{text}");
         shown.revisions.push(revision(4, "serving", "shop-3"));

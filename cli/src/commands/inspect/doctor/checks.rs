@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use runyard_client::{Client, Env, once};
+use runyard_client::{Client, CommandContext, once};
 use runyard_daemon::diagnostics;
-use runyard_errors::Kind;
+use runyard_errors::CliErrorKind;
 use runyard_output::{age, bytes, duration};
 use runyard_proto::v1::{self, HostCheck};
 
@@ -16,7 +16,7 @@ const CLOCK_MS_MAX: u64 = 2_000;
 const SLOW: Duration = Duration::from_millis(500);
 
 /// All checks, in order: those that need a cluster only where one answers.
-pub(super) async fn all(env: &Env) -> Vec<HostCheck> {
+pub(super) async fn all(env: &CommandContext) -> Vec<HostCheck> {
     // Python matters here for `dev` and `demo`.
     let mut checks = vec![git().await, diagnostics::python().await, diagnostics::open_files()];
     if let Some(dir) = crate::commands::host::agent::own_dir() {
@@ -27,7 +27,7 @@ pub(super) async fn all(env: &Env) -> Vec<HostCheck> {
         Err(error) => {
             let remedy = "start one with `runyard dev`, or `runyard login HOST:PORT --pin SHA256`";
             checks.push(match error.kind {
-                Kind::Usage => HostCheck::warn("cluster", error.message(), remedy),
+                CliErrorKind::Usage => HostCheck::warn("cluster", error.message(), remedy),
                 _ => HostCheck::fail(
                     "cluster",
                     error.message(),
@@ -55,10 +55,10 @@ pub(super) async fn all(env: &Env) -> Vec<HostCheck> {
     checks
 }
 
-async fn coordinator(env: &Env, client: &Client, checks: &mut Vec<HostCheck>) {
+async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<HostCheck>) {
     let mut begun = Instant::now();
     let mut asked = once(client.fleet().status(v1::StatusRequest {})).await;
-    if asked.as_ref().is_err_and(|error| error.kind == Kind::Unreachable) {
+    if asked.as_ref().is_err_and(|error| error.kind == CliErrorKind::Unreachable) {
         // Where nobody leads, one of them still knows how the others are. That it first waited for a leader makes it not slow.
         let again = Instant::now();
         let old = once(client.clone().stale().fleet().status(v1::StatusRequest {})).await;
@@ -68,7 +68,7 @@ async fn coordinator(env: &Env, client: &Client, checks: &mut Vec<HostCheck>) {
     }
     let status = match asked {
         Ok(status) => status,
-        Err(error) if error.kind == Kind::Auth => {
+        Err(error) if error.kind == CliErrorKind::Auth => {
             let remedy = "log in again: `runyard login HOST:PORT --pin SHA256`";
             checks.push(HostCheck::fail("token", error.message(), remedy));
             return;
@@ -194,7 +194,9 @@ async fn nodes(client: &Client, checks: &mut Vec<HostCheck>) {
         Ok(answer) => answer.items,
         Err(error) => {
             let remedy = match error.kind {
-                Kind::Unreachable => "`runyard cluster status` shows what the coordinators lack",
+                CliErrorKind::Unreachable => {
+                    "`runyard cluster status` shows what the coordinators lack"
+                }
                 _ => "`runyard whoami` shows your roles",
             };
             checks.push(HostCheck::warn("nodes", error.message(), remedy));

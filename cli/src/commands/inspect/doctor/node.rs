@@ -1,7 +1,7 @@
 //! The checks of one node: what the coordinator knows of it, and what its agent finds on its host.
 
 use runyard_client::{Client, once};
-use runyard_errors::{Kind, Result};
+use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{age, bytes};
 use runyard_proto::v1::{self, HostCheck};
 
@@ -10,7 +10,7 @@ pub(super) async fn host(client: &Client, node: &v1::Node) -> Result<Vec<HostChe
     let request = v1::CheckNodeRequest { name: node.name.clone() };
     match once(client.fleet().check_node(request)).await {
         Ok(answer) => Ok(answer.items),
-        Err(error) if error.kind == Kind::Conflict => {
+        Err(error) if error.kind == CliErrorKind::Conflict => {
             let mut checks = vec![isolation(node)];
             checks.extend(devices(node));
             let remedy = format!("`runyard doctor` on {} itself looks at it", node.name);

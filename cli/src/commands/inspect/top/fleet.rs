@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_client::Client;
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Look, Output, Table, Tone, bytes, count, cpus, json_of, now_ms, percent,
+    Cell, Column, Printable, RenderOptions, Table, Tone, bytes, count, cpus, json_of, now_ms,
+    percent,
 };
 use runyard_proto::v1;
 use runyard_types::ProjectName;
@@ -22,7 +23,7 @@ const WIDE: u16 = 110;
 
 /// The cluster at one moment.
 #[derive(Debug)]
-pub(super) struct Fleet {
+pub(super) struct FleetSnapshot {
     index: u64,
     pub(super) read_ms: u64,
     /// Those that ask for somebody first.
@@ -35,7 +36,7 @@ pub(super) struct Fleet {
 
 /// What a stage, or a revision of a deployment, has on the nodes.
 #[derive(Debug, Default)]
-struct Work<'a> {
+struct WorkloadUsage<'a> {
     workers: usize,
     nodes: BTreeSet<&'a str>,
     devices: usize,
@@ -43,7 +44,7 @@ struct Work<'a> {
     busy: Vec<f64>,
 }
 
-impl Fleet {
+impl FleetSnapshot {
     pub(super) async fn read(client: &Client) -> Result<Self> {
         let nodes = client.read(|client| {
             let mut fleet = client.fleet();
@@ -75,7 +76,7 @@ impl Fleet {
         said.join(", ")
     }
 
-    fn fleet(&self, look: &Look) -> Table {
+    fn fleet(&self, look: &RenderOptions) -> Table {
         let most = self.nodes.iter().map(|node| node.devices.len()).max().unwrap_or(0);
         let across = most.clamp(1, DEVICES_A_ROW);
         let is_narrow = look.width.is_some_and(|width| width < WIDE);
@@ -109,8 +110,8 @@ impl Fleet {
         table
     }
 
-    fn works(&self) -> BTreeMap<&str, Work<'_>> {
-        let mut works: BTreeMap<&str, Work<'_>> = BTreeMap::new();
+    fn works(&self) -> BTreeMap<&str, WorkloadUsage<'_>> {
+        let mut works: BTreeMap<&str, WorkloadUsage<'_>> = BTreeMap::new();
         for node in &self.nodes {
             for key in &node.workers {
                 let work = works.entry(stage_of(key)).or_default();
@@ -135,7 +136,7 @@ impl Fleet {
         deployment.revisions.iter().find(|revision| revision.number == number)
     }
 
-    fn working(&self, look: &Look) -> Table {
+    fn working(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::new("AT WORK"),
             Column::new("WORKERS"),
@@ -146,7 +147,7 @@ impl Fleet {
             Column::new("NODES"),
         ];
         let mut table = Table::new(columns, "");
-        let mut works: Vec<(&str, Work<'_>)> = self.works().into_iter().collect();
+        let mut works: Vec<(&str, WorkloadUsage<'_>)> = self.works().into_iter().collect();
         works.sort_by_key(|(_, work)| std::cmp::Reverse((work.devices, work.workers)));
         for (name, work) in works {
             let run = name.rsplit_once('/').map(|(run, _)| run);
@@ -176,7 +177,7 @@ impl Fleet {
         table
     }
 
-    fn waiting(&self, look: &Look) -> Table {
+    fn waiting(&self, look: &RenderOptions) -> Table {
         let columns =
             [Column::new("WAITS"), Column::new("TASKS"), Column::new("FOR"), Column::new("BY")];
         let mut table = Table::new(columns, "");
@@ -197,7 +198,7 @@ impl Fleet {
     }
 
     /// The screen of a terminal with so many rows.
-    pub(super) fn screen(&self, look: &Look, rows: usize, note: &str) -> String {
+    pub(super) fn screen(&self, look: &RenderOptions, rows: usize, note: &str) -> String {
         let parts = [self.fleet(look), self.working(look), self.waiting(look)];
         let parts = parts.map(|part| part.render(look));
         // The summary, and a line before each part.
@@ -304,7 +305,7 @@ fn device(node: &v1::Node, device: &v1::Device) -> Cell {
     }
 }
 
-impl Output for Fleet {
+impl Printable for FleetSnapshot {
     fn json(&self) -> Result<Value> {
         let nodes: Vec<Value> =
             self.nodes.iter().map(|node| json_of("Node", node)).collect::<Result<_>>()?;
@@ -317,11 +318,11 @@ impl Output for Fleet {
         self.works().into_keys().map(str::to_owned).collect()
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         self.fleet(look)
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let parts = [self.fleet(look), self.working(look), self.waiting(look)];
         let parts = parts.map(|part| cut(&part.render(look), usize::MAX));
         Some(format!("{}\n{}", self.summary(), parts.concat()))

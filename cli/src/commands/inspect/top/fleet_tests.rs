@@ -1,7 +1,7 @@
 use super::*;
 
-fn look(width: Option<u16>) -> Look {
-    Look { now_ms: 10_000_000, wide: false, width, color: false }
+fn look(width: Option<u16>) -> RenderOptions {
+    RenderOptions { now_ms: 10_000_000, wide: false, width, color: false }
 }
 
 /// A node whose devices are held by these workers, so busy; free where there is none.
@@ -47,7 +47,7 @@ fn run(name: &str, stage: &str, state: &str, age_ms: u64) -> v1::Run {
     }
 }
 
-fn fleet() -> Fleet {
+fn fleet() -> FleetSnapshot {
     let train = |rank: u32| format!("churn-7/train[{rank}].1:0");
     let (first, second) = (train(0), train(1));
     let mut busy = vec![Some((first.as_str(), 0.97)); 4];
@@ -63,7 +63,7 @@ fn fleet() -> Fleet {
         run("digits-42", "train", "queued", 600_000),
         run("churn-7", "train", "running", 4_000_000),
     ];
-    Fleet::new(7, 10_000_000, vec![node("gpu-01", &busy), ill, away], runs)
+    FleetSnapshot::new(7, 10_000_000, vec![node("gpu-01", &busy), ill, away], runs)
 }
 
 #[test]
@@ -95,8 +95,9 @@ fn what_waits_beside_what_runs_and_for_whom_a_node_is_kept_and_what_serves_is_to
         revisions: vec![revision],
         ..Default::default()
     };
-    let fleet = Fleet::new(7, 10_000_000, vec![kept], vec![sweep]);
-    let text = Fleet { deployments: vec![deployment], ..fleet }.text(&look(None)).expect("a text");
+    let fleet = FleetSnapshot::new(7, 10_000_000, vec![kept], vec![sweep]);
+    let text =
+        FleetSnapshot { deployments: vec![deployment], ..fleet }.text(&look(None)).expect("a text");
     for part in ["58 tasks queued", "tainted (dedicated=vision)", "2m00s", "churn-7"] {
         assert!(text.contains(part), "{part}:\n{text}");
     }
@@ -105,7 +106,8 @@ fn what_waits_beside_what_runs_and_for_whom_a_node_is_kept_and_what_serves_is_to
 #[test]
 fn a_node_whose_clock_is_wrong_is_warned_of_and_not_ill() {
     let warned = v1::Node { warning: "its clock is 12s behind".into(), ..node("gpu-01", &[None]) };
-    let text = Fleet::new(7, 1, vec![warned], Vec::new()).text(&look(None)).expect("a text");
+    let text =
+        FleetSnapshot::new(7, 1, vec![warned], Vec::new()).text(&look(None)).expect("a text");
     assert!(text.contains("! its clock is 12s behind"), "{text}");
 }
 
@@ -114,7 +116,7 @@ fn runs_of_two_projects_with_one_name_are_two() {
     let holders = [Some(("churn-7/train.1:0", 0.9)), Some(("vision/churn-7/train.1:0", 0.8))];
     let mut other = run("churn-7", "train", "running", 60_000);
     (other.project, other.principal) = ("vision".into(), "eve".into());
-    let both = Fleet::new(7, 10_000_000, vec![node("gpu-01", &holders)], vec![other]);
+    let both = FleetSnapshot::new(7, 10_000_000, vec![node("gpu-01", &holders)], vec![other]);
     assert_eq!(both.names(), ["churn-7/train", "vision/churn-7/train"]);
     let text = both.text(&look(None)).expect("a text");
     let line = |name: &str| text.lines().find(|line| line.starts_with(name)).expect("a line");
@@ -142,7 +144,7 @@ fn a_large_cluster_fits_a_small_terminal_and_says_what_is_left_out() {
 
 #[test]
 fn an_empty_cluster_has_a_screen_and_a_document() {
-    let empty = Fleet::new(1, 1, Vec::new(), Vec::new());
+    let empty = FleetSnapshot::new(1, 1, Vec::new(), Vec::new());
     assert_eq!(empty.text(&look(None)).expect("a text"), "0 nodes, 0 of 0 GPUs held, 0 runs\n");
     let document = fleet().json().expect("a document");
     assert_eq!(

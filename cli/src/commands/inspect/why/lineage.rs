@@ -2,16 +2,18 @@
 
 use runyard_errors::Result;
 use runyard_evaluation::gate::DecisionRecord;
-use runyard_output::{Cell, Column, Look, Output, Table, fitted, json_of, number, plain};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, fitted, json_of, number, plain,
+};
 use runyard_proto::v1;
 use serde_json::Value;
 
 use crate::commands::inspect::describe::{fields, git_line};
 
 #[derive(Debug)]
-pub(super) struct Lineage(pub(super) v1::LineageResponse);
+pub(super) struct LineageView(pub(super) v1::LineageResponse);
 
-impl Output for Lineage {
+impl Printable for LineageView {
     fn json(&self) -> Result<Value> {
         json_of("LineageResponse", &self.0)
     }
@@ -20,7 +22,7 @@ impl Output for Lineage {
         vec![format!("{}@{}", self.0.model, self.0.version)]
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         let columns = [Column::whole("WHEN"), Column::new("WHAT"), Column::new("ABOUT")];
         let mut table = Table::new(columns, "Nothing is recorded about it.");
         for event in &self.0.events {
@@ -33,7 +35,7 @@ impl Output for Lineage {
         table
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let l = &self.0;
         let git = l.git.clone().unwrap_or_default();
         let mut params: Vec<String> = l.params.iter().map(|(k, v)| format!("{k}={v}")).collect();

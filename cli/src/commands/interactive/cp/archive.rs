@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::path::{Component, Path, PathBuf};
 
-use runyard_errors::{Context, Error, Kind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 use tar::{Archive, Builder, EntryType};
 
 /// The name of what is sent; the worker gives it another.
@@ -19,18 +19,18 @@ pub(super) fn write(to: impl Write, from: &Path) -> Result<()> {
     };
     written
         .and_then(|()| archive.into_inner()?.flush())
-        .context(Kind::Failed, || format!("cannot send all of {}", from.display()))
+        .context(CliErrorKind::Failed, || format!("cannot send all of {}", from.display()))
 }
 
 /// What has come, beside the place where it is to be; removed with this unless it is put there.
 #[derive(Debug)]
-pub(super) struct Unpacked {
+pub(super) struct UnpackedArchive {
     folder: PathBuf,
     /// What was asked for.
     top: PathBuf,
 }
 
-impl Unpacked {
+impl UnpackedArchive {
     /// Reads an archive of `name`, for the place `copy`.
     pub(super) fn read(from: impl Read, name: &str, copy: &Path) -> Result<Self> {
         let beside = copy.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -38,16 +38,16 @@ impl Unpacked {
             .unwrap_or(Path::new("."))
             .join(format!(".runyard-cp-{}", ulid::Ulid::generate()));
         let failed = || format!("cannot write to {}", folder.display());
-        fs_err::create_dir(&folder).context(Kind::Failed, failed)?;
+        fs_err::create_dir(&folder).context(CliErrorKind::Failed, failed)?;
         let top = if name == "." { folder.clone() } else { folder.join(name) };
         let unpacked = Self { top, folder: folder.clone() };
         let mut archive = Archive::new(from);
-        for entry in archive.entries().context(Kind::Failed, failed)? {
-            let mut entry = entry.context(Kind::Failed, failed)?;
-            let path = entry.path().context(Kind::Failed, failed)?.into_owned();
+        for entry in archive.entries().context(CliErrorKind::Failed, failed)? {
+            let mut entry = entry.context(CliErrorKind::Failed, failed)?;
+            let path = entry.path().context(CliErrorKind::Failed, failed)?.into_owned();
             let kind = entry.header().entry_type();
             if !is_below(&path, name) {
-                return Err(Error::failed(format!(
+                return Err(CliError::failed(format!(
                     "the worker sent {path:?}, which is not in what was asked for; nothing was copied"
                 )));
             }
@@ -65,7 +65,7 @@ impl Unpacked {
                 // Through no link that leads out of it, either.
                 entry
                     .unpack_in(&folder)
-                    .context(Kind::Failed, || format!("cannot copy {path:?}"))?;
+                    .context(CliErrorKind::Failed, || format!("cannot copy {path:?}"))?;
             }
         }
         Ok(unpacked)
@@ -79,11 +79,11 @@ impl Unpacked {
     /// Puts it where it is to be.
     pub(super) fn place(self, copy: &Path) -> Result<()> {
         fs_err::rename(&self.top, copy)
-            .context(Kind::Failed, || "cannot keep what was copied".into())
+            .context(CliErrorKind::Failed, || "cannot keep what was copied".into())
     }
 }
 
-impl Drop for Unpacked {
+impl Drop for UnpackedArchive {
     fn drop(&mut self) {
         // What stays has a name that says whose it is.
         let _ = fs_err::remove_dir_all(&self.folder);
@@ -140,7 +140,7 @@ mod tests {
         let mut bytes = Vec::new();
         write(&mut bytes, &from).expect("packed");
         let to = here.path().join("to");
-        Unpacked::read(&bytes[..], SENT, &to).expect("unpacked").place(&to).expect("placed");
+        UnpackedArchive::read(&bytes[..], SENT, &to).expect("unpacked").place(&to).expect("placed");
         assert_eq!(fs_err::read_to_string(to.join("link")).expect("there"), "text");
         assert!(to.join("link").is_symlink());
         let left = fs_err::read_dir(here.path()).expect("listed").count();
@@ -160,7 +160,7 @@ mod tests {
             ("out/device", EntryType::Char, ""),
             ("out/disk", EntryType::Block, ""),
         ]);
-        let unpacked = Unpacked::read(&bytes[..], "out", &copy).expect("unpacked");
+        let unpacked = UnpackedArchive::read(&bytes[..], "out", &copy).expect("unpacked");
         unpacked.place(&copy).expect("placed");
         let mut names: Vec<_> = fs_err::read_dir(&copy)
             .expect("listed")
@@ -184,7 +184,8 @@ mod tests {
             &[("out", EntryType::Directory, ""), ("out/key", EntryType::Link, "../outside/key")],
             &[("out", EntryType::Symlink, &*folder), ("out", EntryType::Directory, "")],
         ] {
-            let read = Unpacked::read(&archive(entries)[..], "out", &here.path().join("other"));
+            let read =
+                UnpackedArchive::read(&archive(entries)[..], "out", &here.path().join("other"));
             assert!(read.is_err(), "{entries:?}");
         }
         let (folder, key) = (fs_err::metadata(&outside), fs_err::metadata(outside.join("key")));
@@ -210,7 +211,10 @@ mod tests {
         let here = tempfile::tempdir().expect("a folder");
         let copy = here.path().join("copy");
         let bytes = outer.into_inner().expect("whole");
-        Unpacked::read(&bytes[..], "out", &copy).expect("unpacked").place(&copy).expect("placed");
+        UnpackedArchive::read(&bytes[..], "out", &copy)
+            .expect("unpacked")
+            .place(&copy)
+            .expect("placed");
         assert!(!copy.join("evil").exists());
         assert_eq!(fs_err::read(copy.join("inner.tar")).expect("there"), inner);
     }
@@ -230,7 +234,7 @@ mod tests {
             &[("out", EntryType::Symlink, "/"), ("out/evil", file, "x")],
         ] {
             let copy = inner.join("copy");
-            let read = Unpacked::read(&archive(entries)[..], "out", &copy);
+            let read = UnpackedArchive::read(&archive(entries)[..], "out", &copy);
             assert!(read.is_err(), "{entries:?}");
             drop(read);
             assert_eq!(fs_err::read_dir(&inner).expect("listed").count(), 0, "{entries:?}");

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 /// A path here, or in a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Side {
+pub(super) enum CopyEndpoint {
     Here(PathBuf),
     There { target: String, path: String },
 }
 
-impl Side {
+impl CopyEndpoint {
     /// `digits-42/train:out` is in a worker, and so is `digits-42/train.2:0:out`, which names the worker; `./a:b` is not.
     pub(super) fn parse(text: &str) -> Self {
         let split = match text.starts_with(['/', '.']) {
@@ -49,19 +49,21 @@ mod tests {
 
     #[test]
     fn a_colon_leads_into_a_worker() {
-        let there =
-            |target: &str, path: &str| Side::There { target: target.into(), path: path.into() };
+        let there = |target: &str, path: &str| CopyEndpoint::There {
+            target: target.into(),
+            path: path.into(),
+        };
         for (text, side) in [
             ("digits-42/train:out/a:b", there("digits-42/train", "out/a:b")),
             ("digits-42/train[2]:/tmp/x", there("digits-42/train[2]", "/tmp/x")),
             ("digits-42/train.2:0:out", there("digits-42/train.2:0", "out")),
             ("digits-42/train.2:0", there("digits-42/train.2", "0")),
             ("digits@2:", there("digits@2", "")),
-            ("out/model.pt", Side::Here("out/model.pt".into())),
-            ("./a:b", Side::Here("./a:b".into())),
-            ("/a:b", Side::Here("/a:b".into())),
+            ("out/model.pt", CopyEndpoint::Here("out/model.pt".into())),
+            ("./a:b", CopyEndpoint::Here("./a:b".into())),
+            ("/a:b", CopyEndpoint::Here("/a:b".into())),
         ] {
-            assert_eq!(Side::parse(text), side, "{text}");
+            assert_eq!(CopyEndpoint::parse(text), side, "{text}");
         }
     }
 

@@ -9,7 +9,7 @@ const LEAD: usize = 16;
 
 /// A source as it is shown.
 #[derive(Debug)]
-pub(super) struct Clipped {
+pub(super) struct ClippedSource {
     name: String,
     text: String,
     /// The places asked for, where they are now.
@@ -18,7 +18,7 @@ pub(super) struct Clipped {
     column: usize,
 }
 
-impl Clipped {
+impl ClippedSource {
     /// `text` with lines of at most `columns` characters, of which the first place is kept in sight.
     pub(super) fn new(name: &str, text: &str, spans: &[Range<usize>], columns: usize) -> Self {
         let mut out = String::with_capacity(text.len().min(1 << 20));
@@ -78,7 +78,7 @@ fn window(line: &str, at: usize, columns: usize) -> Range<usize> {
     ends[first]..ends[(first + shown).min(count)]
 }
 
-impl SourceCode for Clipped {
+impl SourceCode for ClippedSource {
     fn read_span<'a>(
         &'a self,
         span: &SourceSpan,
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     fn shown(text: &str, at: Range<usize>, columns: usize) -> (String, String) {
-        let clipped = Clipped::new("f", text, &[at], columns);
+        let clipped = ClippedSource::new("f", text, &[at], columns);
         let place = clipped.text[clipped.spans[0].clone()].to_owned();
         (clipped.text, place)
     }
@@ -137,7 +137,7 @@ mod tests {
         for start in (0..=text.len()).filter(|n| text.is_char_boundary(*n)) {
             for columns in [1, 2, 10, 80, 1_000] {
                 let span = start..text.len();
-                let clipped = Clipped::new("f", &text, std::slice::from_ref(&span), columns);
+                let clipped = ClippedSource::new("f", &text, std::slice::from_ref(&span), columns);
                 assert!(clipped.text.get(clipped.spans[0].clone()).is_some(), "{start} {columns}");
             }
         }

@@ -1,13 +1,13 @@
 //! Diagnostics of a pipeline file: for people, programs and forges.
 
 use miette::{GraphicalReportHandler, GraphicalTheme, LabeledSpan, MietteDiagnostic, Report};
-use runyard_client::Env;
+use runyard_client::CommandContext;
 use runyard_errors::Result;
 use runyard_output::plain;
 use runyard_pipeline::{Diagnostic, Severity};
 use serde_json::{Value, json};
 
-use super::clip::Clipped;
+use super::clip::ClippedSource;
 
 /// `--format`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -25,7 +25,7 @@ pub(crate) enum DiagnosticFormat {
 
 /// Prints them.
 pub(super) fn print(
-    env: &Env,
+    env: &CommandContext,
     format: DiagnosticFormat,
     name: &str,
     text: &str,
@@ -65,7 +65,7 @@ fn human(name: &str, text: &str, diagnostic: &Diagnostic, color: bool, width: us
     let lines = diagnostic.labels.iter().map(|label| label.line + 1).max().unwrap_or(1);
     // Beside the source stand the line's number, a rule and blanks.
     let columns = width.saturating_sub(lines.to_string().len() + 6);
-    let source = Clipped::new(&plain(name), &harmless(text), &spans, columns);
+    let source = ClippedSource::new(&plain(name), &harmless(text), &spans, columns);
     let labels: Vec<LabeledSpan> = diagnostic
         .labels
         .iter()

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use runyard_client::Target;
+use runyard_client::RunTarget;
 use runyard_output::{Printer, Sanitiser, bytes, plain, time};
 use runyard_proto::v1;
 
 /// When lines begin with the name of their task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Prefix {
+enum PrefixMode {
     /// As soon as a second worker is seen.
     WhenSeveral,
     Always,
@@ -19,12 +19,12 @@ const LINE_MAX: usize = 64 << 10;
 
 /// Makes the bytes to print of records.
 #[derive(Debug)]
-pub(crate) struct Lines {
-    prefix: Prefix,
+pub(crate) struct LogFormatter {
+    prefix: PrefixMode,
     timestamps: bool,
     needle: Option<String>,
     sanitise: bool,
-    workers: BTreeMap<String, Line>,
+    workers: BTreeMap<String, PartialLine>,
     /// Bytes were printed as they came, and the last was no line end.
     mid_line: bool,
     /// Columns of the longest label that is known; shorter ones are filled up.
@@ -37,17 +37,17 @@ pub(crate) struct Lines {
 
 /// The unfinished line of one worker.
 #[derive(Debug, Default)]
-struct Line {
+struct PartialLine {
     sanitiser: Sanitiser,
     pending: Vec<u8>,
     at_ms: u64,
 }
 
-impl Lines {
+impl LogFormatter {
     /// For stdout as it is.
     pub(crate) fn new(printer: &Printer) -> Self {
         Self {
-            prefix: Prefix::WhenSeveral,
+            prefix: PrefixMode::WhenSeveral,
             timestamps: false,
             needle: None,
             sanitise: printer.stdout_tty && !printer.raw,
@@ -60,7 +60,7 @@ impl Lines {
     }
     /// Prepares for the logs of a run or of a part of it: names and their width are settled before the
     /// first line. To be called again as more of the run is known; the width only grows.
-    pub(crate) fn expect(&mut self, run: &v1::Run, part: Option<&Target>) {
+    pub(crate) fn expect(&mut self, run: &v1::Run, part: Option<&RunTarget>) {
         let whole = part.is_none_or(|target| target.rest.is_empty());
         let tasks = run
             .stages
@@ -76,12 +76,12 @@ impl Lines {
             let widest = labels.chain([label(&task.key)]).map(|label| label.chars().count()).max();
             self.width = self.width.max(widest.unwrap_or(0));
             if workers.len() > 1 {
-                self.prefix = Prefix::Always;
+                self.prefix = PrefixMode::Always;
             }
         }
         // Stages that have no tasks yet will have some.
         if count > 1 || whole && run.stages.len() > 1 {
-            self.prefix = Prefix::Always;
+            self.prefix = PrefixMode::Always;
         }
     }
     /// Whether to print times.
@@ -94,7 +94,7 @@ impl Lines {
     }
     /// Each line names its worker, from now on.
     pub(crate) fn named(&mut self) {
-        self.prefix = Prefix::Always;
+        self.prefix = PrefixMode::Always;
     }
     /// Only lines with this text.
     pub(crate) fn containing(self, needle: Option<String>) -> Self {
@@ -147,7 +147,7 @@ impl Lines {
     /// Whether lines must be whole before they are printed.
     fn framed(&self) -> bool {
         self.whole
-            || self.prefix == Prefix::Always
+            || self.prefix == PrefixMode::Always
             || self.timestamps
             || self.needle.is_some()
             || self.workers.len() > 1
@@ -216,7 +216,7 @@ impl Lines {
             out.extend_from_slice(time(at_ms).as_bytes());
             out.push(b' ');
         }
-        if self.prefix == Prefix::Always || self.workers.len() > 1 {
+        if self.prefix == PrefixMode::Always || self.workers.len() > 1 {
             let reset = if self.reset { "\u{1b}[0m" } else { "" };
             let (label, width) = (label(worker), self.width);
             out.extend_from_slice(format!("{reset}{label:width$} │ ").as_bytes());

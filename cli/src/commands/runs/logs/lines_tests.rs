@@ -1,8 +1,8 @@
 use super::*;
 
-fn lines() -> Lines {
-    Lines {
-        prefix: Prefix::WhenSeveral,
+fn lines() -> LogFormatter {
+    LogFormatter {
+        prefix: PrefixMode::WhenSeveral,
         timestamps: false,
         needle: None,
         sanitise: false,
@@ -23,7 +23,7 @@ fn record(worker: &str, data: &[u8]) -> v1::LogRecord {
     }
 }
 
-fn all(mut lines: Lines, records: &[v1::LogRecord]) -> String {
+fn all(mut lines: LogFormatter, records: &[v1::LogRecord]) -> String {
     let mut out: Vec<u8> = records.iter().flat_map(|record| lines.push(record)).collect();
     out.extend(lines.finish());
     String::from_utf8_lossy(&out).into_owned()
@@ -98,7 +98,7 @@ fn lines_look_the_same_from_the_first_to_the_last() {
     let mut chosen = lines();
     chosen.expect(
         &run_of(&[("a", &["a"]), ("b", &[])]),
-        Some(&Target { run: "d-1".into(), rest: "a".into() }),
+        Some(&RunTarget { run: "d-1".into(), rest: "a".into() }),
     );
     assert_eq!(all(chosen, &records[..1]), "first\n");
 }
@@ -106,7 +106,7 @@ fn lines_look_the_same_from_the_first_to_the_last() {
 #[test]
 fn a_colour_that_a_stage_left_on_does_not_reach_the_next_prefix() {
     let mut raw = lines().timestamps(false);
-    (raw.prefix, raw.reset) = (Prefix::Always, true);
+    (raw.prefix, raw.reset) = (PrefixMode::Always, true);
     let records = [record("d-1/a.1:0", b"\x1b[31mred\n"), record("d-1/b.1:0", b"plain\n")];
     assert_eq!(all(raw, &records), "\x1b[0ma │ \x1b[31mred\n\x1b[0mb │ plain\n");
 }
@@ -153,7 +153,7 @@ fn a35_a_log_cannot_drive_the_terminal() {
 #[test]
 fn a_line_without_end_is_printed_in_parts() {
     let mut lines = lines();
-    lines.prefix = Prefix::Always;
+    lines.prefix = PrefixMode::Always;
     let long = vec![b'x'; LINE_MAX + 1];
     assert_eq!(lines.push(&record("d-1/a.1:0", &long)).len(), LINE_MAX + 1 + "a │ \n".len());
 }

@@ -6,20 +6,20 @@ use runyard_proto::v1::LogRecord;
 
 /// Keeps back what there is until the present is reached, then only as many lines of it.
 #[derive(Debug)]
-pub(crate) struct Tail {
+pub(crate) struct TailFilter {
     lines: usize,
-    kept: BTreeMap<String, Kept>,
+    kept: BTreeMap<String, WorkerTail>,
 }
 
 /// The end of one worker's log so far.
 #[derive(Debug, Default)]
-struct Kept {
+struct WorkerTail {
     records: VecDeque<LogRecord>,
     /// Line ends in `records`.
     ends: usize,
 }
 
-impl Tail {
+impl TailFilter {
     /// So many lines of each worker.
     pub(crate) fn new(lines: u64) -> Self {
         Self { lines: usize::try_from(lines).unwrap_or(usize::MAX), kept: BTreeMap::new() }
@@ -52,7 +52,7 @@ impl Tail {
     }
 }
 
-impl Kept {
+impl WorkerTail {
     fn cut(mut self, lines: usize) -> VecDeque<LogRecord> {
         // A line without its end counts as one.
         let last = self.records.iter().rev().find_map(|record| record.data.last());
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     fn last(lines: u64, parts: &[&str]) -> String {
-        let mut tail = Tail::new(lines);
+        let mut tail = TailFilter::new(lines);
         for part in parts {
             let data = bytes::Bytes::copy_from_slice(part.as_bytes());
             tail.push(LogRecord { worker: "w".into(), data, ..Default::default() });
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn little_is_kept_of_much() {
-        let mut tail = Tail::new(3);
+        let mut tail = TailFilter::new(3);
         for _ in 0..10_000 {
             let data = bytes::Bytes::from_static(b"line\n");
             tail.push(LogRecord { worker: "w".into(), data, ..Default::default() });

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use runyard_client::{Client, Env, Target};
-use runyard_errors::{Error, Exit, Result};
-use runyard_output::{Cell, Column, Look, Output, Table, number};
+use runyard_client::{Client, CommandContext, RunTarget};
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, number};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
@@ -27,27 +27,30 @@ pub(super) struct Args {
     names: Vec<String>,
 }
 
-pub(super) async fn run(args: &Args, client: &Client, env: &Env) -> Result<Exit> {
+pub(super) async fn run(args: &Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     let (a, b) = (client.target(&args.a).await?, client.target(&args.b).await?);
     let (key_a, key_b) = (a.key(), b.key());
     let (of_a, of_b) = tokio::try_join!(
         asked(client, &key_a, &args.names, POINTS),
         asked(client, &key_b, &args.names, POINTS)
     )?;
-    let diff =
-        Diff { rows: rows(last(&of_a.series, &a), last(&of_b.series, &b)), a: key_a, b: key_b };
+    let diff = MetricsDiff {
+        rows: rows(last(&of_a.series, &a), last(&of_b.series, &b)),
+        a: key_a,
+        b: key_b,
+    };
     if diff.rows.is_empty() {
-        return Err(Error::not_found(format!("{} and {} have no such metrics", diff.a, diff.b))
+        return Err(CliError::not_found(format!("{} and {} have no such metrics", diff.a, diff.b))
             .help(format!("`runyard metrics {}` lists what it has", diff.a)));
     }
     env.printer.show(&diff)?;
-    Ok(Exit::OK)
+    Ok(ExitOutcome::OK)
 }
 
 /// A series by its task, without the run's name, and by its own.
-type Key = (String, String);
+type SeriesKey = (String, String);
 
-fn last(series: &[v1::Series], target: &Target) -> BTreeMap<Key, f64> {
+fn last(series: &[v1::Series], target: &RunTarget) -> BTreeMap<SeriesKey, f64> {
     // Two stages or tasks are compared whatever they are called.
     let named = target.key();
     let place = |task: &str| match task.strip_prefix(&named) {
@@ -61,23 +64,23 @@ fn last(series: &[v1::Series], target: &Target) -> BTreeMap<Key, f64> {
 }
 
 #[derive(Debug, PartialEq)]
-struct Row {
-    key: Key,
+struct DiffRow {
+    key: SeriesKey,
     a: Option<f64>,
     b: Option<f64>,
 }
 
-impl Row {
+impl DiffRow {
     /// From A to B.
     fn change(&self) -> Option<f64> {
         Some(self.b? - self.a?)
     }
 }
 
-fn rows(a: BTreeMap<Key, f64>, mut b: BTreeMap<Key, f64>) -> Vec<Row> {
-    let mut rows: Vec<Row> =
-        a.into_iter().map(|(key, a)| Row { b: b.remove(&key), a: Some(a), key }).collect();
-    rows.extend(b.into_iter().map(|(key, b)| Row { key, a: None, b: Some(b) }));
+fn rows(a: BTreeMap<SeriesKey, f64>, mut b: BTreeMap<SeriesKey, f64>) -> Vec<DiffRow> {
+    let mut rows: Vec<DiffRow> =
+        a.into_iter().map(|(key, a)| DiffRow { b: b.remove(&key), a: Some(a), key }).collect();
+    rows.extend(b.into_iter().map(|(key, b)| DiffRow { key, a: None, b: Some(b) }));
     rows.sort_by(|one, other| one.key.cmp(&other.key));
     rows
 }
@@ -92,13 +95,13 @@ fn json_number(value: f64) -> Value {
     }
 }
 
-struct Diff {
+struct MetricsDiff {
     a: String,
     b: String,
-    rows: Vec<Row>,
+    rows: Vec<DiffRow>,
 }
 
-impl Output for Diff {
+impl Printable for MetricsDiff {
     fn json(&self) -> Result<Value> {
         let items = self.rows.iter().map(|row| {
             let (task, metric) = &row.key;
@@ -115,7 +118,7 @@ impl Output for Diff {
         self.rows.iter().map(|row| row.key.1.clone()).collect()
     }
 
-    fn table(&self, _look: &Look) -> Table {
+    fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [
             Column::new("TASK"),
             Column::new("METRIC"),
@@ -157,7 +160,7 @@ mod tests {
 
     #[test]
     fn series_meet_by_stage_and_name() {
-        let target = |run: &str, rest: &str| Target { run: run.into(), rest: rest.into() };
+        let target = |run: &str, rest: &str| RunTarget { run: run.into(), rest: rest.into() };
         let a = [series("d-1/train", "loss", &[2.0, 0.5]), series("d-1/train", "old", &[1.0])];
         let b = [series("d-2/train", "loss", &[0.25]), series("d-2/eval", "acc", &[0.9])];
         let whole = rows(last(&a, &target("d-1", "")), last(&b, &target("d-2", "")));
@@ -176,14 +179,14 @@ mod tests {
             Some(0.5),
             "two stages are compared whatever they are called"
         );
-        let diff = Diff { a: "d-1".into(), b: "d-2".into(), rows: whole };
-        let look = Look { now_ms: 0, wide: false, width: None, color: false };
+        let diff = MetricsDiff { a: "d-1".into(), b: "d-2".into(), rows: whole };
+        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
         assert_eq!(
             diff.table(&look).csv(),
             "task,metric,a,b,change\neval,acc,,0.9,\ntrain,loss,0.5,0.25,-0.25\ntrain,old,1,,\n"
         );
-        let row = Row { key: ("train".into(), "loss".into()), a: Some(f64::NAN), b: None };
-        let json = Diff { rows: vec![row], ..diff }.json().expect("JSON");
+        let row = DiffRow { key: ("train".into(), "loss".into()), a: Some(f64::NAN), b: None };
+        let json = MetricsDiff { rows: vec![row], ..diff }.json().expect("JSON");
         assert_eq!((&json["items"][0]["a"], &json["items"][0]["b"]), (&json!("NaN"), &Value::Null));
     }
 }

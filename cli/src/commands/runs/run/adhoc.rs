@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use runyard_errors::{Error, Result};
+use runyard_errors::{CliError, Result};
 use serde_json::{Value, json};
 
-use super::Source;
+use super::RunSourceArgs;
 
 /// The file's text. JSON is YAML, so nothing that is written here can be taken for something else.
-pub(super) fn pipeline(source: &Source, folder: &Path) -> Result<String> {
+pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> {
     let name = match &source.name {
         Some(name) => name.clone(),
         None => folder_name(folder),
@@ -36,7 +36,7 @@ pub(super) fn pipeline(source: &Source, folder: &Path) -> Result<String> {
     let mut outputs = serde_json::Map::new();
     for output in &source.outputs {
         let (name, path) = output.split_once('=').ok_or_else(|| {
-            Error::usage(format!("--out {output} has no name")).help("write --out NAME=PATH")
+            CliError::usage(format!("--out {output} has no name")).help("write --out NAME=PATH")
         })?;
         outputs.insert(name.into(), json!({ "path": path }));
     }
@@ -92,13 +92,13 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct SourceParser {
         #[command(flatten)]
-        source: Source,
+        source: RunSourceArgs,
     }
 
     fn written(arguments: &[&str]) -> String {
-        let line = Line::try_parse_from([&["run"], arguments].concat()).expect("parses");
+        let line = SourceParser::try_parse_from([&["run"], arguments].concat()).expect("parses");
         pipeline(&line.source, Path::new("/home/me/My Project!")).expect("is written")
     }
 
@@ -131,8 +131,11 @@ mod tests {
 
     #[test]
     fn a_script_may_have_a_time_limit() {
-        let source =
-            Source { command: vec!["true".into()], limit: Some("2h".into()), ..Source::default() };
+        let source = RunSourceArgs {
+            command: vec!["true".into()],
+            limit: Some("2h".into()),
+            ..RunSourceArgs::default()
+        };
         let text = pipeline(&source, Path::new("/x/y")).expect("is written");
         let parsed = runyard_pipeline::parse("(command)", &text).expect("parses");
         assert_eq!(parsed.pipeline.stages[0].timeout.map(|limit| limit.0), Some(7_200_000));

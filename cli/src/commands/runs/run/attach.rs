@@ -2,55 +2,55 @@
 
 use std::time::Duration;
 
-use runyard_client::{Client, Env, Happening, is_finished};
-use runyard_errors::{Error, Exit, Kind, Result};
+use runyard_client::{Client, CommandContext, RunUpdate, is_finished};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, duration, glyph, plain};
 use runyard_proto::v1;
 
-use crate::commands::runs::logs::Lines;
+use crate::commands::runs::logs::LogFormatter;
 
 /// How staying with a run ended.
-pub(crate) enum Ended {
+pub(crate) enum AttachOutcome {
     /// What was waited for is there.
     Over(Box<v1::Run>),
     /// By Ctrl-C.
-    Detached(Exit),
+    Detached(ExitOutcome),
 }
 
 /// Stays until the run is over, Ctrl-C, or the limit.
 pub(super) async fn attach(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     progress: &Progress,
     run: &str,
     logs: bool,
     limit: Option<Duration>,
-) -> Result<Ended> {
+) -> Result<AttachOutcome> {
     attached(env, progress, run, limit, stay(client, env, progress, run, logs)).await
 }
 
 /// Waits for what follows a run, for Ctrl-C, or for the limit; the run itself goes on whatever comes first.
 pub(crate) async fn attached(
-    env: &Env,
+    env: &CommandContext,
     progress: &Progress,
     run: &str,
     limit: Option<Duration>,
     following: impl Future<Output = Result<v1::Run>>,
-) -> Result<Ended> {
+) -> Result<AttachOutcome> {
     // A deadline that far is none.
     let limit = limit.unwrap_or(Duration::MAX).min(Duration::from_secs(86_400 * 365));
     let ended = tokio::select! {
         // All arms may be dropped at any point: staying changes nothing.
-        over = following => over.map(|run| Ended::Over(Box::new(run))),
-        _ = tokio::signal::ctrl_c() => Ok(Ended::Detached(Exit::of(Kind::Interrupted))),
+        over = following => over.map(|run| AttachOutcome::Over(Box::new(run))),
+        _ = tokio::signal::ctrl_c() => Ok(AttachOutcome::Detached(ExitOutcome::of(CliErrorKind::Interrupted))),
         () = tokio::time::sleep(limit) => {
             let waited = humantime::format_duration(limit);
-            let error = Error::new(Kind::Pending, format!("waited {waited} for {run}, in vain"));
+            let error = CliError::new(CliErrorKind::Pending, format!("waited {waited} for {run}, in vain"));
             Err(error.help(format!("it goes on; `runyard watch {run}` waits again")))
         }
     };
     progress.clear();
-    if let Ok(Ended::Detached(_)) = ended {
+    if let Ok(AttachOutcome::Detached(_)) = ended {
         env.printer.warn(&detached(run));
     }
     ended
@@ -58,26 +58,26 @@ pub(crate) async fn attached(
 
 async fn stay(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     progress: &Progress,
     run: &str,
     logs: bool,
 ) -> Result<v1::Run> {
     let mut stages = progress.stages();
-    let mut lines = Lines::new(&env.printer).whole(progress.is_live());
+    let mut lines = LogFormatter::new(&env.printer).whole(progress.is_live());
     // Before the first line is printed, so that all lines look alike.
     lines.expect(&client.run(run).await?, None);
     let mut last = None;
     let mut follow = if logs { client.follow(run) } else { client.follow_state(run) };
     while let Some(happening) = stages.until(follow.next()).await {
         match happening? {
-            Happening::Run(now) => {
+            RunUpdate::Run(now) => {
                 lines.expect(&now, None);
                 stages.update(&now);
                 last = Some(*now);
             }
-            Happening::Waits(why) => stages.waits(&why),
-            Happening::Log(record) => {
+            RunUpdate::Waits(why) => stages.waits(&why),
+            RunUpdate::Log(record) => {
                 let text = lines.push(&record);
                 if !text.is_empty() {
                     progress.data(&text)?;

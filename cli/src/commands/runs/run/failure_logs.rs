@@ -6,7 +6,7 @@ use runyard_client::Client;
 use runyard_output::Sanitiser;
 use runyard_proto::v1;
 
-use crate::commands::runs::logs::Tail;
+use crate::commands::runs::logs::TailFilter;
 
 /// Lines of each log.
 const LINES: u64 = 10;
@@ -19,7 +19,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The end of the log of a task that went wrong.
 #[derive(Debug, Clone)]
-pub(super) struct LogEnd {
+pub(super) struct FailureLogTail {
     pub(super) task: String,
     /// Harmless for a terminal, without a line end at its end; never empty.
     pub(super) text: String,
@@ -27,7 +27,7 @@ pub(super) struct LogEnd {
 
 /// The ends of the logs of what failed, in the order of the run's stages. A log that can't be read is
 /// left out: the run's result does not hang on it.
-pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<LogEnd> {
+pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTail> {
     let tasks =
         run.stages.iter().flat_map(|stage| stage.tasks.iter().map(move |task| (stage, task)));
     let wrong = tasks.filter(|(stage, task)| {
@@ -39,7 +39,7 @@ pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<LogEnd> {
     for (_, task) in wrong.take(TASKS_MAX) {
         if let Ok(Some(text)) = tokio::time::timeout(FETCH_TIMEOUT, end_of(client, &task.key)).await
         {
-            ends.push(LogEnd { task: task.key.clone(), text });
+            ends.push(FailureLogTail { task: task.key.clone(), text });
         }
     }
     ends
@@ -49,7 +49,7 @@ async fn end_of(client: &Client, task: &str) -> Option<String> {
     let request =
         v1::LogsRequest { target: task.to_owned(), tail_lines: LINES, ..Default::default() };
     let mut logs = client.logs(request);
-    let mut tail = Tail::new(LINES);
+    let mut tail = TailFilter::new(LINES);
     while let Ok(Some(record)) = logs.next().await {
         tail.push(record);
     }
@@ -69,7 +69,7 @@ fn shortened(text: &str) -> Option<String> {
     Some(format!("… {}", &text[begin..]))
 }
 
-impl LogEnd {
+impl FailureLogTail {
     /// For a terminal: a heading and the lines, indented.
     pub(super) fn text(&self) -> String {
         let lines: String = self.text.lines().map(|line| format!("  {line}\n")).collect();
@@ -89,7 +89,7 @@ impl LogEnd {
 
 #[cfg(test)]
 mod tests {
-    use runyard_client::fake::{Fake, Script};
+    use runyard_client::fake::{FakeCoordinator, FakeScript};
 
     use super::*;
 
@@ -113,9 +113,9 @@ mod tests {
     async fn the_last_lines_of_what_failed_are_fetched_and_harmless() {
         let lines: String = (1..=30).map(|n| format!("line {n}\n")).collect();
         let at = lines.len() as u64;
-        let mut script = Script::default();
+        let mut script = FakeScript::default();
         script.logs.push_back(vec![record(0, &lines), record(at, "\u{1b}[31mred\u{1b}[0m")]);
-        let fake = Fake::start(script).await;
+        let fake = FakeCoordinator::start(script).await;
         let ends = collect(&fake.client, &run(&["succeeded", "failed"])).await;
         let [end] = ends.as_slice() else { panic!("{ends:?}") };
         assert_eq!(end.task, "digits-1/failed");
@@ -125,9 +125,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_deploy_stage_shows_the_log_of_its_servers() {
-        let mut script = Script::default();
+        let mut script = FakeScript::default();
         script.logs.push_back(vec![record(0, "no module named torch\n")]);
-        let fake = Fake::start(script).await;
+        let fake = FakeCoordinator::start(script).await;
         let mut run = run(&["failed"]);
         run.stages[0].kind = "deploy".into();
         run.stages[0].tasks[0].attempts.clear();
@@ -138,15 +138,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_log_that_cannot_be_read_is_left_out() {
-        let mut script = Script::default();
+        let mut script = FakeScript::default();
         script.logs.push_back(vec![Err(tonic::Status::not_found("gone"))]);
-        let fake = Fake::start(script).await;
+        let fake = FakeCoordinator::start(script).await;
         assert!(collect(&fake.client, &run(&["error"])).await.is_empty());
     }
 
     #[test]
     fn a35_no_log_ends_its_block() {
-        let end = LogEnd { task: "t".into(), text: "```\n## not a heading\n````".into() };
+        let end = FailureLogTail { task: "t".into(), text: "```\n## not a heading\n````".into() };
         let shown = end.markdown();
         assert!(shown.contains("\n  `````text\n") && shown.ends_with("\n  `````\n"), "{shown}");
         assert!(!shown.contains("\n## "), "every line is indented: {shown}");

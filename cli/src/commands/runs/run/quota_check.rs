@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use runyard_client::{Client, Env, retry, source_size};
-use runyard_errors::{Error, Result};
+use runyard_client::{Client, CommandContext, retry, source_size};
+use runyard_errors::{CliError, Result};
 use runyard_output::{Progress, bytes};
 use runyard_proto::v1;
 
 /// Refuses what the project's quota has no room for: the code in `folder`, and the `file:` inputs beside it.
 pub(super) async fn check(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     progress: &Progress,
     folder: &Path,
     inputs: &BTreeSet<String>,
@@ -42,7 +42,7 @@ pub(super) async fn check(
     }
     let project = &client.project;
     let (new, has, most) = (bytes(new), bytes(has), bytes(most));
-    Err(Error::failed(format!(
+    Err(CliError::failed(format!(
         "project {project} has {has} in the blob store, and its quota is {most}: there is no room for {new} of new code and inputs; nothing was sent"
     ))
     .help(format!(

@@ -1,25 +1,26 @@
 //! A finished run as a pull request wants it: verdicts, cost, what was cached, lineage.
 
 use runyard_client::Client;
-use runyard_errors::{Kind, Result};
+use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{
-    Look, Output, Table, bytes, duration, escape_markdown as escape, glyph, json_of, money, number,
+    Printable, RenderOptions, Table, bytes, duration, escape_markdown as escape, glyph, json_of,
+    money, number,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::failure_logs::{self, LogEnd};
+use super::failure_logs::{self, FailureLogTail};
 use crate::commands::inspect::describe::{RunView, commit};
 
 /// The run and its gates.
-pub(super) struct Report {
+pub(super) struct RunReport {
     run: v1::Run,
     gates: Vec<v1::GateView>,
     /// What the logs of failed tasks ended with.
-    ends: Vec<LogEnd>,
+    ends: Vec<FailureLogTail>,
 }
 
-impl Report {
+impl RunReport {
     /// Asks for the gates' decisions, and for the last lines of what went wrong.
     pub(super) async fn collect(client: &Client, run: v1::Run) -> Result<Self> {
         let mut gates = Vec::new();
@@ -28,7 +29,7 @@ impl Report {
             match client.gate(&format!("{}/{}", run.name, stage.name)).await {
                 Ok(gate) => gates.push(gate),
                 // A gate that was never reached has decided nothing.
-                Err(error) if error.kind == Kind::NotFound => {}
+                Err(error) if error.kind == CliErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
         }
@@ -58,7 +59,7 @@ impl Report {
         out
     }
 
-    fn stages(&self, look: &Look) -> String {
+    fn stages(&self, look: &RenderOptions) -> String {
         let mut out = "\n| Stage | Result | Took | Metrics |\n|---|---|---|---|\n".to_owned();
         for (stage, task) in self.tasks() {
             let mut metrics: Vec<String> =
@@ -89,7 +90,7 @@ impl Report {
             if matches!(task.state.as_str(), "failed" | "error") && !reason.is_empty() {
                 out.push_str(&format!("\n- **{}**: {}", escape(&task.key), escape(reason)));
                 let end = self.ends.iter().find(|end| end.task == task.key);
-                out.push_str(&end.map(LogEnd::markdown).unwrap_or_default());
+                out.push_str(&end.map(FailureLogTail::markdown).unwrap_or_default());
             }
         }
         if out.is_empty() { out } else { format!("\n**What went wrong**\n{out}\n") }
@@ -153,7 +154,7 @@ impl Report {
     }
 }
 
-impl Output for Report {
+impl Printable for RunReport {
     fn json(&self) -> Result<Value> {
         let mut value = RunView::new(self.run.clone()).json()?;
         if let Some(map) = value.as_object_mut() {
@@ -167,21 +168,21 @@ impl Output for Report {
         vec![self.run.name.clone()]
     }
 
-    fn table(&self, look: &Look) -> Table {
+    fn table(&self, look: &RenderOptions) -> Table {
         RunView::new(self.run.clone()).table(look)
     }
 
-    fn text(&self, look: &Look) -> Option<String> {
+    fn text(&self, look: &RenderOptions) -> Option<String> {
         let mut text = RunView::new(self.run.clone()).text(look)?;
         for gate in &self.gates {
-            let shown = crate::commands::models::gate::GateShown(gate.clone()).text(look)?;
+            let shown = crate::commands::models::gate::GateOutput(gate.clone()).text(look)?;
             text.push_str(&format!("\n{shown}"));
         }
-        text.extend(self.ends.iter().map(LogEnd::text));
+        text.extend(self.ends.iter().map(FailureLogTail::text));
         Some(text)
     }
 
-    fn markdown(&self, look: &Look) -> Option<String> {
+    fn markdown(&self, look: &RenderOptions) -> Option<String> {
         let run = &self.run;
         let reason = if run.reason.is_empty() {
             String::new()

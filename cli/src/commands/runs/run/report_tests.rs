@@ -60,7 +60,7 @@ fn run() -> v1::Run {
     }
 }
 
-fn report() -> Report {
+fn report() -> RunReport {
     let gate = v1::GateView {
         task: "digits-2/gate".into(),
         verdict: "fail".into(),
@@ -72,12 +72,12 @@ fn report() -> Report {
         text: "accuracy: fail".into(),
         ..Default::default()
     };
-    Report { run: run(), gates: vec![gate], ends: Vec::new() }
+    RunReport { run: run(), gates: vec![gate], ends: Vec::new() }
 }
 
 #[test]
 fn the_report_of_a_pull_request() {
-    let look = Look { now_ms: 70_000, wide: false, width: None, color: false };
+    let look = RenderOptions { now_ms: 70_000, wide: false, width: None, color: false };
     insta::assert_snapshot!(report().markdown(&look).expect("markdown"));
 }
 

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use runyard_client::Env;
-use runyard_errors::{Error, Result};
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, Result};
 use runyard_pipeline::Severity;
 
 use super::{adhoc, submission};
@@ -11,7 +11,7 @@ use crate::commands::pipelines::pipeline_file::{self, DiagnosticFormat, Pipeline
 
 /// What a stage of a command is given.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Room {
+pub(crate) struct AdhocResourceArgs {
     /// Its GPUs, e.g. 1, H100:2, 24GB:1
     #[arg(long, value_name = "GPUS")]
     gpus: Option<String>,
@@ -31,7 +31,7 @@ pub(crate) struct Room {
 
 /// Flags that say what to run, and which part of it.
 #[derive(Debug, Default, clap::Args)]
-pub(crate) struct Source {
+pub(crate) struct RunSourceArgs {
     /// The pipeline file; `-` is stdin [default: runyard.yaml]
     #[arg(short, long, value_name = "FILE", conflicts_with = "command")]
     pub(super) file: Option<PathBuf>,
@@ -91,16 +91,16 @@ pub(crate) struct Source {
     pub(super) command: Vec<String>,
 }
 
-impl Source {
+impl RunSourceArgs {
     /// A script in a room of its own, with the code of this folder.
-    pub(crate) fn of_script(name: &str, room: Room, script: String) -> Self {
-        let Room { gpus, cpus, memory, python, timeout: limit } = room;
+    pub(crate) fn of_script(name: &str, room: AdhocResourceArgs, script: String) -> Self {
+        let AdhocResourceArgs { gpus, cpus, memory, python, timeout: limit } = room;
         let (name, command) = (Some(name.to_owned()), vec![script]);
         Self { name, gpus, cpus, memory, python, limit, command, ..Self::default() }
     }
 
     /// Reads the file, or writes one for the command, parses it, and looks for the files that it names.
-    pub(crate) fn load(&self, env: &Env) -> Result<PipelineFile> {
+    pub(crate) fn load(&self, env: &CommandContext) -> Result<PipelineFile> {
         let human = DiagnosticFormat::Human;
         let file = match self.command.is_empty() {
             true => pipeline_file::load(env, self.file.as_deref(), human)?,
@@ -111,9 +111,9 @@ impl Source {
         Ok(file)
     }
 
-    fn of_command(&self, env: &Env) -> Result<PipelineFile> {
+    fn of_command(&self, env: &CommandContext) -> Result<PipelineFile> {
         let folder = std::env::current_dir()
-            .map_err(|error| Error::failed("the working directory is gone").because(error))?;
+            .map_err(|error| CliError::failed("the working directory is gone").because(error))?;
         let text = adhoc::pipeline(self, &folder)?;
         pipeline_file::parse(env, PathBuf::from("(command)"), text, DiagnosticFormat::Human)
     }

@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::prost::Message as _;
-use runyard_client::{Client, Env, new_key};
-use runyard_errors::{Error, Result};
+use runyard_client::{Client, CommandContext, new_key};
+use runyard_errors::{CliError, Result};
 use runyard_output::{Progress, bytes, count};
 use runyard_pipeline::{ParamError, Pipeline, Selection};
 use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 
-use super::{Source, git, quota_check};
+use super::{RunSourceArgs, git, quota_check};
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 
 /// Uploads what the run needs and makes the message.
 pub(crate) async fn submission(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     progress: &Progress,
     file: &PipelineFile,
-    source: &Source,
+    source: &RunSourceArgs,
 ) -> Result<v1::SubmitRequest> {
     let (mut request, wanted) = without_bytes(client, file, source).await?;
     let folder = file.folder();
@@ -42,7 +42,7 @@ pub(crate) async fn submission(
 
 /// What would be sent with a submission.
 #[derive(Debug, Default)]
-pub(crate) struct Freight {
+pub(crate) struct UploadEstimate {
     /// Of the code and of each `file:` input: path, bytes, bytes that the store lacks.
     pub(crate) parts: Vec<(String, u64, u64)>,
 }
@@ -50,15 +50,15 @@ pub(crate) struct Freight {
 /// Makes the message that asks for a plan: everything is hashed here, nothing is sent.
 pub(crate) async fn planned(
     client: &Client,
-    env: &Env,
+    env: &CommandContext,
     progress: &Progress,
     file: &PipelineFile,
-    source: &Source,
-) -> Result<(v1::SubmitRequest, Freight)> {
+    source: &RunSourceArgs,
+) -> Result<(v1::SubmitRequest, UploadEstimate)> {
     let (mut request, wanted) = without_bytes(client, file, source).await?;
     let folder = file.folder();
     let code = client.measure_code(&folder, &env.paths, progress).await?;
-    let mut estimate = Freight::default();
+    let mut estimate = UploadEstimate::default();
     estimate.parts.push(("the code".into(), code.bytes, code.missing_bytes));
     for path in wanted {
         let input = client.measure_input(&folder, &path, &env.paths, progress).await?;
@@ -91,7 +91,7 @@ pub(crate) async fn planned(
 async fn without_bytes(
     client: &Client,
     file: &PipelineFile,
-    source: &Source,
+    source: &RunSourceArgs,
 ) -> Result<(v1::SubmitRequest, BTreeSet<String>)> {
     let params = params(&file.pipeline, &source.params)?;
     let only_stages = select(&file.pipeline, source)?;
@@ -138,7 +138,7 @@ fn params(pipeline: &Pipeline, given: &[String]) -> Result<BTreeMap<String, Stri
     let mut pairs = Vec::new();
     for text in given {
         let pair = text.split_once('=').ok_or_else(|| {
-            Error::usage(format!("-p {text} has no value")).help("write -p NAME=VALUE")
+            CliError::usage(format!("-p {text} has no value")).help("write -p NAME=VALUE")
         })?;
         pairs.push(pair);
     }
@@ -149,13 +149,13 @@ fn params(pipeline: &Pipeline, given: &[String]) -> Result<BTreeMap<String, Stri
             true => "the file declares no parameters".to_owned(),
             false => format!("the file declares {}", declared.join(", ")),
         };
-        Error::usage(sentences.join("; ")).help(help)
+        CliError::usage(sentences.join("; ")).help(help)
     })?;
     Ok(pairs.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
 /// The stages of `--stage`, `--from`, `--only`; empty for all.
-pub(super) fn select(pipeline: &Pipeline, source: &Source) -> Result<Vec<String>> {
+pub(super) fn select(pipeline: &Pipeline, source: &RunSourceArgs) -> Result<Vec<String>> {
     let selection = Selection {
         stages: source.stage.clone(),
         from: source.from.clone(),
@@ -166,7 +166,7 @@ pub(super) fn select(pipeline: &Pipeline, source: &Source) -> Result<Vec<String>
     }
     let stages = pipeline.select(&selection).map_err(|error| {
         let names: Vec<&str> = pipeline.stages.iter().map(|stage| stage.name.as_str()).collect();
-        Error::usage(error.to_string()).help(format!("its stages are {}", names.join(", ")))
+        CliError::usage(error.to_string()).help(format!("its stages are {}", names.join(", ")))
     })?;
     Ok(stages.iter().map(ToString::to_string).collect())
 }
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(given("lr=1e-3").expect("is right")["lr"], "1e-3");
         for wrong in ["lr", "lr=fast", "lr=-1", "rate=1"] {
             let error = given(wrong).expect_err(wrong);
-            assert_eq!(error.kind, runyard_errors::Kind::Usage);
+            assert_eq!(error.kind, runyard_errors::CliErrorKind::Usage);
             assert!(error.render().contains("lr"), "{}", error.render());
         }
     }
