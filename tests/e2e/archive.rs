@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{Group, exclusive_host, wait_for, write_files};
+use runyard_harness::{HaCluster, exclusive_host, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(180);
@@ -36,7 +36,7 @@ fn filler() -> String {
     format!("version: 1\nname: filler\nstages:\n{}{}", stage("a"), stage("b"))
 }
 
-fn submit(group: &Group, folder: &Path, state: &str) -> String {
+fn submit(group: &HaCluster, folder: &Path, state: &str) -> String {
     let run = group.cli(folder, &["run", "-d"]).exits(0).stdout.trim().to_owned();
     wait_for(&format!("{run} to be {state}"), OVER, || {
         let said = group.cli(group.root(), &["ps", "--all", "-o", "json"]);
@@ -48,7 +48,7 @@ fn submit(group: &Group, folder: &Path, state: &str) -> String {
 }
 
 /// All that is told of a run, each by its call.
-fn told(group: &Group, run: &str) -> Vec<(String, String)> {
+fn told(group: &HaCluster, run: &str) -> Vec<(String, String)> {
     let (work, output) = (format!("{run}/work"), format!("{run}/work:told"));
     let calls: [&[&str]; 8] = [
         &["describe", run, "-o", "json"],
@@ -80,7 +80,7 @@ fn told(group: &Group, run: &str) -> Vec<(String, String)> {
 #[ignore = "long: archives 5,400 tasks"]
 fn a_run_that_left_the_state_is_told_of_as_before() {
     let _host = exclusive_host();
-    let mut group = Group::start(BINARY, 1, 1);
+    let mut group = HaCluster::start(BINARY, 1, 1);
     let (story, filled) = (group.folder("story"), group.folder("filler"));
     write_files(&story, &[("runyard.yaml", STORY)]);
     write_files(&filled, &[("runyard.yaml", &filler())]);

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use runyard_harness::{COORDINATOR, Cluster, http_get, judged, judged_rows, wait_for, write_files};
+use runyard_harness::{
+    COORDINATOR, Cluster, http_get, scored_model_pipeline, scored_model_rows, wait_for, write_files,
+};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -105,9 +107,9 @@ fn what_fails_once_it_serves_alone_is_rolled_back_with_and_without_a_coordinator
     write_files(
         &folder,
         &[
-            ("runyard.yaml", &judged("alone", SERVED)),
+            ("runyard.yaml", &scored_model_pipeline("alone", SERVED)),
             ("serve.py", SERVE),
-            ("rows.csv", &judged_rows()),
+            ("rows.csv", &scored_model_rows()),
         ],
     );
     deploy(&cluster, &folder, "good");

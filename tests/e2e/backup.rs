@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use runyard_harness::{Group, wait_for, write_files};
+use runyard_harness::{HaCluster, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
@@ -26,7 +26,7 @@ stages:
     outputs: { made: out }
 "#;
 
-fn home(group: &Group, name: &str) -> PathBuf {
+fn home(group: &HaCluster, name: &str) -> PathBuf {
     group.root().join("home").join(name)
 }
 
@@ -34,20 +34,20 @@ fn shown(path: &Path) -> String {
     path.display().to_string()
 }
 
-fn repository(group: &Group, pipeline: &str, name: &str) -> PathBuf {
+fn repository(group: &HaCluster, pipeline: &str, name: &str) -> PathBuf {
     let folder = group.folder(name);
     write_files(&folder, &[("runyard.yaml", pipeline)]);
     folder
 }
 
 #[track_caller]
-fn ended_well_with_one_attempt(group: &Group, run: &str) {
+fn ended_well_with_one_attempt(group: &HaCluster, run: &str) {
     let run = group.wait_state(run, "succeeded");
     let attempts = run["stages"][0]["tasks"][0]["attempts"].as_array().map(Vec::len);
     assert_eq!(attempts, Some(1), "nothing was started again: {run}");
 }
 
-fn orphans(group: &Group) -> Result<Vec<String>, String> {
+fn orphans(group: &HaCluster) -> Result<Vec<String>, String> {
     let said = group.cli(group.root(), &["nodes", "get", "node-1", "-o", "json"]);
     if said.code != Some(0) || said.json()["liveness"] != "ready" {
         return Err(said.to_string());
@@ -59,14 +59,14 @@ fn orphans(group: &Group) -> Result<Vec<String>, String> {
 
 #[test]
 fn a44_work_outlives_a_destroyed_coordinator_and_ends_under_the_restored_one() {
-    let mut group = Group::start(BINARY, 1, 1);
+    let mut group = HaCluster::start(BINARY, 1, 1);
     let hold = group.hold();
     let pipeline = hold.named_in(PIPELINE);
     let folder = repository(&group, &pipeline, "long");
     let known = group.submit(&folder);
     group.wait_state(&known, "running");
     let root = group.root().to_owned();
-    let cli = |group: &Group, args: &[&str]| group.cli(&root, args);
+    let cli = |group: &HaCluster, args: &[&str]| group.cli(&root, args);
     cli(&group, &["backup", "save", "copy"]).exits(0);
     // What is begun after it, no backup knows.
     let unknown = group.submit(&folder);
@@ -124,7 +124,7 @@ fn a44_work_outlives_a_destroyed_coordinator_and_ends_under_the_restored_one() {
 
 #[test]
 fn one_of_three_goes_on_alone_after_the_other_two_are_lost() {
-    let mut group = Group::start(BINARY, 3, 1);
+    let mut group = HaCluster::start(BINARY, 3, 1);
     let hold = group.hold();
     let folder = repository(&group, &hold.named_in(PIPELINE), "long");
     let run = group.submit(&folder);

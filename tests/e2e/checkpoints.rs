@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{Cluster, Hold, wait_for, write_files};
+use runyard_harness::{Cluster, StageBarrier, wait_for, write_files};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -51,7 +51,7 @@ stages:
 "#;
 
 /// Submits the training, with `more` keys for its stage.
-fn submit(cluster: &Cluster, more: &str) -> (String, Hold) {
+fn submit(cluster: &Cluster, more: &str) -> (String, StageBarrier) {
     let (folder, hold) = (cluster.folder("count"), cluster.hold());
     let pipeline = hold.named_in(PIPELINE) + more;
     write_files(&folder, &[("runyard.yaml", &pipeline), ("train.sh", TRAIN)]);

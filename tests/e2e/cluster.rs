@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use runyard_harness::{Group, exclusive_host, wait_for, write_files};
+use runyard_harness::{HaCluster, exclusive_host, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
@@ -56,7 +56,7 @@ const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello 
 
 #[test]
 fn f12_f17_a_run_its_log_and_all_submissions_outlive_the_leader() {
-    let mut group = Group::start(BINARY, 3, 2);
+    let mut group = HaCluster::start(BINARY, 3, 2);
     let (long, short) = (group.folder("long"), group.folder("short"));
     let hold = group.hold();
     write_files(&long, &[("runyard.yaml", &hold.named_in(PIPELINE))]);
@@ -176,7 +176,7 @@ fn find(folder: &Path, name: &str) -> Option<PathBuf> {
 fn f12_f17_a_leader_that_stands_still_is_overtaken_and_steps_down_when_it_wakes_up() {
     let _host = exclusive_host();
     const LARGE: u64 = 160 << 20;
-    let mut group = Group::start(BINARY, 3, 2);
+    let mut group = HaCluster::start(BINARY, 3, 2);
     let hold = group.hold();
     let (small, large, short) =
         (group.folder("small"), group.folder("large"), group.folder("short"));
@@ -235,7 +235,7 @@ fn f12_f17_a_leader_that_stands_still_is_overtaken_and_steps_down_when_it_wakes_
 /// Of two, both must agree that one leaves: who is told too early that it may be stopped has no majority ever again.
 #[test]
 fn f18_one_of_two_may_be_stopped_at_once_when_its_removal_has_answered() {
-    let mut group = Group::start(BINARY, 2, 0);
+    let mut group = HaCluster::start(BINARY, 2, 0);
     let short = group.folder("short");
     write_files(&short, &[("runyard.yaml", SHORT)]);
     // Whoever leads: that may have changed by itself on a host that was busy.
@@ -257,7 +257,7 @@ fn f18_one_of_two_may_be_stopped_at_once_when_its_removal_has_answered() {
 /// anything any more, and it learns of it when it knocks.
 #[test]
 fn f18_one_that_was_removed_while_it_stood_still_says_so_itself() {
-    let mut group = Group::start(BINARY, 3, 0);
+    let mut group = HaCluster::start(BINARY, 3, 0);
     let leader = group.leader();
     let removed =
         ["c1", "c2", "c3"].into_iter().find(|name| *name != leader).expect("one of three");

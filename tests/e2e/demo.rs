@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use runyard_harness::{Sweep, exclusive_host, processes_of, skip, wait_for, wait_none_left};
+use runyard_harness::{
+    ProcessSweeper, exclusive_host, processes_of, skip, wait_for, wait_none_left,
+};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -50,7 +52,7 @@ fn ports(said: &str) -> Vec<u16> {
 fn the_demo_ends_as_it_is_described() {
     let _host = exclusive_host();
     let dir = folder("demo-");
-    let _sweep = Sweep::of(dir.path());
+    let _sweep = ProcessSweeper::of(dir.path());
     let output = demo(dir.path()).output().expect("the binary starts");
     let (said, errors) = (
         String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -98,7 +100,7 @@ fn the_demo_ends_as_it_is_described() {
 #[test]
 fn ctrl_c_leaves_no_process_behind() {
     let dir = folder("demo-");
-    let _sweep = Sweep::of(dir.path());
+    let _sweep = ProcessSweeper::of(dir.path());
     let mut child = demo(dir.path())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Home, Sweep, processes_of, wait_for, wait_none_left, write_files};
+use runyard_harness::{
+    ProcessSweeper, UserHome, processes_of, wait_for, wait_none_left, write_files,
+};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -76,7 +78,7 @@ fn dev_adopts_restarts_and_leaves_nothing() {
     let dir = tempfile::tempdir().expect("a folder");
     let folder = dir.path().canonicalize().expect("is there");
     // A killed `dev` leaves its processes to the next one, which may never come.
-    let _sweep = Sweep::of(&folder);
+    let _sweep = ProcessSweeper::of(&folder);
     write_files(
         &folder,
         &[("runyard.yaml", "version: 1\nname: long\nstages:\n  a: { run: \"sleep 1000\" }\n")],
@@ -132,9 +134,9 @@ fn what_was_deployed_serves_again_after_dev_was_stopped() {
     let dir = tempfile::tempdir().expect("a folder");
     let folder = dir.path().canonicalize().expect("is there");
     // A killed `dev` leaves its processes to the next one, which may never come.
-    let _sweep = Sweep::of(&folder);
+    let _sweep = ProcessSweeper::of(&folder);
     write_files(&folder, &[("runyard.yaml", include_str!("../../cli/tests/tiny.yaml"))]);
-    let home = Home::new(BINARY, &folder, folder.join("cache"));
+    let home = UserHome::new(BINARY, &folder, folder.join("cache"));
     let first = home.dev(&[]);
     home.cli(&["run", "--wait"]).exits(0);
     asked(first.told("gateway")).expect("it serves");

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{COORDINATOR, Cluster, Dice, exclusive_host, skip, wait_for};
+use runyard_harness::{COORDINATOR, Cluster, SeededRng, exclusive_host, skip, wait_for};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(300);
@@ -35,7 +35,7 @@ fn state_of(run: &serde_json::Value, stage: &str) -> String {
 #[ignore = "long: installs Python packages and trains models"]
 fn digits_is_served_after_kills_of_everything() {
     let _host = exclusive_host();
-    let mut dice = Dice::new();
+    let mut dice = SeededRng::new();
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/digits");
     let mut cluster = Cluster::builder(BINARY)
         .agents(1)

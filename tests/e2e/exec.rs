@@ -9,7 +9,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use runyard_harness::{Cluster, Said, patient, processes_of, wait_for, write_files};
+use runyard_harness::{CliOutput, Cluster, processes_of, scaled_timeout, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
@@ -122,7 +122,7 @@ fn a_command_ends_with_its_stage_and_with_whoever_asked_for_it() {
     assert_eq!(ended.status.code(), Some(137), "{said}");
     assert!(said.contains("the stage has ended"), "{said}");
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");
-    let late: Said = cluster.cli(cluster.root(), &["exec", &run, "true"]).exits(6);
+    let late: CliOutput = cluster.cli(cluster.root(), &["exec", &run, "true"]).exits(6);
     assert!(late.stderr.contains("nothing of long-1 runs now"), "{late}");
 }
 

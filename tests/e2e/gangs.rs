@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{Cluster, patient, write_files};
+use runyard_harness::{Cluster, scaled_timeout, write_files};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -141,5 +141,5 @@ fn f43_the_rest_of_a_gang_that_failed_is_gone_in_seconds_though_it_hears_no_term
     let [alive, failed] = ["alive ", "failed "].map(|word| last(word).expect("a time"));
     let outlived = alive.checked_sub(failed).expect("the deaf one ends last");
     // Five seconds, and some for a machine that is busy with other tests; a stage that is cancelled has ten.
-    assert!(outlived < patient(Duration::from_secs(8)), "{outlived:?}: {over}");
+    assert!(outlived < scaled_timeout(Duration::from_secs(8)), "{outlived:?}: {over}");
 }

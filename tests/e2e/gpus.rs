@@ -14,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use runyard_fake_driver::{Gpu, SCENE_VARIABLE, Scene, Trouble, Xid, library};
-use runyard_harness::{Cluster, Sweep, wait_for, write_files};
+use runyard_harness::{Cluster, ProcessSweeper, wait_for, write_files};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -26,7 +26,7 @@ struct Host {
     dir: PathBuf,
     scene: Scene,
     agent: Option<Child>,
-    _sweep: Sweep,
+    _sweep: ProcessSweeper,
 }
 
 impl Host {
@@ -40,7 +40,7 @@ impl Host {
         let own = dir.join("libnvidia-ml.so.1");
         std::os::unix::fs::symlink(library(), own).expect("a link");
         let scene = Scene::of((0..gpus).map(|index| Gpu::new(100 * number + index)));
-        let mut host = Self { name, scene, agent: None, _sweep: Sweep::of(&dir), dir };
+        let mut host = Self { name, scene, agent: None, _sweep: ProcessSweeper::of(&dir), dir };
         host.play(|_| {});
         host.start(cluster, &["--join", &format!("{token}@{}", cluster.address())]);
         host

@@ -16,8 +16,9 @@ use clients::Clients;
 use faults::{Fault, SmallDisks};
 use futures::future::join_all;
 use runyard_harness::{
-    Clocks, Dice, Group, Surroundings, exclusive_host, judged, judged_rows, patient, skip,
-    wait_for, with_disks, with_network, write_files,
+    FakeClocks, HaCluster, HaClusterOptions, SeededRng, exclusive_host, scaled_timeout,
+    scored_model_pipeline, scored_model_rows, skip, wait_for, with_disks, with_network,
+    write_files,
 };
 use runyard_linearizability::{End, History, Limits};
 use tokio::runtime::Runtime;
@@ -39,9 +40,12 @@ const SICK: Duration = Duration::from_secs(4);
 /// Histories after which a group has so many runs that another takes its place.
 const PER_GROUP: usize = 12;
 
-fn register_versions(group: &Group) {
+fn register_versions(group: &HaCluster) {
     let folder = group.folder("shop");
-    write_files(&folder, &[("runyard.yaml", &judged("shop", "")), ("rows.csv", &judged_rows())]);
+    write_files(
+        &folder,
+        &[("runyard.yaml", &scored_model_pipeline("shop", "")), ("rows.csv", &scored_model_rows())],
+    );
     for kind in 1..=VERSIONS {
         group.cli(&folder, &["run", "--wait", "-p", &format!("kind={kind}")]).exits(0);
     }
@@ -62,12 +66,12 @@ type Turn = (Fault, u64);
 /// The turns that these faults have.
 fn turns(faults: &[Fault]) -> Vec<Turn> {
     let count = given("RUNYARD_TEST_HISTORIES").map_or(faults.len(), |all: usize| all.div_ceil(2));
-    let mut dice = Dice::new();
+    let mut dice = SeededRng::new();
     faults.iter().cycle().take(count).map(|fault| (*fault, dice.between(0, u64::MAX))).collect()
 }
 
 /// Plays a history for each turn, and holds the group to it.
-fn play_all(mut group: Group, disks: &SmallDisks, turns: &[Turn], clients: u32) {
+fn play_all(mut group: HaCluster, disks: &SmallDisks, turns: &[Turn], clients: u32) {
     register_versions(&group);
     // Its threads are where this one is.
     let runtime =
@@ -91,7 +95,7 @@ struct Phases {
 /// Lets clients call while a fault comes and goes. Says when it was there, by the history's time, and how many repeated
 /// changes were confirmed.
 fn play(
-    group: &mut Group,
+    group: &mut HaCluster,
     disks: &SmallDisks,
     runtime: &Runtime,
     (fault, seed): Turn,
@@ -100,13 +104,13 @@ fn play(
 ) -> (Phases, u64) {
     let length = Duration::from_secs(given("RUNYARD_TEST_SECONDS").unwrap_or(1));
     let clients = Clients::new(group, runtime.handle(), ("shop", VERSIONS), history);
-    let mut dice = Dice::of(seed);
+    let mut dice = SeededRng::of(seed);
     let seeds: Vec<u64> = (0..client_count).map(|_| dice.between(0, u64::MAX)).collect();
     let mut phases = Phases::default();
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             let pause = Duration::from_secs(1) / CALLS_PER_SECOND;
-            let client = |(number, seed)| clients.client(number, Dice::of(seed), pause);
+            let client = |(number, seed)| clients.client(number, SeededRng::of(seed), pause);
             runtime.block_on(join_all((0..client_count).zip(seeds).map(client)));
         });
         // However the fault ends, the clients do.
@@ -157,7 +161,7 @@ fn judge(path: &Path, phases: &Phases, clients: u32) {
     let faulty = answers_per_second(&history, &phases.faulty);
     println!("{faulty:.0} answers a second during the fault, {healthy:.0} before it");
     // An idle machine must sustain the offered load. On a busy one, the baseline is what it sustained before the fault.
-    let is_idle = patient(Duration::from_secs(1)) == Duration::from_secs(1);
+    let is_idle = scaled_timeout(Duration::from_secs(1)) == Duration::from_secs(1);
     let baseline = if is_idle { f64::from(clients * CALLS_PER_SECOND) } else { healthy };
     assert!(baseline > 0.0, "no client was answered before the fault");
     assert!(
@@ -182,7 +186,7 @@ fn answers_per_second(history: &History, spans: &[Range<Duration>]) -> f64 {
 
 #[test]
 fn history_of_a_few_clients_is_linearizable_across_a_killed_coordinator() {
-    let group = Group::start(program(), COORDINATORS, 1);
+    let group = HaCluster::start(program(), COORDINATORS, 1);
     play_all(group, &SmallDisks::new(), &turns(&[Fault::Killed])[..1], 8);
 }
 
@@ -191,7 +195,7 @@ fn history_of_a_few_clients_is_linearizable_across_a_killed_coordinator() {
 fn f12_f18_what_clients_are_told_has_an_order_while_coordinators_die_stand_still_and_change() {
     let _host = exclusive_host();
     for turns in turns(&[Fault::Killed, Fault::Stopped, Fault::Members]).chunks(PER_GROUP) {
-        play_all(Group::start(program(), COORDINATORS, 1), &SmallDisks::new(), turns, CLIENTS);
+        play_all(HaCluster::start(program(), COORDINATORS, 1), &SmallDisks::new(), turns, CLIENTS);
     }
 }
 
@@ -199,7 +203,7 @@ fn f12_f18_what_clients_are_told_has_an_order_while_coordinators_die_stand_still
 #[ignore = "long: 40 clients for three faults"]
 fn f8_f13_f21_what_clients_are_told_has_an_order_while_networks_disks_and_clocks_fail() {
     let _host = exclusive_host();
-    let (clocks, mut faults) = (Clocks::find(), vec![Fault::Split, Fault::FullDisk]);
+    let (clocks, mut faults) = (FakeClocks::find(), vec![Fault::Split, Fault::FullDisk]);
     match clocks {
         Some(_) => faults.push(Fault::WrongClock),
         None => skip("a wrong clock, for there is no libfaketime"),
@@ -207,12 +211,12 @@ fn f8_f13_f21_what_clients_are_told_has_an_order_while_networks_disks_and_clocks
     for turns in turns(&faults).chunks(PER_GROUP) {
         with_disks(|disks| {
             with_network(|network| {
-                let surroundings = Surroundings {
+                let surroundings = HaClusterOptions {
                     clocks: clocks.clone(),
                     network: Some(network),
-                    ..Surroundings::default()
+                    ..HaClusterOptions::default()
                 };
-                let mut group = Group::start_in(surroundings, program(), COORDINATORS, 1);
+                let mut group = HaCluster::start_in(surroundings, program(), COORDINATORS, 1);
                 let disks = faults::small_disks(&mut group, disks);
                 play_all(group, &disks, turns, CLIENTS);
             });

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use runyard_fake_driver::{Gpu, SCENE_VARIABLE, Scene, Xid, library};
-use runyard_harness::{Cluster, Sweep, skip, wait_for, write_files};
+use runyard_harness::{Cluster, ProcessSweeper, skip, wait_for, write_files};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -155,7 +155,7 @@ struct Ailing {
     scene_file: PathBuf,
     _agent: Running,
     /// What it runs outlives its agent, and ends with this.
-    _sweep: Sweep,
+    _sweep: ProcessSweeper,
 }
 
 impl Ailing {
@@ -170,7 +170,7 @@ fn ailing_node(cluster: &Cluster) -> Ailing {
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "gpu-1", "-o", "json"]);
     let token = said.exits(0).json()["token"].as_str().expect("a token").to_owned();
     let dir = cluster.folder("gpu-1");
-    let sweep = Sweep::of(&dir);
+    let sweep = ProcessSweeper::of(&dir);
     let gpu = Gpu { slowed: Some(0x4), nvlink_kib: Some([1, 1]), ..Gpu::new(0) };
     let (scene, scene_file, metrics) = (Scene::of([gpu]), dir.join("scene.json"), free_address());
     scene.write(&scene_file);

@@ -12,7 +12,7 @@ mod unreachable_pairs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use runyard_harness::{Group, Network, Surroundings, wait_for, write_files};
+use runyard_harness::{HaCluster, HaClusterOptions, TestNetwork, wait_for, write_files};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -36,30 +36,30 @@ stages:
 "#;
 
 /// Three coordinators.
-fn start(network: Network, agents: u32) -> Group {
-    let surroundings = Surroundings { network: Some(network), ..Surroundings::default() };
-    Group::start_in(surroundings, BINARY, 3, agents)
+fn start(network: TestNetwork, agents: u32) -> HaCluster {
+    let surroundings = HaClusterOptions { network: Some(network), ..HaClusterOptions::default() };
+    HaCluster::start_in(surroundings, BINARY, 3, agents)
 }
 
-fn repository(group: &Group, name: &str, pipeline: &str) -> PathBuf {
+fn repository(group: &HaCluster, name: &str, pipeline: &str) -> PathBuf {
     let folder = group.folder(name);
     write_files(&folder, &[("runyard.yaml", &group.hold().named_in(pipeline))]);
     folder
 }
 
 /// The coordinators but one.
-fn others(group: &Group, but: &str) -> Vec<String> {
+fn others(group: &HaCluster, but: &str) -> Vec<String> {
     group.names().into_iter().filter(|name| name != but).collect()
 }
 
 /// All coordinators, and the one agent.
-fn hosts(group: &Group) -> Vec<String> {
+fn hosts(group: &HaCluster) -> Vec<String> {
     group.names().into_iter().chain(["node-1".to_owned()]).collect()
 }
 
 /// Holds a run of one task to have been done in one go: one attempt, and a log without a gap.
 #[track_caller]
-fn done_in_one_go(group: &Group, run: &str) {
+fn done_in_one_go(group: &HaCluster, run: &str) {
     let done = group.wait_state(run, "succeeded");
     let attempts = done["stages"][0]["tasks"][0]["attempts"].as_array().map(Vec::len);
     assert_eq!(attempts, Some(1), "nothing was started again: {done}");
@@ -76,7 +76,7 @@ fn no_gap(text: &str) {
 }
 
 /// The nodes' states, by name.
-fn nodes(group: &Group) -> Result<Vec<(String, String)>, String> {
+fn nodes(group: &HaCluster) -> Result<Vec<(String, String)>, String> {
     let said = group.cli(group.root(), &["nodes", "ls", "-o", "json"]);
     if said.code != Some(0) {
         return Err(said.to_string());
@@ -88,13 +88,13 @@ fn nodes(group: &Group) -> Result<Vec<(String, String)>, String> {
 
 /// Holds the one node never to have been taken for lost.
 #[track_caller]
-fn never_lost(group: &Group) {
+fn never_lost(group: &HaCluster) {
     let events = group.cli(group.root(), &["events", "node-1", "-o", "json"]).exits(0);
     assert!(!events.stdout.contains("\"lost\""), "{events}");
 }
 
 #[track_caller]
-fn wait_ready(group: &Group) {
+fn wait_ready(group: &HaCluster) {
     wait_for("all nodes to be ready", OVER, || {
         let nodes = nodes(group)?;
         let is_ready = nodes.iter().all(|(_, liveness)| liveness == "ready");

@@ -7,7 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use runyard_harness::{
-    Dice, Home, Sweep, exclusive_host, processes_of, skip, wait_for, wait_none_left, write_files,
+    ProcessSweeper, SeededRng, UserHome, exclusive_host, processes_of, skip, wait_for,
+    wait_none_left, write_files,
 };
 use serde_json::Value;
 
@@ -32,7 +33,7 @@ fn data_bytes() -> u64 {
 /// Writes numbers that do not repeat, so that no chunk of the file is like another.
 fn write_readings(path: &Path, bytes: u64) -> std::io::Result<()> {
     // The same in each run: what a model makes of them must not be a matter of luck.
-    let mut dice = Dice::of(1);
+    let mut dice = SeededRng::of(1);
     let mut file = BufWriter::new(std::fs::File::create(path)?);
     let mut written = 0;
     writeln!(file, "patient,a,b,c,d")?;
@@ -95,7 +96,7 @@ fn task<'a>(run: &'a Value, stage: &str) -> &'a Value {
 }
 
 struct Adopted {
-    home: Home,
+    home: UserHome,
 }
 
 impl Adopted {
@@ -125,11 +126,11 @@ fn an_own_repository_is_adopted_judged_retried_and_cancelled() {
     let _host = exclusive_host();
     let dir = tempfile::tempdir_in(crate::target_tmpdir()).expect("a folder");
     let root = dir.path().canonicalize().expect("is there");
-    let _sweep = Sweep::of(&root);
+    let _sweep = ProcessSweeper::of(&root);
     let (folder, share) = (repository(&root), root.join("share"));
     write_files(&share, &[("sites.txt", "Vienna\nGraz\n")]);
     let cache = crate::target_tmpdir().join("cache");
-    let home = Home::new(BINARY, &folder, cache);
+    let home = UserHome::new(BINARY, &folder, cache);
     let dev = home.dev(&["--mount", &share.display().to_string()]);
     let mine = Adopted { home: home.clone() };
 

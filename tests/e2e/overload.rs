@@ -17,7 +17,9 @@ use futures::stream::{once, pending};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use runyard_harness::{COORDINATOR, Cluster, exclusive_host, patient, wait_for, write_files};
+use runyard_harness::{
+    COORDINATOR, Cluster, exclusive_host, scaled_timeout, wait_for, write_files,
+};
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::{ListNodesRequest, SetQuotaRequest, StatusRequest};
 use runyard_transport::retry::{RETRY_AFTER_MS, RetryDecision, classify};

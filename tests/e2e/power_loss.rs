@@ -4,7 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{Begun, Group, exclusive_host, skip, wait_for, with_disks, write_files};
+use runyard_harness::{
+    BackgroundCommand, HaCluster, exclusive_host, skip, wait_for, with_disks, write_files,
+};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
@@ -16,7 +18,7 @@ const ROUNDS: usize = 4;
 const PIPELINE: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
 
 /// The name of the run, once its call has ended, or what was wrong.
-fn ended(call: Begun) -> Result<String, String> {
+fn ended(call: BackgroundCommand) -> Result<String, String> {
     let output = call.wait_with_output();
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
@@ -25,18 +27,19 @@ fn ended(call: Begun) -> Result<String, String> {
 }
 
 #[track_caller]
-fn acknowledged(call: Begun) -> String {
+fn acknowledged(call: BackgroundCommand) -> String {
     ended(call).unwrap_or_else(|said| panic!("{said}"))
 }
 
-fn submit(group: &Group, folder: &Path) -> Vec<Begun> {
+fn submit(group: &HaCluster, folder: &Path) -> Vec<BackgroundCommand> {
     (0..CALLS).map(|_| group.cli_begun(folder, &["run", "-d"])).collect()
 }
 
 /// Waits for the first of several calls; the others are under way.
-fn first(calls: &mut Vec<Begun>) -> String {
+fn first(calls: &mut Vec<BackgroundCommand>) -> String {
     let first = wait_for("an acknowledgement", OVER, || {
-        let is_over = |call: &mut Begun| call.try_wait().expect("it can be waited for").is_some();
+        let is_over =
+            |call: &mut BackgroundCommand| call.try_wait().expect("it can be waited for").is_some();
         calls.iter_mut().position(is_over).ok_or_else(|| "none yet".to_owned())
     });
     acknowledged(calls.remove(first))
@@ -44,7 +47,7 @@ fn first(calls: &mut Vec<Begun>) -> String {
 
 fn nothing_acknowledged_is_lost(coordinators: u32) {
     with_disks(|disks| {
-        let mut group = Group::start(BINARY, coordinators, 0);
+        let mut group = HaCluster::start(BINARY, coordinators, 0);
         let names: Vec<String> = (1..=coordinators).map(|number| format!("c{number}")).collect();
         let folder = group.folder("short");
         write_files(&folder, &[("runyard.yaml", PIPELINE)]);
@@ -102,7 +105,7 @@ fn noted(folder: &Path) -> Vec<String> {
 }
 
 /// What a coordinator has noted is beside the blobs as well, and nothing twice: what it had copied before the cut it has still.
-fn check_copy(group: &Group, name: &str) {
+fn check_copy(group: &HaCluster, name: &str) {
     let copy = group.folder("blobs").join("audit").join(group.id(name));
     let own = group.home(name).join("audit");
     let lines = wait_for("a whole copy of the audit", OVER, || {

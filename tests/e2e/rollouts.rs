@@ -4,7 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use runyard_harness::{Cluster, Said, judged, judged_rows, wait_for, write_files};
+use runyard_harness::{
+    CliOutput, Cluster, scored_model_pipeline, scored_model_rows, wait_for, write_files,
+};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -28,7 +30,7 @@ struct Shop {
 }
 
 impl Shop {
-    fn says(&self, args: &[&str]) -> Said {
+    fn says(&self, args: &[&str]) -> CliOutput {
         self.cluster.cli(&self.folder, args)
     }
 
@@ -51,7 +53,13 @@ impl Shop {
 }
 
 fn repository(folder: &Path) {
-    write_files(folder, &[("runyard.yaml", &judged("shop", SERVED)), ("rows.csv", &judged_rows())]);
+    write_files(
+        folder,
+        &[
+            ("runyard.yaml", &scored_model_pipeline("shop", SERVED)),
+            ("rows.csv", &scored_model_rows()),
+        ],
+    );
 }
 
 #[test]

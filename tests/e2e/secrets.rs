@@ -6,7 +6,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::pty::{OpenptyResult, openpty};
-use runyard_harness::{Cluster, exclusive_host, judged, judged_rows, wait_for, write_files};
+use runyard_harness::{
+    Cluster, exclusive_host, scored_model_pipeline, scored_model_rows, wait_for, write_files,
+};
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{SecretsRequest, SecretsResponse};
 use runyard_transport::{AgentIdentity, ClusterTarget};
@@ -464,7 +466,10 @@ stages:
 fn a26_a_served_model_has_its_secrets_and_another_value_makes_another_revision() {
     let cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let (model, serve) = (cluster.folder("model"), cluster.folder("serve"));
-    write_files(&model, &[("runyard.yaml", &judged("shop", "")), ("rows.csv", &judged_rows())]);
+    write_files(
+        &model,
+        &[("runyard.yaml", &scored_model_pipeline("shop", "")), ("rows.csv", &scored_model_rows())],
+    );
     write_files(&serve, &[("runyard.yaml", SERVE)]);
     cluster.cli(&model, &["run", "--wait"]).exits(0);
     let serving = || {

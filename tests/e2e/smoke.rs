@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use runyard_harness::{COORDINATOR, Cluster, Dice, Hold, wait_for, write_files};
+use runyard_harness::{COORDINATOR, Cluster, SeededRng, StageBarrier, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
@@ -33,7 +33,7 @@ fn repository(cluster: &Cluster) -> PathBuf {
 }
 
 /// The same, but the first stage does not end before the test lets it.
-fn held(cluster: &Cluster) -> (PathBuf, Hold) {
+fn held(cluster: &Cluster) -> (PathBuf, StageBarrier) {
     let waits = "      while [ ! -e hold/go ]; do sleep 0.05; done\n      echo made > out/word\n    \
                  inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
     let pipeline = PIPELINE.replace("      echo made > out/word\n", waits);
@@ -107,7 +107,7 @@ fn two_stages_run_and_their_logs_and_artifacts_are_there() {
 
 #[test]
 fn f24_f1_a_run_survives_kills_of_the_coordinator_and_of_its_agent() {
-    let mut dice = Dice::new();
+    let mut dice = SeededRng::new();
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, hold) = held(&cluster);
     let run = submit(&cluster, &folder);
@@ -132,7 +132,7 @@ fn f24_f1_a_run_survives_kills_of_the_coordinator_and_of_its_agent() {
 
 #[test]
 fn f25_a_killed_shim_is_an_error_of_ours_and_tried_again() {
-    let mut dice = Dice::new();
+    let mut dice = SeededRng::new();
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, hold) = held(&cluster);
     let run = submit(&cluster, &folder);
@@ -156,7 +156,7 @@ fn f25_a_killed_shim_is_an_error_of_ours_and_tried_again() {
 
 #[test]
 fn the_cluster_goes_on_after_all_of_it_was_killed_at_once() {
-    let mut dice = Dice::new();
+    let mut dice = SeededRng::new();
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = repository(&cluster);
     let run = submit(&cluster, &folder);
@@ -190,7 +190,7 @@ fn whoever_does_not_follow_a_log_reads_to_the_present_and_no_further() {
 
 #[test]
 fn whoever_follows_a_run_reads_on_after_the_coordinator_was_killed() {
-    let mut dice = Dice::new();
+    let mut dice = SeededRng::new();
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, hold) = held(&cluster);
     let follower = cluster.cli_begun(&folder, &["run"]);

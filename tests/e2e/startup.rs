@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use runyard_harness::{COORDINATOR, Cluster, Sweep, skip, wait_for};
+use runyard_harness::{COORDINATOR, Cluster, ProcessSweeper, skip, wait_for};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -143,7 +143,7 @@ fn a43_the_program_has_no_way_to_put_a_bug_in() {
 fn a18_a_join_token_is_good_once() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     // And of the later one.
-    let _sweep = Sweep::of(cluster.root().join("late"));
+    let _sweep = ProcessSweeper::of(cluster.root().join("late"));
     let said =
         cluster.cli(cluster.root(), &["token", "create", "agent", "late", "-o", "json"]).exits(0);
     let token = said.json()["token"].as_str().expect("a token").to_owned();
@@ -223,7 +223,7 @@ fn an_agent_joins_from_another_network_namespace() {
         Err(lacks) => return skip(lacks),
     };
     let (dir, path) = initialised();
-    let _sweep = Sweep::of(dir.path());
+    let _sweep = ProcessSweeper::of(dir.path());
     let mut server = Command::new(BINARY)
         .args(["server", "--dir", &path, "--host", &space.host, "--listen"])
         .arg(format!("{}:0", space.host))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use runyard_harness::{Group, skip, wait_for, write_files};
+use runyard_harness::{HaCluster, skip, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
@@ -36,7 +36,7 @@ fn next_version() -> Option<PathBuf> {
 
 /// How the state says that a run was cancelled: the next version says it otherwise.
 #[track_caller]
-fn cancelled(group: &Group, folder: &Path) -> String {
+fn cancelled(group: &HaCluster, folder: &Path) -> String {
     let run = group.submit(folder);
     group.cli(group.root(), &["cancel", &run]).exits(0);
     let reason = group.wait_state(&run, "cancelled")["stages"][0]["tasks"][0]["reason"].clone();
@@ -44,7 +44,7 @@ fn cancelled(group: &Group, folder: &Path) -> String {
 }
 
 /// Stops a coordinator and starts it with another program, while somebody submits.
-fn replace(group: &mut Group, name: &str, binary: &Path, folder: &Path) -> String {
+fn replace(group: &mut HaCluster, name: &str, binary: &Path, folder: &Path) -> String {
     let submitted = group.cli_begun(folder, &["run", "-d"]);
     group.signal(name, Signal::SIGTERM);
     let ended = group.wait_end(name, OVER);
@@ -57,7 +57,7 @@ fn replace(group: &mut Group, name: &str, binary: &Path, folder: &Path) -> Strin
 }
 
 /// Waits until each coordinator has said which state version it knows; the group's own comes first.
-fn wait_known(group: &Group, wanted: &[u64]) {
+fn wait_known(group: &HaCluster, wanted: &[u64]) {
     wait_for(&format!("state versions {wanted:?}"), OVER, || {
         let said = group.cli(group.root(), &["cluster", "status", "-o", "json"]);
         if said.code != Some(0) {
@@ -81,7 +81,7 @@ fn wait_known(group: &Group, wanted: &[u64]) {
 fn f20_a_group_is_upgraded_under_work_goes_back_and_is_finalized() {
     let Some(next) = next_version() else { return };
     let now = PathBuf::from(BINARY);
-    let mut group = Group::start(&now, 3, 1);
+    let mut group = HaCluster::start(&now, 3, 1);
     let hold = group.hold();
     let (long, short) = (group.folder("long"), group.folder("short"));
     write_files(&long, &[("runyard.yaml", &hold.named_in(LONG))]);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Said, Sweep, patient, wait_for};
+use runyard_harness::{CliOutput, ProcessSweeper, scaled_timeout, wait_for};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
@@ -40,7 +40,7 @@ pub(crate) struct RecordedCluster {
     address: String,
     daemons: Vec<Child>,
     // Declared before `root`: workers must be gone before their files are removed.
-    _sweep: Sweep,
+    _sweep: ProcessSweeper,
     root: TempDir,
 }
 
@@ -51,7 +51,12 @@ impl RecordedCluster {
         tar.arg("-xpzf").arg(release.path("stored.tar.gz")).arg("-C").arg(root.path());
         let output = tar.arg("--no-same-owner").output().expect("tar starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        Self { address: String::new(), daemons: Vec::new(), _sweep: Sweep::of(root.path()), root }
+        Self {
+            address: String::new(),
+            daemons: Vec::new(),
+            _sweep: ProcessSweeper::of(root.path()),
+            root,
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -128,9 +133,9 @@ impl RecordedCluster {
     }
 
     /// Runs a command with the token in `token_file`.
-    pub(crate) fn cli_as(&self, token_file: &str, arguments: &str) -> Said {
+    pub(crate) fn cli_as(&self, token_file: &str, arguments: &str) -> CliOutput {
         let output = self.output_as(token_file, arguments);
-        Said {
+        CliOutput {
             call: format!("runyard {arguments}"),
             code: output.status.code(),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -139,7 +144,7 @@ impl RecordedCluster {
     }
 
     /// Runs a command as the recorded admin.
-    pub(crate) fn cli(&self, arguments: &str) -> Said {
+    pub(crate) fn cli(&self, arguments: &str) -> CliOutput {
         self.cli_as(ADMIN, arguments)
     }
 
@@ -152,7 +157,7 @@ impl RecordedCluster {
     /// Waits until a run has succeeded.
     #[track_caller]
     pub(crate) fn wait_succeeded(&self, run: &str) {
-        let seconds = patient(TIMEOUT).as_secs();
+        let seconds = scaled_timeout(TIMEOUT).as_secs();
         self.cli(&format!("watch {run} --wait-for succeeded --timeout {seconds}s")).exits(0);
     }
 
@@ -170,7 +175,7 @@ impl RecordedCluster {
         let name = "127.0.0.1".try_into().expect("an address");
         let tls = rustls::ClientConnection::new(Arc::new(config), name).expect("a TLS client");
         let tcp = TcpStream::connect(&self.address).expect("the coordinator listens");
-        tcp.set_read_timeout(Some(patient(TIMEOUT))).expect("a timeout");
+        tcp.set_read_timeout(Some(scaled_timeout(TIMEOUT))).expect("a timeout");
         let mut stream = rustls::StreamOwned::new(tls, tcp);
 
         // HTTP/1.0 has no chunked encoding, so the body is all that follows the header.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use runyard_harness::{http_ask, http_get, wait_for};
+use runyard_harness::{http_get, http_request, wait_for};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -59,7 +59,7 @@ fn assert_deployment_serves(cluster: &RecordedCluster, quality: &str) {
         }
         let url = deployment["addresses"][0].as_str().expect("the gateway's URL");
         let gateway = url.split('/').nth(2).and_then(|host| host.parse().ok()).expect("an address");
-        match http_ask(gateway, "/churn/quality") {
+        match http_request(gateway, "/churn/quality") {
             Ok((200, body)) if body.trim() == quality => Ok(()),
             other => Err(format!("{other:?}")),
         }

@@ -204,7 +204,7 @@ fn each_verb_answers_with_one_document_that_names_its_version() {
     ];
     let mut wrong = Vec::new();
     let mut seen: BTreeSet<String> = WITHOUT.iter().map(|(verb, _)| (*verb).to_owned()).collect();
-    let one_document = |said: &runyard_harness::Said, exit: i32| -> Result<(), String> {
+    let one_document = |said: &runyard_harness::CliOutput, exit: i32| -> Result<(), String> {
         if said.code != Some(exit) {
             return Err(format!("expected exit code {exit} of {said}"));
         }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use runyard_harness::{Cluster, Said, wait_for, write_files};
+use runyard_harness::{CliOutput, Cluster, wait_for, write_files};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -189,7 +189,7 @@ fn the_log_of_what_never_ends_is_printed_and_left() {
     cluster.wait_nodes("ready", 1);
     let run = submit(&cluster, &folder, "runyard.yaml");
     assert_eq!(cluster.wait_over(&run, PATIENCE)["state"], "succeeded");
-    let printed = |flags: &[&str]| -> Said {
+    let printed = |flags: &[&str]| -> CliOutput {
         let mut args = vec!["logs", "tiny@1/replica[0]"];
         args.extend(flags);
         cluster.cli(&folder, &args).exits(0)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use runyard_harness::{Group, wait_for, write_files};
+use runyard_harness::{HaCluster, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: python3 train.py }\n";
@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 fn a21_any_coordinator_refuses_with_the_role_that_is_missing_and_the_audit_has_it() {
-    let mut group = Group::start(BINARY, 3, 0);
+    let mut group = HaCluster::start(BINARY, 3, 0);
     let cli = |args: &[&str]| group.cli(group.root(), args);
     // It must be said where a role holds.
     let nowhere = cli(&["user", "set", "bob", "--role", "admin"]).exits(3);

@@ -1,6 +1,6 @@
-//! What clients need to call the coordinators of a [`Group`].
+//! What clients need to call the coordinators of a [`HaCluster`].
 
-use runyard_harness::Group;
+use runyard_harness::HaCluster;
 use runyard_transport::token::UserToken;
 use runyard_transport::{TrustAnchor, certificate_from_pem};
 
@@ -18,7 +18,7 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn of(group: &Group) -> Result<Self, Failure> {
+    pub(crate) fn of(group: &HaCluster) -> Result<Self, Failure> {
         let read = |path: &str| std::fs::read_to_string(group.root().join(path));
         let token = read("home/c1/admin.token")?.trim().parse();
         Ok(Self {
@@ -41,7 +41,7 @@ impl Access {
 }
 
 /// The process of a coordinator.
-pub(crate) fn pid(group: &Group, name: &str) -> Result<u32, Failure> {
+pub(crate) fn pid(group: &HaCluster, name: &str) -> Result<u32, Failure> {
     let home = group.root().join("home").join(name).display().to_string();
     let found = processes::with_argument(&home).into_iter().next();
     found.ok_or_else(|| format!("{name} does not run").into())

@@ -9,7 +9,7 @@ use super::*;
 const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
 
 /// The newest backup that holds so many runs, once there is one.
-fn newest(group: &Group, runs: u64, verb: &[&str]) -> Value {
+fn newest(group: &HaCluster, runs: u64, verb: &[&str]) -> Value {
     wait_for(&format!("a backup with {runs} runs"), OVER, || {
         let said = group.cli(group.root(), verb);
         let newest = match said.code {
@@ -22,7 +22,7 @@ fn newest(group: &Group, runs: u64, verb: &[&str]) -> Value {
 
 #[test]
 fn a_group_saves_itself_whoever_leads_and_any_of_its_backups_will_do_to_go_on() {
-    let mut group = Group::start(BINARY, 3, 1);
+    let mut group = HaCluster::start(BINARY, 3, 1);
     let root = group.root().to_owned();
     let folder = repository(&group, SHORT, "short");
     let by_itself = group.cli(&root, &["backup", "schedule", "-o", "json"]).exits(0).json();

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{TcpListener, TcpStream};
 
-use runyard_harness::{Group, wait_for, with_hosts};
+use runyard_harness::{HaCluster, wait_for, with_hosts};
 
 use super::{BINARY, OVER};
 
@@ -28,7 +28,7 @@ fn f12_a_name_with_a_dead_host_behind_it_leads_to_the_other_one() {
     // The resolver puts the host's own address first.
     let hosts = ["127.0.0.1 localhost", "127.0.0.1 runyard.test", "127.0.0.2 runyard.test"];
     with_hosts(&hosts, || {
-        let mut group = Group::start(BINARY, 1, 0);
+        let mut group = HaCluster::start(BINARY, 1, 0);
         let dead = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = dead.local_addr().expect("bound").port();
         let other = TcpListener::bind(("127.0.0.2", port)).expect("the same port");
@@ -45,7 +45,7 @@ fn f12_a_name_with_a_dead_host_behind_it_leads_to_the_other_one() {
 /// Whoever knows several coordinators waits for them as he would in the middle of a command.
 #[test]
 fn f12_a_call_that_finds_nobody_waits_for_the_first_coordinator_that_starts() {
-    let mut group = Group::start(BINARY, 1, 0);
+    let mut group = HaCluster::start(BINARY, 1, 0);
     group.kill("c1");
     let both = format!("127.0.0.1:1,{}", group.address("c1"));
     let calling = group.caller().at(&both).cli_begun(group.root(), &["nodes", "ls"]);
@@ -57,7 +57,7 @@ fn f12_a_call_that_finds_nobody_waits_for_the_first_coordinator_that_starts() {
 /// A group that has grown since somebody logged in, or an agent joined, and has lost the coordinator that both knew.
 #[test]
 fn f12_whoever_knew_one_coordinator_has_learned_of_those_that_came_later() {
-    let mut group = Group::start(BINARY, 1, 1);
+    let mut group = HaCluster::start(BINARY, 1, 1);
     let (root, first) = (group.root().to_owned(), group.address("c1").to_owned());
     let person = group.caller().log_in(&first);
     let known = || {

@@ -1,6 +1,6 @@
 //! A coordinator that began alone, as `server init` and `server` do, with its blobs to itself.
 
-use runyard_harness::{Group, Surroundings, wait_for, write_files};
+use runyard_harness::{HaCluster, HaClusterOptions, wait_for, write_files};
 
 use super::{BINARY, OVER, find};
 
@@ -21,8 +21,8 @@ stages:
 /// As in the guide: nothing is stopped for it, and nothing is moved by hand.
 #[test]
 fn a_coordinator_with_its_blobs_to_itself_becomes_one_of_three_and_all_is_read_without_it() {
-    let surroundings = Surroundings { own_blobs: true, ..Surroundings::default() };
-    let mut group = Group::start_in(surroundings, BINARY, 1, 1);
+    let surroundings = HaClusterOptions { own_blobs: true, ..HaClusterOptions::default() };
+    let mut group = HaCluster::start_in(surroundings, BINARY, 1, 1);
     // Ports that it was given stay when it begins anew.
     group.kill("c1");
     group.begin("c1");

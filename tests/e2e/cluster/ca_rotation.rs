@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use runyard_harness::{Group, wait_for, write_files};
+use runyard_harness::{HaCluster, wait_for, write_files};
 use runyard_proto::peer::CertificatesRequest;
 use runyard_proto::peer::peer_client::PeerClient;
 use runyard_transport::ca::Ca;
@@ -16,7 +16,7 @@ const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e
 const FINISH: [&str; 4] = ["cert", "rotate", "--authority", "--finish"];
 
 /// The authority that lies in a coordinator's directory, as whoever stole that has it.
-fn stolen(group: &Group, name: &str) -> Ca {
+fn stolen(group: &HaCluster, name: &str) -> Ca {
     let read = |file: &str| std::fs::read_to_string(group.home(name).join(file)).expect("read");
     let known: Value = serde_json::from_str(&read("group.json")).expect("JSON");
     let key = read("ca.key").trim().to_owned();
@@ -25,21 +25,21 @@ fn stolen(group: &Group, name: &str) -> Ca {
     Ca::from_pem(known["ca_pem"].as_str().expect("a certificate"), &key).expect("an authority")
 }
 
-fn listed(group: &Group, kind: &str) -> Vec<Value> {
+fn listed(group: &HaCluster, kind: &str) -> Vec<Value> {
     let all = group.cli(group.root(), &["cert", "ls", "-o", "json"]).exits(0).json();
     let all = all["items"].as_array().expect("a list").clone();
     all.into_iter().filter(|one| one["kind"] == kind).collect()
 }
 
 /// Takes the authorities of now where the test's own calls look for them, as an operator does for CI jobs.
-fn take_authorities(group: &Group) -> String {
+fn take_authorities(group: &HaCluster) -> String {
     let pem = group.cli(group.root(), &["cert", "ca"]).exits(0).stdout;
     std::fs::write(group.root().join("ca.pem"), &pem).expect("written");
     pem
 }
 
 /// How many coordinators take somebody for another one of them whose certificate is of this authority.
-fn fooled(group: &Group, ca: &Ca) -> usize {
+fn fooled(group: &HaCluster, ca: &Ca) -> usize {
     let pem = std::fs::read_to_string(group.root().join("ca.pem")).expect("read");
     let client_roots = authorities_from_pem(&pem).expect("certificates");
     let identity = ca.issue_peer(77, SystemTime::now()).expect("issued");
@@ -60,7 +60,7 @@ fn fooled(group: &Group, ca: &Ca) -> usize {
 #[test]
 #[ignore = "long: rotates the CA of three coordinators and their agents"]
 fn f42_another_authority_takes_over_while_a_group_works() {
-    let mut group = Group::start(BINARY, 3, 1);
+    let mut group = HaCluster::start(BINARY, 3, 1);
     let folder = group.folder("held");
     write_files(&folder, &[("runyard.yaml", &group.hold().named_in(HELD))]);
     let run = group.submit(&folder);

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use runyard_harness::{Clocks, Group, Surroundings, skip, wait_for, write_files};
+use runyard_harness::{FakeClocks, HaCluster, HaClusterOptions, skip, wait_for, write_files};
 
 use super::{BINARY, OVER, SHORT};
 
@@ -16,15 +16,15 @@ fn now_ms() -> u64 {
 #[test]
 #[ignore = "long: waits for several clock jumps to be detected"]
 fn f21_a_leader_whose_clock_jumps_lets_another_lead_and_the_states_time_stays_right() {
-    let Some(clocks) = Clocks::find() else {
+    let Some(clocks) = FakeClocks::find() else {
         return skip("no libfaketime");
     };
-    let surroundings = Surroundings { clocks: Some(clocks), ..Surroundings::default() };
-    let group = Group::start_in(surroundings, BINARY, 3, 1);
+    let surroundings = HaClusterOptions { clocks: Some(clocks), ..HaClusterOptions::default() };
+    let group = HaCluster::start_in(surroundings, BINARY, 3, 1);
     let short = group.folder("short");
     write_files(&short, &[("runyard.yaml", SHORT)]);
     // The others have heard it for long enough to judge.
-    let heard = |group: &Group| {
+    let heard = |group: &HaCluster| {
         wait_for("all clocks to be heard, and right", OVER, || {
             let said = group.cli(group.root(), &["cluster", "status", "-o", "json"]);
             let status =
@@ -64,7 +64,7 @@ fn f21_a_leader_whose_clock_jumps_lets_another_lead_and_the_states_time_stays_ri
 const DAY_MS: u64 = 86_400_000;
 
 /// When the certificate ends with which the node has its session; 0 while it has none.
-fn nodes_end_ms(group: &Group) -> Result<u64, String> {
+fn nodes_end_ms(group: &HaCluster) -> Result<u64, String> {
     let said = group.cli(group.root(), &["cert", "ls", "-o", "json"]);
     if said.code != Some(0) {
         return Err(said.to_string());
@@ -76,12 +76,12 @@ fn nodes_end_ms(group: &Group) -> Result<u64, String> {
 
 #[test]
 fn f21_a_clock_that_was_ahead_at_the_start_shuts_nobody_out_for_long() {
-    let Some(clocks) = Clocks::find() else {
+    let Some(clocks) = FakeClocks::find() else {
         return skip("no libfaketime");
     };
-    let surroundings = Surroundings { clocks: Some(clocks), ..Surroundings::default() };
-    let mut group = Group::start_in(surroundings, BINARY, 1, 1);
-    let wait_session = |group: &Group| {
+    let surroundings = HaClusterOptions { clocks: Some(clocks), ..HaClusterOptions::default() };
+    let mut group = HaCluster::start_in(surroundings, BINARY, 1, 1);
+    let wait_session = |group: &HaCluster| {
         wait_for("a session by a certificate of this time", OVER, || match nodes_end_ms(group)? {
             0 => Err("there is none".to_owned()),
             end if end > now_ms() + 31 * DAY_MS => Err(format!("it ends at {end}")),

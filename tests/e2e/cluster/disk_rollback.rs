@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use runyard_harness::{Group, wait_for, write_files};
+use runyard_harness::{HaCluster, wait_for, write_files};
 use serde_json::Value;
 
 use super::{BINARY, OVER, SHORT};
@@ -23,7 +23,7 @@ fn heard(home: &Path, id: &str) -> Result<u64, String> {
 }
 
 /// Waits until a coordinator has ended by itself, and holds it to what it says.
-fn wait_put_back(group: &mut Group, name: &str, remedy: &str) {
+fn wait_put_back(group: &mut HaCluster, name: &str, remedy: &str) {
     let log = group.home(name).with_extension("log");
     let said_before = fs_err::read_to_string(&log).expect("its log").len();
     group.launch(name);
@@ -35,7 +35,7 @@ fn wait_put_back(group: &mut Group, name: &str, remedy: &str) {
 
 #[test]
 fn f6_one_whose_disk_was_put_back_never_votes_again_and_nothing_is_lost() {
-    let mut group = Group::start(BINARY, 3, 0);
+    let mut group = HaCluster::start(BINARY, 3, 0);
     let short = group.folder("short");
     write_files(&short, &[("runyard.yaml", SHORT)]);
     let id = group.id("c3");

@@ -1,6 +1,6 @@
 //! F12: many agents at a group whose leader dies. None that lives is taken for lost; those that are dead are missed.
 
-use runyard_harness::{Fleet, Surroundings, exclusive_host};
+use runyard_harness::{FakeFleet, HaClusterOptions, exclusive_host};
 
 use super::*;
 
@@ -24,9 +24,9 @@ fn f12_of_many_agents_a_change_of_leader_loses_none_and_only_the_dead_are_missed
 fn change_leader_under(agents: usize, unreachable_after: Duration) {
     let timeout = format!("{}s", unreachable_after.as_secs());
     let coordinators_env = [("RUNYARD_NODE_UNREACHABLE_AFTER".to_owned(), timeout)].into();
-    let surroundings = Surroundings { coordinators_env, ..Surroundings::default() };
-    let mut group = Group::start_in(surroundings, BINARY, 3, 0);
-    let mut fleet = Fleet::of(&group);
+    let surroundings = HaClusterOptions { coordinators_env, ..HaClusterOptions::default() };
+    let mut group = HaCluster::start_in(surroundings, BINARY, 3, 0);
+    let mut fleet = FakeFleet::of(&group);
     fleet.join(&group, agents);
     let leader = group.leader();
     group.kill(&leader);

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use runyard_harness::Surroundings;
+use runyard_harness::HaClusterOptions;
 use serde_json::Value;
 
 use super::*;
@@ -32,7 +32,7 @@ fn attempts(run: &Value) -> &[Value] {
 
 /// Waits until the worker on `node-1` is prepared, and the other one is not.
 #[track_caller]
-fn wait_half_prepared(group: &Group, run: &str) {
+fn wait_half_prepared(group: &HaCluster, run: &str) {
     wait_for("one worker of two to be prepared", OVER, || {
         let said = group.cli(group.root(), &["describe", run, "-o", "json"]).exits(0).json();
         let workers = attempts(&said).iter().filter_map(|one| one["workers"].as_array()).flatten();
@@ -46,7 +46,7 @@ fn wait_half_prepared(group: &Group, run: &str) {
 }
 
 /// What is taken of each node: thousandths of a CPU, GPUs, and places of workers.
-fn reserved(group: &Group) -> [(u64, usize, usize); 2] {
+fn reserved(group: &HaCluster) -> [(u64, usize, usize); 2] {
     ["node-1", "node-2"].map(|name| {
         let node = group.cli(group.root(), &["nodes", "get", name, "-o", "json"]).exits(0).json();
         let list = |key: &str| node[key].as_array().expect("a list");
@@ -60,9 +60,11 @@ fn f43_a_gang_whose_leader_dies_before_all_are_prepared_runs_whole_and_once() {
     let programs = tempfile::tempdir().expect("a folder");
     let path = std::env::var("PATH").expect("a PATH");
     let path = format!("{}/{{node}}:{path}", programs.path().display());
-    let surroundings =
-        Surroundings { agents_env: [("PATH".to_owned(), path)].into(), ..Surroundings::default() };
-    let mut group = Group::start_in(surroundings, BINARY, 3, 2);
+    let surroundings = HaClusterOptions {
+        agents_env: [("PATH".to_owned(), path)].into(),
+        ..HaClusterOptions::default()
+    };
+    let mut group = HaCluster::start_in(surroundings, BINARY, 3, 2);
     let (hold, folder) = (group.hold(), group.folder("gang"));
     write_files(programs.path(), &[("node-2/python3", &hold.named_in(HELD_PYTHON))]);
     let program = std::fs::Permissions::from_mode(0o755);

@@ -7,7 +7,7 @@ use super::*;
 #[test]
 #[ignore = "long: waits out a transfer to a dead coordinator"]
 fn the_coordinator_that_is_named_leads() {
-    let mut group = Group::start(BINARY, 3, 0);
+    let mut group = HaCluster::start(BINARY, 3, 0);
     for _ in 0..2 {
         for name in group.names() {
             let id = group.id(&name);
@@ -30,7 +30,7 @@ fn the_coordinator_that_is_named_leads() {
 
 #[test]
 fn f18_nobody_leaves_without_whom_the_others_could_agree_on_nothing() {
-    let mut group = Group::start(BINARY, 3, 0);
+    let mut group = HaCluster::start(BINARY, 3, 0);
     let leader = group.leader();
     let others: Vec<String> = group.names().into_iter().filter(|name| *name != leader).collect();
     let [away, well] = [&others[0], &others[1]].map(|name| group.id(name));
@@ -50,7 +50,7 @@ fn f18_nobody_leaves_without_whom_the_others_could_agree_on_nothing() {
 }
 
 /// The fingerprints of what coordinators show to users, by their address.
-fn shown(group: &Group) -> BTreeMap<String, String> {
+fn shown(group: &HaCluster) -> BTreeMap<String, String> {
     let listed = group.cli(group.root(), &["cert", "ls", "-o", "json"]).exits(0).json();
     let items = listed["items"].as_array().expect("a list").iter();
     let text = |one: &serde_json::Value, key: &str| one[key].as_str().expect("a text").to_owned();
@@ -60,7 +60,7 @@ fn shown(group: &Group) -> BTreeMap<String, String> {
 
 #[test]
 fn f42_coordinators_make_new_certificates_when_they_are_asked_and_go_on() {
-    let mut group = Group::start(BINARY, 3, 1);
+    let mut group = HaCluster::start(BINARY, 3, 1);
     let first = shown(&group);
     assert_eq!(first.len(), 3, "{first:?}");
     let leader = group.leader();

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use nix::sys::signal::Signal;
-use runyard_harness::{Group, wait_for, write_files};
+use runyard_harness::{HaCluster, wait_for, write_files};
 
 use super::{BINARY, OVER, SHORT, find};
 
@@ -31,7 +31,7 @@ stages:
 /// As in CI: one address, by the environment, and nothing that is kept from one call to the next.
 #[test]
 fn f12_whoever_was_given_one_address_goes_on_when_that_coordinator_is_killed() {
-    let mut group = Group::start(BINARY, 3, 1);
+    let mut group = HaCluster::start(BINARY, 3, 1);
     let (hold, root) = (group.hold(), group.root().to_owned());
     let folder = group.folder("talks");
     write_files(&folder, &[("runyard.yaml", &hold.named_in(TALKS))]);
@@ -81,7 +81,7 @@ fn f12_whoever_was_given_one_address_goes_on_when_that_coordinator_is_killed() {
 #[test]
 #[ignore = "long: waits for two coordinators to be given up"]
 fn f13_f18_what_coordinators_noted_outlives_them_and_the_last_one_says_what_it_can_still_do() {
-    let mut group = Group::start(BINARY, 3, 1);
+    let mut group = HaCluster::start(BINARY, 3, 1);
     let (root, folder) = (group.root().to_owned(), group.folder("makes"));
     write_files(&folder, &[("runyard.yaml", MAKES)]);
     let run = group.submit(&folder);

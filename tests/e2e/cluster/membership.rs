@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use runyard_harness::{Caller, Group, Said, patient, wait_for, write_files};
+use runyard_harness::{CliOutput, CliRunner, HaCluster, scaled_timeout, wait_for, write_files};
 use serde_json::Value;
 
 use super::{BINARY, OVER, SHORT};
@@ -21,7 +21,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Who submits and reads all the time, each call by a program of its own.
 struct Client {
     /// He knew the first coordinator, and has learned of the others by himself.
-    caller: Caller,
+    caller: CliRunner,
     /// What was acknowledged.
     runs: Mutex<BTreeSet<String>>,
     /// The longest that a call took.
@@ -31,7 +31,7 @@ struct Client {
 
 impl Client {
     /// A failover is a pause, and no error: none is given up, and none is refused.
-    fn call(&self, folder: &Path, args: &[&str]) -> Said {
+    fn call(&self, folder: &Path, args: &[&str]) -> CliOutput {
         let begun = Instant::now();
         let said = self.caller.cli(folder, args).exits(0);
         let mut longest = self.longest.lock().expect("no panic");
@@ -58,12 +58,12 @@ impl Client {
     }
 }
 
-fn names(said: &Said) -> BTreeSet<String> {
+fn names(said: &CliOutput) -> BTreeSet<String> {
     said.stdout.lines().map(str::to_owned).collect()
 }
 
 /// What the group says of the coordinator with an id.
-fn peer(group: &Group, id: &str) -> Result<Value, String> {
+fn peer(group: &HaCluster, id: &str) -> Result<Value, String> {
     let said = group.cli(group.root(), &["cluster", "status", "-o", "json"]);
     if said.code != Some(0) {
         return Err(said.to_string());
@@ -74,7 +74,7 @@ fn peer(group: &Group, id: &str) -> Result<Value, String> {
 }
 
 /// Of five, the leader and one more are killed: the others take a run and see it through. Then both come back. The run's name.
-fn lose_two(group: &mut Group) -> String {
+fn lose_two(group: &mut HaCluster) -> String {
     group.begin_agent("node-1");
     group.wait_nodes(1);
     let leader = group.leader();
@@ -96,9 +96,9 @@ fn lose_two(group: &mut Group) -> String {
     run
 }
 
-fn change(group: &mut Group, client: &Client) {
+fn change(group: &mut HaCluster, client: &Client) {
     let root = group.root().to_owned();
-    let made = |group: &Group, args: &[&str]| {
+    let made = |group: &HaCluster, args: &[&str]| {
         group.cli(&root, &[&["cluster"], args, &["-o", "json"]].concat()).exits(0).json()
     };
 
@@ -153,7 +153,7 @@ fn change(group: &mut Group, client: &Client) {
 #[test]
 #[ignore = "long: five coordinators under load"]
 fn f18_a_group_grows_to_five_and_shrinks_again_while_clients_go_on() {
-    let mut group = Group::start(BINARY, 1, 0);
+    let mut group = HaCluster::start(BINARY, 1, 0);
     let folder = group.folder("waits");
     write_files(&folder, &[("runyard.yaml", WAITS)]);
     let client = Client {
@@ -180,7 +180,7 @@ fn f18_a_group_grows_to_five_and_shrinks_again_while_clients_go_on() {
     let runs = client.runs.into_inner().expect("no panic");
     let longest = client.longest.into_inner().expect("no panic");
     println!("{} runs were submitted; the longest call took {longest:?}", runs.len());
-    assert!(longest < patient(PAUSE_MAX), "nothing was answered for {longest:?}");
+    assert!(longest < scaled_timeout(PAUSE_MAX), "nothing was answered for {longest:?}");
     let listed = names(&group.cli(&folder, &["ps", "--all", "-q"]).exits(0));
     assert_eq!(listed, runs, "none is lost, and none is there twice");
 }

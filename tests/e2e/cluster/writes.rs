@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use runyard_harness::{Group, Surroundings, judged, judged_rows, wait_for, write_files};
+use runyard_harness::{
+    HaCluster, HaClusterOptions, scored_model_pipeline, scored_model_rows, wait_for, write_files,
+};
 use serde_json::Value;
 
 use super::{BINARY, OVER};
@@ -67,7 +69,7 @@ const CALLS: [(&[&str], &str, &str); 11] = [
 ];
 
 /// How often each of these events has happened.
-fn happened(group: &Group) -> BTreeMap<&'static str, usize> {
+fn happened(group: &HaCluster) -> BTreeMap<&'static str, usize> {
     let told = group.cli(group.root(), &["events", "-o", "json"]).exits(0).json();
     let events = told["items"].as_array().expect("events");
     let count = |kind: &str, part: &str| {
@@ -82,10 +84,16 @@ fn happened(group: &Group) -> BTreeMap<&'static str, usize> {
 fn f12_f17_commands_that_change_something_outlive_the_leader_and_act_once() {
     let offer = ["--simulate-gpus", "1", "--cpus", "4", "--gateway", "127.0.0.1:0"];
     let offer = offer.map(str::to_owned).into();
-    let surroundings = Surroundings { offer, ..Surroundings::default() };
-    let mut group = Group::start_in(surroundings, BINARY, 3, 1);
+    let surroundings = HaClusterOptions { offer, ..HaClusterOptions::default() };
+    let mut group = HaCluster::start_in(surroundings, BINARY, 3, 1);
     let (shop, folder) = (group.folder("shop"), group.folder("others"));
-    write_files(&shop, &[("runyard.yaml", &judged("shop", SERVED)), ("rows.csv", &judged_rows())]);
+    write_files(
+        &shop,
+        &[
+            ("runyard.yaml", &scored_model_pipeline("shop", SERVED)),
+            ("rows.csv", &scored_model_rows()),
+        ],
+    );
     let files = [("asks.yaml", ASKS), ("fails.yaml", FAILS), ("waits.yaml", WAITS)];
     write_files(&folder, &files);
     fs_err::write(folder.join("program"), program()).expect("written");
@@ -127,7 +135,7 @@ fn f12_f17_commands_that_change_something_outlive_the_leader_and_act_once() {
     let create =
         |name: &String| group.cli_begun(&folder, &["token", "create", "agent", name, "-o", "json"]);
     let begun: Vec<_> = names.iter().map(create).collect();
-    let tokens = |group: &Group| {
+    let tokens = |group: &HaCluster| {
         let listed = group.cli(group.root(), &["token", "ls", "-o", "json"]).exits(0).json();
         let items = listed["items"].as_array().expect("tokens").clone();
         let of =

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Sweep, skip};
+use runyard_harness::{ProcessSweeper, skip};
 
 use super::images::Registry;
 use super::podman::found;
@@ -84,7 +84,7 @@ impl Drop for Docker {
             std::thread::sleep(Duration::from_millis(50));
         }
         // If it hangs, or had crashed, it and the daemons that it has started are killed.
-        drop(Sweep::of(&self.dir));
+        drop(ProcessSweeper::of(&self.dir));
         let _ = self.daemon.wait();
     }
 }

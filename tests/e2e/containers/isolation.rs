@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use runyard_fake_driver::{Gpu, SCENE_VARIABLE, Scene, library};
-use runyard_harness::Sweep;
+use runyard_harness::ProcessSweeper;
 
 use super::*;
 
@@ -107,7 +107,7 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "gpu", "-o", "json"]);
     let token = said.exits(0).json()["token"].as_str().expect("a token").to_owned();
     let dir = cluster.folder("gpu");
-    let _sweep = Sweep::of(&dir);
+    let _sweep = ProcessSweeper::of(&dir);
     let mut agent = podman.told(Command::new(BINARY));
     agent.args(["agent", "--node", "gpu", "--cpus", "2", "--join"]);
     agent.arg(format!("{token}@{}", cluster.address())).arg("--dir").arg(dir.join("state"));

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use runyard_harness::{Builder, Cluster, skip};
+use runyard_harness::{Cluster, ClusterBuilder, skip};
 use tempfile::TempDir;
 
 use super::BINARY;
@@ -141,7 +141,7 @@ impl Podman {
     }
 
     /// The same, not started yet.
-    pub(crate) fn builder(&self, agents: u32) -> Builder {
+    pub(crate) fn builder(&self, agents: u32) -> ClusterBuilder {
         let text = |path: PathBuf| path.to_str().expect("text").to_owned();
         Cluster::builder(BINARY)
             .agents(agents)

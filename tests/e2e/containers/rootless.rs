@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Sweep, skip};
+use runyard_harness::{ProcessSweeper, skip};
 
 use super::*;
 
@@ -76,7 +76,7 @@ fn a_stage_works_in_a_container_of_a_plain_user() {
     }
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "-o", "json"]).exits(0);
     let join = format!("{}@{}", said.json()["token"].as_str().expect("a token"), cluster.address());
-    let _sweep = Sweep::of(&nobody.0);
+    let _sweep = ProcessSweeper::of(&nobody.0);
     let (dir, hold) =
         (nobody.0.join("agent").display().to_string(), cluster.hold().named_in("HOLD"));
     let offer = ["agent", "--node", "own", "--simulate-gpus", "0", "--cpus", "2"];

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Stdio;
 
-use runyard_harness::{judged, judged_rows};
+use runyard_harness::{scored_model_pipeline, scored_model_rows};
 
 use super::*;
 
@@ -62,7 +62,10 @@ fn revisions_whose_servers_want_one_port_run_side_by_side_in_containers() {
     podman.import_with(OWN_IMAGE, "second", &["WORKDIR /etc", OWN_COMMAND]);
     let mut cluster = podman.builder(1).gateway().start();
     let (model, serve) = (cluster.folder("model"), cluster.folder("serve"));
-    write_files(&model, &[("runyard.yaml", &judged("shop", "")), ("rows.csv", &judged_rows())]);
+    write_files(
+        &model,
+        &[("runyard.yaml", &scored_model_pipeline("shop", "")), ("rows.csv", &scored_model_rows())],
+    );
     cluster.cli(&model, &["run", "--wait"]).exits(0);
     let mut set = cluster.command(&serve, &["secrets", "set", "KEY"]);
     let mut set = set.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("it starts");

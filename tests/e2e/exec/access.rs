@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use runyard_harness::Group;
+use runyard_harness::HaCluster;
 use serde_json::Value;
 
 use super::*;
@@ -87,7 +87,7 @@ fn a23_a_revoked_token_ends_what_was_begun_in_a_worker() {
 
 #[test]
 fn f12_a_way_goes_by_any_coordinator_and_ends_in_words_with_the_leader() {
-    let mut group = Group::start(BINARY, 3, 1);
+    let mut group = HaCluster::start(BINARY, 3, 1);
     let folder: PathBuf = group.folder("long");
     write_files(&folder, &[("runyard.yaml", &group.hold().named_in(PIPELINE))]);
     let run = group.submit(&folder);
@@ -97,8 +97,9 @@ fn f12_a_way_goes_by_any_coordinator_and_ends_in_words_with_the_leader() {
         assert_eq!(said.exits(3).stdout, "here\n", "{name}");
     }
     let stays = group.cli_begun(group.root(), &["exec", &run, "sleep", "4715"]);
-    let is_there =
-        |group: &Group| processes_of(group.root()).iter().any(|line| line.trim() == "sleep 4715");
+    let is_there = |group: &HaCluster| {
+        processes_of(group.root()).iter().any(|line| line.trim() == "sleep 4715")
+    };
     wait_for("the command", OVER, || if is_there(&group) { Ok(()) } else { Err(String::new()) });
     let leader = group.leader();
     group.kill(&leader);

@@ -51,7 +51,7 @@ impl Person {
     /// Waits until a text is shown, and forgets all up to it.
     #[track_caller]
     fn sees(&mut self, text: &str) {
-        let give_up = Instant::now() + patient(OVER);
+        let give_up = Instant::now() + scaled_timeout(OVER);
         let mut buffer = [0; 4096];
         loop {
             if let Some(at) = self.shown.find(text) {

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use runyard_harness::{Cluster, Dice, Group, patient, program_copy, wait_for};
+use runyard_harness::{Cluster, HaCluster, SeededRng, program_copy, scaled_timeout, wait_for};
 
 use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
 
@@ -65,7 +65,7 @@ fn upgrade(cluster: &Cluster, program: &Path) {
 #[test]
 #[ignore = "long: twenty workers and nine restarts of their agent"]
 fn f24_twenty_workers_do_not_notice_an_agent_that_keeps_dying() {
-    let mut dice = Dice::new();
+    let mut dice = SeededRng::new();
     let own = tempfile::tempdir().expect("a folder");
     let passes = std::os::unix::fs::PermissionsExt::from_mode(0o711);
     std::fs::set_permissions(own.path(), passes).expect("it is ours");
@@ -98,7 +98,7 @@ fn f24_twenty_workers_do_not_notice_an_agent_that_keeps_dying() {
     std::thread::sleep(Duration::from_millis(dice.between(0, 400)));
     took.push(start_again(&mut cluster));
     took.sort();
-    assert!(took[took.len() / 2] <= patient(ADOPTED), "they were adopted after {took:?}");
+    assert!(took[took.len() / 2] <= scaled_timeout(ADOPTED), "they were adopted after {took:?}");
 
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "failed", "one of them fails, as it should: {over}");
@@ -122,7 +122,7 @@ fn f24_twenty_workers_do_not_notice_an_agent_that_keeps_dying() {
 
 #[test]
 fn an_agent_that_begins_anew_in_its_place_buries_whom_it_had_started() {
-    let mut group = Group::start(BINARY, 1, 1);
+    let mut group = HaCluster::start(BINARY, 1, 1);
     let numbers = |program: &str, args: &[&str]| -> Vec<String> {
         let said = Command::new(program).args(args).output().expect("procps");
         String::from_utf8_lossy(&said.stdout).split_whitespace().map(str::to_owned).collect()

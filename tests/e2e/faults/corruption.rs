@@ -56,7 +56,7 @@ fn rot(folder: &Path) -> usize {
 fn prepared(cluster: &Cluster) -> (PathBuf, String) {
     let folder = repository(cluster, "read", PIPELINE);
     fs_err::create_dir(folder.join("data")).expect("a folder");
-    let mut dice = runyard_harness::Dice::new();
+    let mut dice = runyard_harness::SeededRng::new();
     let numbers: Vec<u8> = (0..BYTES).map(|_| dice.between(0, 256) as u8).collect();
     fs_err::write(folder.join("data/numbers.bin"), numbers).expect("written");
     fs_err::write(folder.join(".gitignore"), "data\n").expect("written");

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use nix::sys::statvfs::statvfs;
-use runyard_harness::{COORDINATOR, Cluster, Dice, Group, wait_for, with_disks, write_files};
+use runyard_harness::{
+    COORDINATOR, Cluster, HaCluster, SeededRng, wait_for, with_disks, write_files,
+};
 
 use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
 
@@ -94,7 +96,7 @@ fn f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals() {
 fn f8_a_leader_whose_log_has_no_room_lets_one_that_has_some_lead() {
     with_disks(|disks| {
         // Of two, it is certain who leads next.
-        let mut group = Group::start(BINARY, 2, 0);
+        let mut group = HaCluster::start(BINARY, 2, 0);
         group.kill("c1");
         let disk = disks.put(&group.home("c1"), MIB);
         group.begin("c1");
@@ -132,7 +134,7 @@ fn f8_a_leader_whose_log_has_no_room_lets_one_that_has_some_lead() {
 
 /// Code that does not fit into the rest of a page.
 fn write_numbers(folder: &Path) {
-    let mut dice = Dice::new();
+    let mut dice = SeededRng::new();
     let numbers: Vec<u8> = (0..300_000).map(|_| dice.between(0, 256) as u8).collect();
     fs_err::write(folder.join("numbers.bin"), numbers).expect("written");
 }

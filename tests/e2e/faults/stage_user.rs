@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, User};
-use runyard_harness::{Cluster, Sweep, skip, wait_for, write_files};
+use runyard_harness::{Cluster, ProcessSweeper, skip, wait_for, write_files};
 
 use super::{BINARY, OVER, log, submit};
 
@@ -109,7 +109,7 @@ fn stages_of_root_are_another_users_with_all_that_they_need() {
     }
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let dir = cluster.folder("own");
-    let _sweep = Sweep::of(&dir);
+    let _sweep = ProcessSweeper::of(&dir);
     let agent = begin(&cluster, &dir, &cluster.folder("hold"), &[USER]);
     cluster.wait_nodes("ready", 1);
     let folder = cluster.folder("writes");
@@ -145,7 +145,7 @@ fn a28_stages_of_projects_with_users_of_their_own_read_nothing_of_each_other() {
     };
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let (dir, hold) = (place.path().join("own"), cluster.hold());
-    let _sweep = Sweep::of(&dir);
+    let _sweep = ProcessSweeper::of(&dir);
     let of_vision = format!("vision={OTHER}");
     let agent = begin(&cluster, &dir, &cluster.folder("hold"), &[USER, &of_vision]);
     cluster.wait_nodes("ready", 1);
@@ -222,7 +222,7 @@ fn a_mount_that_refuses_root_is_read_as_the_stages_user() {
 
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let dir = cluster.folder("own");
-    let _sweep = Sweep::of(&dir);
+    let _sweep = ProcessSweeper::of(&dir);
     // Those of one project alone can read it.
     let agent = begin(&cluster, &dir, &nas, &[OTHER, &format!("vision={USER}")]);
     cluster.wait_nodes("ready", 1);

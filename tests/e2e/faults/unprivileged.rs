@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Sweep, skip, wait_for, write_files};
+use runyard_harness::{ProcessSweeper, skip, wait_for, write_files};
 
 use super::{BINARY, OVER};
 
@@ -75,7 +75,7 @@ fn a28_who_runs_as_a_plain_users_agent_reads_neither_its_memory_nor_the_coordina
     if !by_nobody(home, BINARY, &["version"]).output().is_ok_and(|said| said.status.success()) {
         return skip("nobody can't run the binary here");
     }
-    let _sweep = Sweep::of(home);
+    let _sweep = ProcessSweeper::of(home);
     let path = |name: &str| home.join(name).display().to_string();
     let init = ["server", "init", "--dir", &path("server"), "-o", "json"];
     let made = by_nobody(home, BINARY, &init).output().expect("it runs").stdout;

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use runyard_harness::{Cluster, Sweep, processes_of, skip, wait_for};
+use runyard_harness::{Cluster, ProcessSweeper, processes_of, skip, wait_for};
 
 use super::{BINARY, OVER, repository, submit};
 
@@ -38,7 +38,7 @@ fn f32_a_node_without_namespaces_and_cgroups_says_so_and_leaves_nothing_all_the_
         cluster.cli(cluster.root(), &["token", "create", "agent", "weak", "-o", "json"]).exits(0);
     let join = format!("{}@{}", said.json()["token"].as_str().expect("a token"), cluster.address());
     let dir = cluster.folder("weak");
-    let _sweep = Sweep::of(&dir);
+    let _sweep = ProcessSweeper::of(&dir);
     let words = ["agent", "--node", "weak", "--join", &join, "--dir", &dir.display().to_string()];
     let mut agent = weak(&[&[BINARY][..], &words].concat()).spawn().expect("unshare starts");
     cluster.wait_nodes("ready", 1);

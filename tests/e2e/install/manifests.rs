@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::{Command, Output};
 
-use runyard_harness::Group;
+use runyard_harness::HaCluster;
 use serde_json::Value;
 
 use super::BINARY;
@@ -98,7 +98,7 @@ fn begin(dir: &Path, pod: &str) -> Output {
 #[test]
 fn coordinators_in_pods_make_one_group_and_join_it_by_their_tokens() {
     files("group");
-    let group = Group::start(BINARY, 1, 0);
+    let group = HaCluster::start(BINARY, 1, 0);
     let dir = tempfile::tempdir().expect("a folder");
     std::os::unix::fs::symlink(BINARY, dir.path().join("runyard")).expect("linked");
     for folder in ["join", "shared"] {

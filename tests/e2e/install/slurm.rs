@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use runyard_harness::{Cluster, Sweep, skip, wait_for, wait_none_left, write_files};
+use runyard_harness::{Cluster, ProcessSweeper, skip, wait_for, wait_none_left, write_files};
 use serde_json::Value;
 
 use super::BINARY;
@@ -182,7 +182,7 @@ fn an_allocation_of_slurm_is_a_node_while_it_lasts_and_hands_its_work_back() {
         }
     }
     let cluster = Cluster::builder(BINARY).agents(0).start();
-    let _sweep = Sweep::of(cluster.folder("slurm"));
+    let _sweep = ProcessSweeper::of(cluster.folder("slurm"));
     let slurm = Slurm::start(cluster.folder("scheduler"));
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "-o", "json"]).exits(0);
     let join = format!("{}@{}", said.json()["token"].as_str().expect("a token"), cluster.address());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Group, Sweep, wait_for, write_files};
+use runyard_harness::{HaCluster, ProcessSweeper, wait_for, write_files};
 use serde_json::Value;
 
 use super::BINARY;
@@ -36,10 +36,10 @@ fn agent(dir: &Path, before: u64) -> (i32, u64) {
 
 #[test]
 fn f24_a_first_process_begins_the_agent_again_and_hands_its_work_back_at_the_end() {
-    let group = Group::start(BINARY, 1, 0);
+    let group = HaCluster::start(BINARY, 1, 0);
     let dir: PathBuf = group.root().join("pod");
     group.folder("hold");
-    let _sweep = Sweep::of(&dir);
+    let _sweep = ProcessSweeper::of(&dir);
     let program = group.root().join("program");
     symlink(BINARY, &program).expect("linked");
     let mut first = group.begin_host("pod", &program, &dir);

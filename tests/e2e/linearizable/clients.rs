@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
-use runyard_harness::{Dice, Group};
+use runyard_harness::{HaCluster, SeededRng};
 use runyard_linearizability::{Answer, Call, Recorder};
 use runyard_proto::v1;
 use runyard_proto::v1::fleet_client::FleetClient;
@@ -79,7 +79,7 @@ pub(super) struct Clients {
 impl Clients {
     /// Of a group that has so many versions of a model; their history goes to a new file.
     pub(super) fn new(
-        group: &Group,
+        group: &HaCluster,
         runtime: &Handle,
         (model, versions): (&str, u64),
         history: &Path,
@@ -103,7 +103,7 @@ impl Clients {
     }
 
     /// From now on all coordinators of the group are called, and no others.
-    pub(super) fn meet(&self, group: &Group) {
+    pub(super) fn meet(&self, group: &HaCluster) {
         let read = |path: &str| fs_err::read_to_string(group.root().join(path)).expect("a file");
         let token = read("home/c1/admin.token").parse().expect("a token");
         let ca = certificate_from_pem(&read("ca.pem")).expect("a certificate");
@@ -158,7 +158,7 @@ impl Clients {
     }
 
     /// Calls anything, once in each `pause` or as often as answers come, until it is stopped.
-    pub(super) async fn client(&self, number: u32, mut dice: Dice, pause: Duration) {
+    pub(super) async fn client(&self, number: u32, mut dice: SeededRng, pause: Duration) {
         let (mut again, mut place) = (None, u64::from(number / FAITHFUL));
         let is_faithful = number.is_multiple_of(FAITHFUL);
         while !self.stopped.load(Ordering::Relaxed) {
@@ -236,7 +236,7 @@ impl Clients {
         }
     }
 
-    fn choose(&self, dice: &mut Dice) -> Call {
+    fn choose(&self, dice: &mut SeededRng) -> Call {
         let alias = format!("{}@{}-{}", self.model, self.slots, dice.between(0, ALIASES));
         let run = {
             let runs = locked(&self.runs);
@@ -258,7 +258,12 @@ impl Clients {
         }
     }
 
-    async fn try_at(&self, place: u64, (call, key): (&Call, RequestKey), dice: &mut Dice) -> Told {
+    async fn try_at(
+        &self,
+        place: u64,
+        (call, key): (&Call, RequestKey),
+        dice: &mut SeededRng,
+    ) -> Told {
         match timeout(PATIENCE, self.ask(self.peer(place), (call, key), dice)).await {
             Ok(Ok(answer)) => Told::Answer(answer),
             Ok(Err(status)) => understood(call, &status),
@@ -270,7 +275,7 @@ impl Clients {
         &self,
         peer: Peer,
         (call, key): (&Call, RequestKey),
-        dice: &mut Dice,
+        dice: &mut SeededRng,
     ) -> Result<Answer, Status> {
         let (mut runs, mut models) = (RunsClient::new(peer.clone()), ModelsClient::new(peer));
         let alias_of = |alias: &str| alias.rsplit('@').next().unwrap_or_default().to_owned();

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use runyard_harness::{Dice, Disk, Disks, Group};
+use runyard_harness::{HaCluster, MountNamespace, SeededRng, SmallDisk};
 
 use super::clients::Clients;
 
@@ -13,10 +13,10 @@ use super::clients::Clients;
 const DISK_MIB: u64 = 128;
 
 /// The disks of coordinators, by name.
-pub(super) type SmallDisks = BTreeMap<String, Disk>;
+pub(super) type SmallDisks = BTreeMap<String, SmallDisk>;
 
 /// Gives each coordinator a disk that can be filled.
-pub(super) fn small_disks(group: &mut Group, disks: &Disks) -> SmallDisks {
+pub(super) fn small_disks(group: &mut HaCluster, disks: &MountNamespace) -> SmallDisks {
     let names = group.names();
     let mut put = |name: String| {
         group.kill(&name);
@@ -65,10 +65,10 @@ impl Fault {
     /// Lets it happen.
     pub(super) fn strike(
         self,
-        group: &mut Group,
+        group: &mut HaCluster,
         disks: &SmallDisks,
         clients: &Clients,
-        dice: &mut Dice,
+        dice: &mut SeededRng,
     ) -> Struck {
         let leader = group.leader();
         if self == Self::FullDisk {
@@ -97,7 +97,7 @@ impl Fault {
     }
 
     /// Undoes it, as far as that is for an operator to do.
-    pub(super) fn heal(self, group: &mut Group, disks: &SmallDisks, struck: &str) {
+    pub(super) fn heal(self, group: &mut HaCluster, disks: &SmallDisks, struck: &str) {
         match self {
             Self::Killed => group.begin(struck),
             Self::Stopped => group.signal(struck, Signal::SIGCONT),
@@ -114,7 +114,7 @@ impl Fault {
     }
 }
 
-fn split(group: &Group, leader: &str, shape: u64) {
+fn split(group: &HaCluster, leader: &str, shape: u64) {
     let (network, names) = (group.network(), group.names());
     let others = names.iter().filter(|name| *name != leader);
     // A bridge is left between the leader and the last one.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use runyard_harness::{Group, Surroundings, wait_for, with_network};
+use runyard_harness::{HaCluster, HaClusterOptions, wait_for, with_network};
 use serde_json::Value;
 
 use super::{BINARY, LONG, OVER, done_in_one_go, nodes, repository, wait_ready};
@@ -37,14 +37,14 @@ fn tasks(run: &Value) -> &[Value] {
     run["stages"][0]["tasks"].as_array().map_or(&[], Vec::as_slice)
 }
 
-fn described(group: &Group, run: &str) -> Result<Value, String> {
+fn described(group: &HaCluster, run: &str) -> Result<Value, String> {
     let said = group.cli(group.root(), &["describe", run, "-o", "json"]);
     if said.code == Some(0) { Ok(said.json()) } else { Err(said.to_string()) }
 }
 
 /// Waits until all tasks of a run are in a state, and describes it.
 #[track_caller]
-fn wait_tasks(group: &Group, run: &str, state: &str, patience: Duration) -> Value {
+fn wait_tasks(group: &HaCluster, run: &str, state: &str, patience: Duration) -> Value {
     wait_for(&format!("the tasks of {run} to be {state}"), patience, || {
         let now = described(group, run)?;
         let (all, are_so) = (tasks(&now), |task: &Value| task["state"] == state);
@@ -76,9 +76,12 @@ fn pause_one_agent_and_cut_off_two(pause: Duration) {
             [("RUNYARD_NODE_UNREACHABLE_AFTER", "5s"), ("RUNYARD_NODE_LOST_AFTER", &lost_after)];
         let coordinators_env =
             timeouts.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let surroundings =
-            Surroundings { network: Some(network), coordinators_env, ..Surroundings::default() };
-        let mut group = Group::start_in(surroundings, BINARY, 1, 4);
+        let surroundings = HaClusterOptions {
+            network: Some(network),
+            coordinators_env,
+            ..HaClusterOptions::default()
+        };
+        let mut group = HaCluster::start_in(surroundings, BINARY, 1, 4);
         let stays = group.submit(&repository(&group, "long", LONG));
         let leaves = group.submit(&repository(&group, "away", AWAY));
         let still = node_of(&tasks(&wait_tasks(&group, &stays, "running", OVER))[0]);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use runyard_harness::{Group, wait_for, with_network};
+use runyard_harness::{HaCluster, wait_for, with_network};
 
 use super::{OVER, SHORT, others, repository, start};
 
@@ -12,7 +12,7 @@ const ELECTIONS_MAX: u64 = 2;
 const LASTS: Duration = Duration::from_secs(8);
 
 /// Lets the links fail, and waits for a leader that lasts; new work is done meanwhile.
-fn settles(group: &Group, what: &str, fail: impl FnOnce()) {
+fn settles(group: &HaCluster, what: &str, fail: impl FnOnce()) {
     let short = repository(group, "short", SHORT);
     let before = group.term();
     let at = Instant::now();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use runyard_harness::{Group, Way, patient, skip, wait_for, with_network};
+use runyard_harness::{HaCluster, LinkConditions, scaled_timeout, skip, wait_for, with_network};
 
 use super::{LONG, SHORT, done_in_one_go, hosts, others, repository, start, wait_ready};
 
@@ -14,7 +14,8 @@ const FLAPS: usize = 10;
 const FLAP: Duration = Duration::from_millis(500);
 const LOSSY: Duration = Duration::from_secs(12);
 /// Of each link. Two lie between two hosts: there three packets of ten are lost, and a third comes twice.
-const BAD: Way = Way { delay: Duration::from_millis(5), overtaken: 25, doubled: 20, lost: 16 };
+const BAD: LinkConditions =
+    LinkConditions { delay: Duration::from_millis(5), overtaken: 25, doubled: 20, lost: 16 };
 /// The command line goes on for half a minute while nobody answers, and its last call may take 20 s; the rest is for a host
 /// that is busy.
 const ANSWERED: Duration = Duration::from_secs(90);
@@ -22,7 +23,7 @@ const ANSWERED: Duration = Duration::from_secs(90);
 const CUT: Duration = Duration::from_secs(30);
 
 /// Submits without a pause while something happens. Says what was acknowledged, and how many calls failed.
-fn submit_during(group: &Group, folder: &Path, happens: impl FnOnce()) -> (Vec<String>, usize) {
+fn submit_during(group: &HaCluster, folder: &Path, happens: impl FnOnce()) -> (Vec<String>, usize) {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let submit = || {
@@ -31,7 +32,7 @@ fn submit_during(group: &Group, folder: &Path, happens: impl FnOnce()) -> (Vec<S
                 let begun = Instant::now();
                 let said = group.cli(folder, &["run", "-d"]);
                 assert!(
-                    begun.elapsed() < patient(ANSWERED),
+                    begun.elapsed() < scaled_timeout(ANSWERED),
                     "no answer for {:?}: {said}",
                     begun.elapsed()
                 );
@@ -53,14 +54,14 @@ fn submit_during(group: &Group, folder: &Path, happens: impl FnOnce()) -> (Vec<S
 }
 
 /// The warnings of these coordinators that they do not reach another one.
-fn cuts_told(group: &Group, names: &[String]) -> Vec<String> {
+fn cuts_told(group: &HaCluster, names: &[String]) -> Vec<String> {
     let log = |name: &String| fs_err::read_to_string(group.home(name).with_extension("log"));
     let logs: String = names.iter().map(|name| log(name).expect("its log")).collect();
     logs.lines().filter(|line| line.contains("a peer is cut")).map(str::to_owned).collect()
 }
 
 /// Nobody is told that a follower is gone; its connections end all the same, and each that misses another one says so once.
-fn a_follower_vanishes(group: &Group) {
+fn a_follower_vanishes(group: &HaCluster) {
     let (network, leader) = (group.network(), group.leader());
     let gone = others(group, &leader).remove(0);
     let rest = others(group, &gone);

@@ -2,13 +2,13 @@
 
 use std::process::{Child, Command, Stdio};
 
-use runyard_harness::{Group, Network, Surroundings, skip, wait_for, with_network};
+use runyard_harness::{HaCluster, HaClusterOptions, TestNetwork, skip, wait_for, with_network};
 
 use super::{BINARY, LONG, OVER, SHORT, done_in_one_go, repository};
 
 /// A stage's log is followed while it runs: for that the coordinator needs the agent, not the other way round.
 #[track_caller]
-fn works(group: &Group) {
+fn works(group: &HaCluster) {
     let run = group.submit(&repository(group, "long", LONG));
     let follower = group.cli_begun(group.root(), &["logs", &run, "--follow"]);
     wait_for("its first line", OVER, || {
@@ -30,8 +30,9 @@ fn an_agent_behind_nat_works_like_any_other() {
         if let Err(lacks) = network.plug_in_behind("gate", "node-1") {
             return skip(format!("no NAT here: {lacks}"));
         }
-        let surroundings = Surroundings { network: Some(network), ..Surroundings::default() };
-        works(&Group::start_in(surroundings, BINARY, 1, 1));
+        let surroundings =
+            HaClusterOptions { network: Some(network), ..HaClusterOptions::default() };
+        works(&HaCluster::start_in(surroundings, BINARY, 1, 1));
     });
 }
 
@@ -39,7 +40,7 @@ fn an_agent_behind_nat_works_like_any_other() {
 struct Proxy(Child);
 
 impl Proxy {
-    fn start(network: &Network, folder: &std::path::Path) -> std::io::Result<Self> {
+    fn start(network: &TestNetwork, folder: &std::path::Path) -> std::io::Result<Self> {
         let settings = folder.join("proxy.conf");
         fs_err::write(&settings, "Port 3128\nTimeout 600\nMaxClients 100\nAllow 10.77.0.0/24\n")?;
         let mut command = Command::new("tinyproxy");
@@ -65,11 +66,11 @@ fn an_agent_works_by_a_proxy_where_that_is_the_only_way() {
             Ok(started) => started,
             Err(error) => return skip(format!("tinyproxy: {error}")),
         };
-        let surroundings = Surroundings {
+        let surroundings = HaClusterOptions {
             network: Some(network),
             agents_env: [("HTTPS_PROXY".into(), format!("http://{proxy}:3128"))].into(),
-            ..Surroundings::default()
+            ..HaClusterOptions::default()
         };
-        works(&Group::start_in(surroundings, BINARY, 1, 1));
+        works(&HaCluster::start_in(surroundings, BINARY, 1, 1));
     });
 }

@@ -3,7 +3,10 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use runyard_harness::{Dice, Group, Surroundings, Way, skip, wait_for, with_network, write_files};
+use runyard_harness::{
+    HaCluster, HaClusterOptions, LinkConditions, SeededRng, skip, wait_for, with_network,
+    write_files,
+};
 
 use super::{
     BINARY, LONG, OVER, SHORT, done_in_one_go, hosts, never_lost, repository, start, wait_ready,
@@ -15,14 +18,15 @@ const BYTES: usize = 200_000;
 /// On a host that is busy besides, all answers to heartbeats may be late once. It would be one for each large entry.
 const ELECTIONS_MAX: u64 = 1;
 /// Of each link. Two lie between two hosts, so an answer takes 400 ms there.
-const FAR: Way = Way { delay: Duration::from_millis(100), overtaken: 0, doubled: 0, lost: 0 };
+const FAR: LinkConditions =
+    LinkConditions { delay: Duration::from_millis(100), overtaken: 0, doubled: 0, lost: 0 };
 /// Submitted one after another while hosts are far from each other.
 const RUNS: usize = 5;
 /// In the snapshot, and again as entries.
 const LARGE: usize = 5;
 
 /// Submits a pipeline whose text can't be made smaller, of a run that asks for more than there is.
-fn submit_large(group: &Group, dice: &mut Dice) {
+fn submit_large(group: &HaCluster, dice: &mut SeededRng) {
     let mut noise = String::new();
     while noise.len() < BYTES {
         let _ = write!(noise, "{:016x}", dice.between(0, u64::MAX));
@@ -36,7 +40,7 @@ fn submit_large(group: &Group, dice: &mut Dice) {
 }
 
 /// Begins anew from a backup: whoever enters then gets a snapshot.
-fn begin_from_snapshot(group: &mut Group) {
+fn begin_from_snapshot(group: &mut HaCluster) {
     let (home, key) = (group.home("c1"), group.root().join("kept.key"));
     fs_err::copy(home.join("sealing.key"), &key).expect("copied");
     group.cli(group.root(), &["backup", "save", "copy"]).exits(0);
@@ -52,9 +56,10 @@ fn begin_from_snapshot(group: &mut Group) {
 #[ignore = "long: sends a snapshot over 1 Mbit/s"]
 fn f16_over_a_slow_link_neither_snapshots_nor_entries_cost_a_leader_or_a_node() {
     with_network(|network| {
-        let surroundings = Surroundings { network: Some(network), ..Surroundings::default() };
-        let mut group = Group::start_in(surroundings, BINARY, 1, 1);
-        let mut dice = Dice::new();
+        let surroundings =
+            HaClusterOptions { network: Some(network), ..HaClusterOptions::default() };
+        let mut group = HaCluster::start_in(surroundings, BINARY, 1, 1);
+        let mut dice = SeededRng::new();
         (0..LARGE).for_each(|_| submit_large(&group, &mut dice));
         begin_from_snapshot(&mut group);
         let long = repository(&group, "long", LONG);

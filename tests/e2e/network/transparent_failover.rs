@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use runyard_harness::{
-    Group, SERVED, Surroundings, http_get, judged, judged_rows, wait_for, with_network, write_files,
+    HaCluster, HaClusterOptions, SERVED, http_get, scored_model_pipeline, scored_model_rows,
+    wait_for, with_network, write_files,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +17,7 @@ const PORT: u16 = 8_080;
 const OFFER: [&str; 6] = ["--simulate-gpus", "1", "--cpus", "2", "--gateway", "0.0.0.0:8080"];
 
 /// Loses the leader in one way, waits for another one, and has it back.
-fn lose_leader(group: &mut Group, way: &str) {
+fn lose_leader(group: &mut HaCluster, way: &str) {
     let lost = group.leader();
     match way {
         "kill" => group.kill(&lost),
@@ -44,10 +45,10 @@ fn f12_f13_served_models_and_followed_logs_do_not_see_that_a_leader_is_lost() {
     with_network(|network| {
         let offer = OFFER.map(str::to_owned).to_vec();
         let surroundings =
-            Surroundings { network: Some(network), offer, ..Surroundings::default() };
-        let mut group = Group::start_in(surroundings, BINARY, 3, 1);
-        let served = repository(&group, "served", &judged("served", SERVED));
-        write_files(&served, &[("rows.csv", &judged_rows())]);
+            HaClusterOptions { network: Some(network), offer, ..HaClusterOptions::default() };
+        let mut group = HaCluster::start_in(surroundings, BINARY, 3, 1);
+        let served = repository(&group, "served", &scored_model_pipeline("served", SERVED));
+        write_files(&served, &[("rows.csv", &scored_model_rows())]);
         group.cli(&served, &["run", "--wait"]).exits(0);
         let run = group.submit(&repository(&group, "long", LONG));
         group.wait_state(&run, "running");

@@ -1,6 +1,6 @@
 //! Hosts that reach the coordinators and not each other: no gang spans them, and whoever looks is told why.
 
-use runyard_harness::{Group, Surroundings, wait_for, with_network};
+use runyard_harness::{HaCluster, HaClusterOptions, wait_for, with_network};
 
 use super::{BINARY, OVER, repository};
 
@@ -11,8 +11,9 @@ fn a_gang_waits_while_a_firewall_stands_between_its_hosts_and_everybody_is_told(
     with_network(|mut network| {
         let hosts = ["node-1", "node-2"].map(|host| network.plug_in(host));
         network.cut("node-1", "node-2");
-        let surroundings = Surroundings { network: Some(network), ..Surroundings::default() };
-        let group = Group::start_in(surroundings, BINARY, 1, 2);
+        let surroundings =
+            HaClusterOptions { network: Some(network), ..HaClusterOptions::default() };
+        let group = HaCluster::start_in(surroundings, BINARY, 1, 2);
         let says = |words: &[&str], what: &str| {
             wait_for(&format!("`{}` to say why", words.join(" ")), OVER, || {
                 let said = group.cli(group.root(), words);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use runyard_harness::{Group, skip};
+use runyard_harness::{HaCluster, skip};
 
 use super::*;
 
@@ -38,7 +38,7 @@ impl Drop for Threads {
 }
 
 /// Those who ask another one than `poor` change things all the time, for longer than a node may be silent.
-fn check_served(group: &mut Group, poor: &str) {
+fn check_served(group: &mut HaCluster, poor: &str) {
     let other = group.names().into_iter().find(|name| name != poor).expect("there are three");
     let (begun, mut changes) = (Instant::now(), 0);
     while begun.elapsed() < LONGER_THAN_SILENCE {
@@ -60,7 +60,7 @@ fn f45_a_group_goes_on_whose_leader_has_no_descriptor_or_thread_left() {
     let threads = Threads::counted();
     let poor = Poor::new();
     poor.give("descriptors", DESCRIPTORS);
-    let mut group = Group::start(poor.program(), 3, 2);
+    let mut group = HaCluster::start(poor.program(), 3, 2);
     let folder = group.folder("held");
     write_files(&folder, &[("runyard.yaml", &group.hold().named_in(HELD))]);
     let run = group.submit(&folder);

@@ -66,7 +66,7 @@ fn a39_while_a_project_floods_with_logs_metrics_and_bytes_the_others_go_on() {
         let said = cluster.cli(folder, args).exits(0);
         let took = begun.elapsed();
         slowest = slowest.max(took);
-        assert!(took < patient(ANSWERED_WITHIN), "{args:?} took {took:?}");
+        assert!(took < scaled_timeout(ANSWERED_WITHIN), "{args:?} took {took:?}");
         calls += 1;
         said
     };

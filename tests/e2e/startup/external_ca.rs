@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_harness::{Group, Surroundings, skip_without, write_files};
+use runyard_harness::{HaCluster, HaClusterOptions, skip_without, write_files};
 
 use super::*;
 
@@ -84,9 +84,9 @@ fn a_group_goes_by_an_authority_that_another_one_signed() {
     std::fs::write(office.at("chain.pem"), both.map(|text| text.expect("read")).concat())
         .expect("written");
     let authority = Some((office.at("chain.pem"), office.at("gpus.key")));
-    let surroundings = Surroundings { authority, ..Surroundings::default() };
+    let surroundings = HaClusterOptions { authority, ..HaClusterOptions::default() };
     // A further coordinator and an agent join by its pin.
-    let mut group = Group::start_in(surroundings, BINARY, 2, 1);
+    let mut group = HaCluster::start_in(surroundings, BINARY, 2, 1);
     for name in ["c1", "c2"] {
         office.visits("root.pem", group.address(name));
     }
@@ -137,8 +137,8 @@ fn authorities_of_all_kinds_sign_for_a_group_and_what_will_not_do_is_refused_wit
         let (certificate, key) =
             (office.at(&format!("{name}.pem")), office.at(&format!("{name}.key")));
         let surroundings =
-            Surroundings { authority: Some((certificate, key)), ..Surroundings::default() };
-        let group = Group::start_in(surroundings, BINARY, 1, 0);
+            HaClusterOptions { authority: Some((certificate, key)), ..HaClusterOptions::default() };
+        let group = HaCluster::start_in(surroundings, BINARY, 1, 0);
         office.visits(&format!("{name}.pem"), group.address("c1"));
     }
     let dir = office.at("server");

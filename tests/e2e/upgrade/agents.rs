@@ -7,7 +7,9 @@ use std::process::Child;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{Group, Sweep, exclusive_host, program_copy, wait_for, write_files};
+use runyard_harness::{
+    HaCluster, ProcessSweeper, exclusive_host, program_copy, wait_for, write_files,
+};
 use serde_json::Value;
 
 use super::{BINARY, OVER, next_version};
@@ -33,11 +35,11 @@ const BAD: &str = "#!/bin/sh\n[ \"$1\" = version ] && exec echo '{\"client\": {\
 /// The hosts of a test, each with a program of its own.
 struct Hosts {
     first: Vec<Child>,
-    _sweeps: Vec<Sweep>,
+    _sweeps: Vec<ProcessSweeper>,
 }
 
 impl Hosts {
-    fn begin(group: &Group) -> Self {
+    fn begin(group: &HaCluster) -> Self {
         let own = program_copy(Path::new(BINARY), group.root().join("program"));
         let (mut first, mut sweeps) = (Vec::new(), Vec::new());
         for node in NODES {
@@ -45,7 +47,7 @@ impl Hosts {
             fs_err::create_dir_all(&dir).expect("a folder");
             let program = program_of(group, node);
             fs_err::hard_link(&own, &program).expect("linked");
-            sweeps.push(Sweep::of(&dir));
+            sweeps.push(ProcessSweeper::of(&dir));
             first.push(group.begin_host(node, &program, &dir));
         }
         group.wait_nodes(NODES.len());
@@ -62,12 +64,12 @@ impl Hosts {
     }
 }
 
-fn program_of(group: &Group, node: &str) -> PathBuf {
+fn program_of(group: &HaCluster, node: &str) -> PathBuf {
     group.root().join(format!("runyard-{node}"))
 }
 
 /// What the group says of nodes, by name.
-fn nodes(group: &Group) -> BTreeMap<String, Value> {
+fn nodes(group: &HaCluster) -> BTreeMap<String, Value> {
     let said = group.cli(group.root(), &["nodes", "ls", "-o", "json"]).exits(0).json();
     let items = said["items"].as_array().expect("nodes").clone();
     let name = |node: &Value| node["name"].as_str().expect("a name").to_owned();
@@ -75,7 +77,7 @@ fn nodes(group: &Group) -> BTreeMap<String, Value> {
 }
 
 /// How far each node is in the newest upgrade.
-fn steps(group: &Group) -> (String, BTreeMap<String, String>) {
+fn steps(group: &HaCluster) -> (String, BTreeMap<String, String>) {
     let said = group.cli(group.root(), &["nodes", "upgrade", "status", "-o", "json"]).exits(0);
     let said = said.json();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -88,7 +90,7 @@ fn steps(group: &Group) -> (String, BTreeMap<String, String>) {
 fn f24_the_group_upgrades_its_agents_under_their_workers_and_halts_at_the_first_that_fails() {
     let _host = exclusive_host();
     let Some(next) = next_version() else { return };
-    let group = Group::start(BINARY, 1, 0);
+    let group = HaCluster::start(BINARY, 1, 0);
     group.folder("hold");
     let hosts = Hosts::begin(&group);
     let folder = group.folder("count");

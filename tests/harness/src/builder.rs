@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use crate::Cluster;
+use crate::barrier;
 use crate::cluster::{self, AgentOptions, ClusterOptions};
-use crate::hold;
 
 /// A cluster that is not started yet.
 #[derive(Debug, Clone)]
-pub struct Builder {
+pub struct ClusterBuilder {
     binary: PathBuf,
     agents: u32,
     gpus: u32,
@@ -23,7 +23,7 @@ pub struct Builder {
     lasting: Option<PathBuf>,
 }
 
-impl Builder {
+impl ClusterBuilder {
     pub(crate) fn new(binary: PathBuf) -> Self {
         Self {
             binary,
@@ -91,7 +91,7 @@ impl Builder {
         // Stages may be another user's: he passes through to his own.
         let passes = std::os::unix::fs::PermissionsExt::from_mode(0o711);
         std::fs::set_permissions(dir.path(), passes).expect("it is ours");
-        let held = dir.path().join(hold::FOLDER);
+        let held = dir.path().join(barrier::FOLDER);
         std::fs::create_dir(&held).expect("a folder");
         let any_port = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
         let agents = (1..=self.agents).map(|number| AgentOptions {

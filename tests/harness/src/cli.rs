@@ -5,7 +5,7 @@ use std::process::Output;
 
 /// What a call of the command line came to.
 #[derive(Debug)]
-pub struct Said {
+pub struct CliOutput {
     /// The call, for messages.
     pub call: String,
     /// Its exit code; `None` if a signal ended it.
@@ -16,7 +16,7 @@ pub struct Said {
     pub stderr: String,
 }
 
-impl Said {
+impl CliOutput {
     pub(crate) fn new(call: String, output: Output) -> Self {
         Self {
             call,
@@ -47,7 +47,7 @@ impl Said {
     }
 }
 
-impl std::fmt::Display for Said {
+impl std::fmt::Display for CliOutput {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { call, code, stdout, stderr } = self;
         write!(f, "`{call}`, which exited with {code:?}\nstdout:\n{stdout}\nstderr:\n{stderr}")

@@ -5,9 +5,9 @@ use std::process::Command;
 
 /// Debian's `libfaketime`, which answers in the kernel's place.
 #[derive(Debug, Clone)]
-pub struct Clocks(PathBuf);
+pub struct FakeClocks(PathBuf);
 
-impl Clocks {
+impl FakeClocks {
     /// `None` where the host does not have it.
     pub fn find() -> Option<Self> {
         let places = fs_err::read_dir("/usr/lib").ok()?;

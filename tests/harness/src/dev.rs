@@ -7,28 +7,28 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::Said;
+use crate::CliOutput;
 
 /// What `dev` says last when it is ready.
 const READY: &str = "Ctrl-C stops it all";
 
 /// A `runyard dev` that is ready. Dropped, it is stopped in order.
 #[derive(Debug)]
-pub struct Dev {
+pub struct DevProcess {
     child: Child,
-    home: Home,
+    home: UserHome,
     said: String,
 }
 
 /// A folder with a person's own settings and caches, from which the binary is called.
 #[derive(Debug, Clone)]
-pub struct Home {
+pub struct UserHome {
     binary: PathBuf,
     folder: PathBuf,
     cache: PathBuf,
 }
 
-impl Home {
+impl UserHome {
     /// Verbs of `binary` are run in `folder`; settings lie there as well, caches below `cache`.
     pub fn new(
         binary: impl Into<PathBuf>,
@@ -64,9 +64,9 @@ impl Home {
     ///
     /// # Panics
     /// When the binary does not start.
-    pub fn cli(&self, args: &[&str]) -> Said {
+    pub fn cli(&self, args: &[&str]) -> CliOutput {
         let output = self.command().args(args).output().expect("the binary starts");
-        Said::new(format!("runyard {}", args.join(" ")), output)
+        CliOutput::new(format!("runyard {}", args.join(" ")), output)
     }
 
     /// Starts `dev` on free ports with further flags, and waits until it is ready.
@@ -74,7 +74,7 @@ impl Home {
     /// # Panics
     /// When it ends instead; what it said is in the message.
     #[track_caller]
-    pub fn dev(&self, flags: &[&str]) -> Dev {
+    pub fn dev(&self, flags: &[&str]) -> DevProcess {
         let mut child = self
             .command()
             .args(["dev", "--port", "0", "--gateway-port", "0"])
@@ -96,11 +96,11 @@ impl Home {
         let read = data.read(&mut first).unwrap_or_default();
         said.push_str(&String::from_utf8_lossy(&first[..read]));
         std::thread::spawn(move || std::io::copy(&mut data, &mut std::io::sink()));
-        Dev { child, home: self.clone(), said }
+        DevProcess { child, home: self.clone(), said }
     }
 }
 
-impl Dev {
+impl DevProcess {
     /// All that it said until it was ready.
     pub fn said(&self) -> &str {
         &self.said
@@ -153,7 +153,7 @@ impl Dev {
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevProcess {
     /// Of a test that failed, nothing stays behind.
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {

@@ -8,28 +8,28 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
-use crate::apart::apart;
-use crate::{OnMains, wait_for};
+use crate::isolated::run_isolated;
+use crate::{PowerCutDisk, wait_for};
 
 const NOTHING: Option<&str> = None;
 /// How long a folder that nobody uses any more may take to be at rest.
-const COPIED: Duration = Duration::from_secs(30);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The right to mount, in this thread and in the processes that it starts.
 #[derive(Debug)]
-pub struct Disks(());
+pub struct MountNamespace(());
 
 /// Runs a test in a thread that has mounts of its own, which end with it and with what it started,
 /// however they end. Skipped, loudly, where the kernel does not allow that.
 ///
 /// # Panics
 /// When the test does.
-pub fn with_disks(body: impl FnOnce(&Disks) + Send) {
+pub fn with_disks(body: impl FnOnce(&MountNamespace) + Send) {
     let mounts = || match own_mounts() {
-        Ok(()) => Ok(Disks(())),
+        Ok(()) => Ok(MountNamespace(())),
         Err(errno) => Err(format!("mounts of its own need root: {errno}")),
     };
-    apart(mounts, |disks| body(&disks));
+    run_isolated(mounts, |disks| body(&disks));
 }
 
 /// Gives this thread, and what it starts, mounts that nobody else sees.
@@ -38,18 +38,18 @@ pub(crate) fn own_mounts() -> Result<(), Errno> {
     mount(NOTHING, "/", NOTHING, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NOTHING)
 }
 
-impl Disks {
+impl MountNamespace {
     /// Puts a disk of so many MiB over a folder, whose files are copied there.
     ///
     /// # Panics
     /// When it can't be mounted.
-    pub fn put(&self, over: &Path, mib: u64) -> Disk {
+    pub fn put(&self, over: &Path, mib: u64) -> SmallDisk {
         let aside = set_aside(over);
         let data = format!("size={mib}m,mode=0755");
         mount(Some("small"), over, Some("tmpfs"), MsFlags::empty(), Some(data.as_str()))
             .unwrap_or_else(|errno| panic!("a disk over {}: {errno}", over.display()));
         copy(&aside, over);
-        Disk { path: over.to_path_buf() }
+        SmallDisk { path: over.to_path_buf() }
     }
 
     /// Puts a disk of so many MiB over a folder, whose power can be cut. The folder's files are on it, durably.
@@ -59,8 +59,8 @@ impl Disks {
     ///
     /// # Panics
     /// When the folder can't be moved.
-    pub fn put_on_mains(&self, over: &Path, mib: u64) -> Result<OnMains, String> {
-        let disk = OnMains::make(over, mib)?;
+    pub fn put_on_mains(&self, over: &Path, mib: u64) -> Result<PowerCutDisk, String> {
+        let disk = PowerCutDisk::make(over, mib)?;
         let aside = set_aside(over);
         disk.plug_in()?;
         copy(&aside, over);
@@ -78,7 +78,7 @@ fn set_aside(over: &Path) -> PathBuf {
 }
 
 fn copy(aside: &Path, over: &Path) {
-    wait_for("a whole copy", COPIED, || {
+    wait_for("a whole copy", RELEASE_TIMEOUT, || {
         // What a killed process left may be put in order, and its files be gone while `cp` comes to them.
         let copied =
             std::process::Command::new("cp").arg("-a").arg(aside.join(".")).arg(over).output();
@@ -90,11 +90,11 @@ fn copy(aside: &Path, over: &Path) {
 
 /// A small disk. Dropped, it is gone from its folder, as soon as nobody uses it any more.
 #[derive(Debug)]
-pub struct Disk {
+pub struct SmallDisk {
     path: PathBuf,
 }
 
-impl Disk {
+impl SmallDisk {
     fn ballast(&self) -> PathBuf {
         self.path.join("ballast")
     }
@@ -129,7 +129,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         // It goes with the thread's mounts in any case; the folder below can be removed now. Where the test has failed, what
         // it started is yet to be ended, and workers are found by their files.

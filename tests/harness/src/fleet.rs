@@ -27,50 +27,50 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::{Group, wait_for};
+use crate::{HaCluster, wait_for};
 
 /// GPUs of each, with a reading a second.
 const GPUS: u32 = 8;
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// So many join at a time.
 const JOINING: usize = 16;
 /// Between the end of a session and the next, as agents have it.
-const AGAIN: Backoff =
+const RECONNECT_BACKOFF: Backoff =
     Backoff { base: Duration::from_millis(50), max: Duration::from_secs(3), budget: Duration::MAX };
 /// After one that was open for so long the next try comes soon.
 const GOOD_AFTER: Duration = Duration::from_secs(1);
-const READY: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Agents without a host. They end with this.
 #[derive(Debug)]
-pub struct Fleet {
+pub struct FakeFleet {
     runtime: Option<Runtime>,
-    way: Way,
-    agents: BTreeMap<String, Agent>,
+    way: FleetConnection,
+    agents: BTreeMap<String, FakeAgent>,
 }
 
 /// How the group is reached, and by whom.
 #[derive(Debug, Clone)]
-struct Way {
+struct FleetConnection {
     addresses: Vec<String>,
     ca: Vec<u8>,
     token: UserToken,
 }
 
 #[derive(Debug)]
-struct Agent {
+struct FakeAgent {
     is_mute: Arc<AtomicBool>,
     life: JoinHandle<()>,
 }
 
-impl Fleet {
+impl FakeFleet {
     /// An empty one of a group.
     ///
     /// # Panics
     /// When the group has no coordinator.
-    pub fn of(group: &Group) -> Self {
+    pub fn of(group: &HaCluster) -> Self {
         let read = |path: &str| fs_err::read_to_string(group.root().join(path)).expect("a file");
-        let way = Way {
+        let way = FleetConnection {
             addresses: group.addresses().split(',').map(str::to_owned).collect(),
             ca: certificate_from_pem(&read("ca.pem")).expect("a certificate").to_vec(),
             token: read("home/c1/admin.token").trim().parse().expect("a token"),
@@ -84,7 +84,7 @@ impl Fleet {
     ///
     /// # Panics
     /// When one is refused.
-    pub fn join(&mut self, group: &Group, count: usize) {
+    pub fn join(&mut self, group: &HaCluster, count: usize) {
         let first = self.agents.len();
         let names = (first..first + count).map(|number| format!("sim-{number:04}"));
         let names: Vec<String> = names.collect();
@@ -98,13 +98,13 @@ impl Fleet {
         let joined: Vec<(String, ClusterTarget)> = joined.expect("none is refused");
         for (name, target) in joined {
             let is_mute = Arc::<AtomicBool>::default();
-            let agent = Life { name: name.clone(), target, is_mute: is_mute.clone() };
+            let agent = FakeAgentContext { name: name.clone(), target, is_mute: is_mute.clone() };
             let _runtime = runtime.enter();
             let life = task::spawn("simulated agent", agent.live());
-            self.agents.insert(name, Agent { is_mute, life });
+            self.agents.insert(name, FakeAgent { is_mute, life });
         }
         let all = self.agents.len();
-        wait_for("the simulated nodes", READY, || {
+        wait_for("the simulated nodes", READY_TIMEOUT, || {
             let said = group.cli(group.root(), &["nodes", "ls", "-o", "json"]);
             let nodes =
                 if said.code == Some(0) { said.json() } else { return Err(said.to_string()) };
@@ -127,7 +127,7 @@ impl Fleet {
     ///
     /// # Errors
     /// It does not answer, or has none of some GPU.
-    pub fn oldest_reading(&self, group: &Group) -> Result<Duration, String> {
+    pub fn oldest_reading(&self, group: &HaCluster) -> Result<Duration, String> {
         let asked_ms = now_ms();
         let said = group.cli(group.root(), &["nodes", "ls", "-o", "json"]);
         let nodes = if said.code == Some(0) { said.json() } else { return Err(said.to_string()) };
@@ -152,7 +152,7 @@ impl Fleet {
     }
 }
 
-impl Drop for Fleet {
+impl Drop for FakeFleet {
     fn drop(&mut self) {
         // Whoever drops it may be in a runtime of his own, where nothing may block.
         if let Some(runtime) = self.runtime.take() {
@@ -161,7 +161,7 @@ impl Drop for Fleet {
     }
 }
 
-impl Way {
+impl FleetConnection {
     fn user(&self) -> ClusterTarget {
         let trust = TrustAnchor::Ca(self.ca.clone().into());
         ClusterTarget::user(&self.addresses, trust).expect("addresses")
@@ -170,7 +170,7 @@ impl Way {
 
 /// Lets an agent in, as an admin and the agent do it together.
 async fn enrol(
-    way: &Way,
+    way: &FleetConnection,
     channel: Channel,
     name: String,
 ) -> Result<(String, ClusterTarget), Status> {
@@ -200,13 +200,13 @@ async fn enrol(
 }
 
 /// What an agent is about.
-struct Life {
+struct FakeAgentContext {
     name: String,
     target: ClusterTarget,
     is_mute: Arc<AtomicBool>,
 }
 
-impl Life {
+impl FakeAgentContext {
     async fn live(self) {
         let mut failed = 0;
         loop {
@@ -215,7 +215,7 @@ impl Life {
             let _ = Box::pin(self.session(&mut opened)).await;
             let was_good = opened.is_some_and(|at| at.elapsed() >= GOOD_AFTER);
             failed = if was_good { 0 } else { failed + 1 };
-            sleep(AGAIN.draw(failed, None)).await;
+            sleep(RECONNECT_BACKOFF.draw(failed, None)).await;
         }
     }
 
@@ -238,7 +238,7 @@ impl Life {
             Ok(())
         };
         let tell = async {
-            let mut every = interval(TELL_EVERY);
+            let mut every = interval(REPORT_INTERVAL);
             every.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 every.tick().await;
@@ -369,7 +369,7 @@ fn now_ms() -> u64 {
 }
 
 /// When each node was first taken for something else than ready, in UTC ms, by the group's own events.
-pub fn unheard(group: &Group) -> BTreeMap<String, u64> {
+pub fn first_not_ready_times(group: &HaCluster) -> BTreeMap<String, u64> {
     let said = group.cli(group.root(), &["events", "-o", "json"]).exits(0).json();
     let mut first = BTreeMap::new();
     for event in said["items"].as_array().into_iter().flatten() {

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use nix::mount::{MsFlags, mount};
 
-use crate::apart::apart;
 use crate::disk::own_mounts;
+use crate::isolated::run_isolated;
 
 const HOSTS: &str = "/etc/hosts";
 
@@ -19,7 +19,7 @@ pub fn with_hosts(lines: &[&str], body: impl FnOnce() + Send) {
     let hosts = folder.path().join("hosts");
     fs_err::write(&hosts, lines.join("\n") + "\n").expect("written");
     let prepare = || put(&hosts).map_err(|errno| format!("a hosts file of its own: {errno}"));
-    apart(prepare, |()| body());
+    run_isolated(prepare, |()| body());
 }
 
 fn put(hosts: &Path) -> nix::Result<()> {

@@ -4,23 +4,23 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Asks for a path by a connection of its own: the answer's status, 0 if it has none, and its body.
 ///
 /// # Panics
 /// When nobody listens there, or nothing comes for two minutes.
 pub fn http_get(at: SocketAddr, path: &str) -> (u16, String) {
-    http_ask(at, path).unwrap_or_else(|error| panic!("{at}{path} does not answer: {error}"))
+    http_request(at, path).unwrap_or_else(|error| panic!("{at}{path} does not answer: {error}"))
 }
 
 /// The same for whoever counts what goes wrong.
 ///
 /// # Errors
 /// Nobody listens there, or nothing comes for two minutes.
-pub fn http_ask(at: SocketAddr, path: &str) -> io::Result<(u16, String)> {
+pub fn http_request(at: SocketAddr, path: &str) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(at)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

@@ -6,49 +6,51 @@
 //! Invariant: nothing here knows the product but by its command line, its files and its services;
 //! and whatever becomes of a test, no process of it stays behind.
 
-mod apart;
+mod barrier;
 mod browser;
 mod builder;
 mod cli;
 mod clock;
 mod dev;
-mod dice;
 mod disk;
 mod fleet;
-mod group;
-mod hold;
+mod ha_cluster;
 mod host_lock;
 mod hosts;
 mod http;
-mod judged;
+mod isolated;
 mod network;
 mod power;
 mod processes;
-mod running;
+mod rng;
+mod scored_model;
+mod test_cluster;
 mod wait;
 
 use runyard_devcluster as cluster;
 
+pub use barrier::StageBarrier;
 pub use browser::Browser;
-pub use builder::Builder;
-pub use cli::{Said, write_files};
-pub use clock::Clocks;
-pub use dev::{Dev, Home};
-pub use dice::Dice;
-pub use disk::{Disk, Disks, with_disks};
-pub use fleet::{Fleet, unheard};
-pub use group::{Caller, Group, Surroundings};
-pub use hold::Hold;
+pub use builder::ClusterBuilder;
+pub use cli::{CliOutput, write_files};
+pub use clock::FakeClocks;
+pub use dev::{DevProcess, UserHome};
+pub use disk::{MountNamespace, SmallDisk, with_disks};
+pub use fleet::{FakeFleet, first_not_ready_times};
+pub use ha_cluster::{CliRunner, HaCluster, HaClusterOptions};
 pub use host_lock::{ExclusiveHost, exclusive_host};
 pub use hosts::with_hosts;
-pub use http::{http_ask, http_get};
-pub use judged::{SERVED, judged, judged_rows};
-pub use network::{Network, Way, with_network};
-pub use power::OnMains;
-pub use processes::{Begun, Sweep, processes_of, program_copy, wait_none_left};
-pub use running::Cluster;
+pub use http::{http_get, http_request};
+pub use network::{LinkConditions, TestNetwork, with_network};
+pub use power::PowerCutDisk;
+pub use processes::{
+    BackgroundCommand, ProcessSweeper, processes_of, program_copy, wait_none_left,
+};
+pub use rng::SeededRng;
 pub use runyard_testkit::{skip, skip_without};
-pub use wait::{patient, wait_for};
+pub use scored_model::{SERVED, scored_model_pipeline, scored_model_rows};
+pub use test_cluster::Cluster;
+pub use wait::{scaled_timeout, wait_for};
 
 /// The coordinator's name among the processes.
 pub const COORDINATOR: &str = cluster::COORDINATOR;

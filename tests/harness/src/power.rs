@@ -20,12 +20,12 @@ const THAW: libc::c_ulong = 0xc004_5878;
 
 /// An ext4 in a file beside its folder. It goes with the mounts of the test's thread.
 #[derive(Debug)]
-pub struct OnMains {
+pub struct PowerCutDisk {
     path: PathBuf,
     image: PathBuf,
 }
 
-impl OnMains {
+impl PowerCutDisk {
     pub(crate) fn make(over: &Path, mib: u64) -> Result<Self, String> {
         let image = over.with_extension("image");
         let made = File::create(&image).and_then(|file| file.set_len(mib << 20));

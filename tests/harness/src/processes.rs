@@ -11,9 +11,9 @@ use nix::unistd::Pid;
 use crate::wait_for;
 
 /// How long the kernel and a loaded host may take to end what was told to.
-const ENDS: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a look is taken.
-const LOOK: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// Number and command line of each process that belongs to a folder.
 fn of(folder: &Path) -> Vec<(i32, String)> {
@@ -61,7 +61,7 @@ pub fn program_copy(program: &Path, to: PathBuf) -> PathBuf {
 /// When some stay; they are in the message.
 #[track_caller]
 pub fn wait_none_left(folder: &Path) {
-    wait_for("nothing to be left behind", ENDS, || match processes_of(folder) {
+    wait_for("nothing to be left behind", EXIT_TIMEOUT, || match processes_of(folder) {
         left if left.is_empty() => Ok(()),
         left => Err(left.join("\n")),
     });
@@ -70,18 +70,18 @@ pub fn wait_none_left(folder: &Path) {
 /// Kills, when it is dropped, what still belongs to a folder: a test that fails half-way leaves no daemon
 /// that disturbs the next one.
 #[derive(Debug)]
-pub struct Sweep(PathBuf);
+pub struct ProcessSweeper(PathBuf);
 
-impl Sweep {
+impl ProcessSweeper {
     /// Of this folder, which nobody but the test knows.
     pub fn of(folder: impl Into<PathBuf>) -> Self {
         Self(folder.into())
     }
 }
 
-impl Drop for Sweep {
+impl Drop for ProcessSweeper {
     fn drop(&mut self) {
-        let give_up = Instant::now() + ENDS;
+        let give_up = Instant::now() + EXIT_TIMEOUT;
         loop {
             let left = of(&self.0);
             if left.is_empty() || Instant::now() >= give_up {
@@ -91,16 +91,16 @@ impl Drop for Sweep {
             for (pid, _) in left {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
 /// A call of the command line that goes on beside the test, and ends with it at the latest.
 #[derive(Debug)]
-pub struct Begun(Option<Child>);
+pub struct BackgroundCommand(Option<Child>);
 
-impl Begun {
+impl BackgroundCommand {
     pub(crate) fn new(child: Child) -> Self {
         Self(Some(child))
     }
@@ -115,7 +115,7 @@ impl Begun {
     }
 }
 
-impl Deref for Begun {
+impl Deref for BackgroundCommand {
     type Target = Child;
 
     fn deref(&self) -> &Child {
@@ -123,13 +123,13 @@ impl Deref for Begun {
     }
 }
 
-impl DerefMut for Begun {
+impl DerefMut for BackgroundCommand {
     fn deref_mut(&mut self) -> &mut Child {
         self.0.as_mut().expect("it is there until it is dropped")
     }
 }
 
-impl Drop for Begun {
+impl Drop for BackgroundCommand {
     fn drop(&mut self) {
         if let Some(child) = &mut self.0 {
             // One that has ended already is only waited for.

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 /// Between two looks at a condition, at first.
-const LOOK: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 /// The same where it takes seconds. A look is a call of the program, as a rule, and other tests want the processors, too.
-const LOOK_MAX: Duration = Duration::from_millis(400);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
 /// How many times as long everything is waited for: `RUNYARD_TEST_PATIENCE`, for runs that get only what others leave of the
 /// machine.
@@ -15,7 +15,7 @@ fn times() -> u32 {
 }
 
 /// How long something may take that takes so long on a machine that has nothing else to do.
-pub fn patient(with: Duration) -> Duration {
+pub fn scaled_timeout(with: Duration) -> Duration {
     with * times()
 }
 
@@ -29,7 +29,7 @@ pub fn wait_for<T>(
     patience: Duration,
     mut look: impl FnMut() -> Result<T, String>,
 ) -> T {
-    let patience = patient(patience);
+    let patience = scaled_timeout(patience);
     let begun = Instant::now();
     loop {
         match look() {
@@ -37,7 +37,9 @@ pub fn wait_for<T>(
             Err(last) if begun.elapsed() >= patience => {
                 panic!("waited {patience:?} for {what}; last: {last}")
             }
-            Err(_) => std::thread::sleep((begun.elapsed() / 10).clamp(LOOK, LOOK_MAX)),
+            Err(_) => {
+                std::thread::sleep((begun.elapsed() / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX))
+            }
         }
     }
 }

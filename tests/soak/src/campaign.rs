@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use runyard_harness::{Dice, wait_for};
+use runyard_harness::{SeededRng, wait_for};
 use serde_json::Value;
 
 use crate::faults::{Faults, strike};
@@ -30,7 +30,7 @@ const STATE_COPY: &str = "state.backup";
 pub fn run(plan: &Plan) {
     let mut campaign = Campaign {
         site: Site::start(plan),
-        dice: Dice::new(),
+        dice: SeededRng::new(),
         is_soak: plan.until.is_soak(),
         together: plan.together.get(),
         faults: Faults::new(!plan.until.is_soak()),
@@ -74,7 +74,7 @@ pub fn run(plan: &Plan) {
 
 struct Campaign {
     site: Site,
-    dice: Dice,
+    dice: SeededRng,
     is_soak: bool,
     together: usize,
     faults: Faults,

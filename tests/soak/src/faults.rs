@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use runyard_fake_driver::{Scene, Trouble, Xid};
-use runyard_harness::{Dice, wait_for};
+use runyard_harness::{SeededRng, wait_for};
 use runyard_runtime::WorkerDir;
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ const XIDS: [u64; 7] = [46, 48, 62, 74, 79, 95, 119];
 const TOLD_EVERY: Duration = Duration::from_secs(2);
 
 /// Kills what a run has on the hosts now, by its kind of death, each worker or not.
-pub(crate) fn strike(site: &Site, run: &str, death: Death, dice: &mut Dice) {
+pub(crate) fn strike(site: &Site, run: &str, death: Death, dice: &mut SeededRng) {
     if death == Death::Cancelled {
         // It may be over by itself.
         let _ = site.group.cli(site.group.root(), &["cancel", run]);
@@ -55,7 +55,7 @@ fn kill_shim(worker: &WorkerDir) {
     }
 }
 
-fn kill_process(worker: &WorkerDir, dice: &mut Dice) {
+fn kill_process(worker: &WorkerDir, dice: &mut SeededRng) {
     let all = worker.remains().unwrap_or_default();
     if !all.is_empty() {
         let one = &all[dice.between(0, all.len() as u64) as usize];
@@ -117,7 +117,7 @@ impl Faults {
     }
 
     /// Begins or ends one, if it is time.
-    pub(crate) fn pass(&mut self, site: &mut Site, dice: &mut Dice) {
+    pub(crate) fn pass(&mut self, site: &mut Site, dice: &mut SeededRng) {
         if Instant::now() < self.next {
             return;
         }
@@ -145,7 +145,7 @@ impl Faults {
         }
     }
 
-    fn any(&self, site: &Site, dice: &mut Dice) -> Fault {
+    fn any(&self, site: &Site, dice: &mut SeededRng) -> Fault {
         let host = dice.between(0, site.hosts.len() as u64) as usize;
         match dice.between(0, if self.only_agents { 1 } else { 12 }) {
             0 | 1 => Fault::Agent(host),
@@ -160,7 +160,7 @@ impl Faults {
     }
 }
 
-fn begin(site: &mut Site, fault: Fault, dice: &mut Dice) {
+fn begin(site: &mut Site, fault: Fault, dice: &mut SeededRng) {
     match fault {
         Fault::Agent(host) => site.group.kill(&site.hosts[host].name),
         Fault::Restart(host) => {

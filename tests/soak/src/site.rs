@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use runyard_fake_driver::{Gpu, SCENE_VARIABLE, Scene, library};
-use runyard_harness::{Group, Surroundings};
+use runyard_harness::{HaCluster, HaClusterOptions};
 use tempfile::TempDir;
 
 use crate::{Plan, left};
@@ -19,7 +19,7 @@ const PORTS: u16 = 200;
 
 /// A group at work.
 pub(crate) struct Site {
-    pub(crate) group: Group,
+    pub(crate) group: HaCluster,
     /// In the names of all runs and of what they leave.
     pub(crate) word: String,
     pub(crate) hosts: Vec<Host>,
@@ -64,9 +64,9 @@ impl Site {
         agents_env.insert(SCENE_VARIABLE.into(), text(own.path().join("{node}.json")));
         // Processors are a share, not a limit, and most stages do nothing.
         let offer = vec!["--cpus".into(), "8".into()];
-        let surroundings = Surroundings { agents_env, offer, ..Surroundings::default() };
+        let surroundings = HaClusterOptions { agents_env, offer, ..HaClusterOptions::default() };
         let peers = if plan.until.is_soak() { PEERS } else { 1 };
-        let mut group = Group::start_in(surroundings, &program, peers, 0);
+        let mut group = HaCluster::start_in(surroundings, &program, peers, 0);
         let held = group.folder("hold");
         for (name, script) in
             [("unkind.sh", include_str!("unkind.sh")), ("count.sh", include_str!("count.sh"))]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_harness::{Dice, wait_for, write_files};
+use runyard_harness::{SeededRng, wait_for, write_files};
 use serde_json::Value;
 
 use crate::site::Site;
@@ -49,7 +49,7 @@ const TRAITS: u64 = 64;
 
 impl Work {
     /// One of all, or of those that are killed.
-    pub(crate) fn any(dice: &mut Dice, only_unkind: bool) -> Self {
+    pub(crate) fn any(dice: &mut SeededRng, only_unkind: bool) -> Self {
         let last = if only_unkind { 4 } else { 8 };
         match dice.between(0, last) {
             0 => Self::Unkind(Death::Cancelled),
@@ -67,7 +67,7 @@ impl Work {
     ///
     /// # Panics
     /// When it is refused.
-    pub(crate) fn submit(self, site: &Site, dice: &mut Dice) -> String {
+    pub(crate) fn submit(self, site: &Site, dice: &mut SeededRng) -> String {
         let folder = site.group.folder("repository");
         let text = format!("version: 1\nname: {}\nstages:\n{}", site.word, self.stages(site, dice));
         write_files(&folder, &[("runyard.yaml", &site.group.hold().named_in(&text))]);
@@ -79,7 +79,7 @@ impl Work {
         said.exits(0).stdout.trim().to_owned()
     }
 
-    fn stages(self, site: &Site, dice: &mut Dice) -> String {
+    fn stages(self, site: &Site, dice: &mut SeededRng) -> String {
         const HELD: &str =
             "    cache: false\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
         // Whatever befalls it that is no fault of its own, it is tried again.
@@ -163,7 +163,7 @@ impl Work {
 }
 
 /// Several stages, each of many tasks with traits of their own.
-fn unkind(death: Death, site: &Site, dice: &mut Dice, held: &str) -> String {
+fn unkind(death: Death, site: &Site, dice: &mut SeededRng, held: &str) -> String {
     let limit_ms = match death {
         Death::Overdue => dice.between(100, 3_000),
         _ => LIMIT_MS,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::Network;
+use runyard_harness::TestNetwork;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -107,7 +107,7 @@ impl Etcd {
     pub(crate) fn start_on(
         program: &Path,
         hosts: &[IpAddr],
-        network: &Network,
+        network: &TestNetwork,
     ) -> Result<Option<Self>, Failure> {
         let at = |host: &IpAddr| {
             let [clients, members, encrypted] =
@@ -125,7 +125,7 @@ impl Etcd {
     }
 
     /// Makes the hosts of all members.
-    pub(crate) fn hosts(network: &mut Network) -> Vec<IpAddr> {
+    pub(crate) fn hosts(network: &mut TestNetwork) -> Vec<IpAddr> {
         (0..MEMBERS).map(|member| network.plug_in(&Self::host(member))).collect()
     }
 

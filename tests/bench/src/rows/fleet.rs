@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use runyard_harness::{Fleet, Group, unheard, wait_for};
+use runyard_harness::{FakeFleet, HaCluster, first_not_ready_times, wait_for};
 
 use crate::Failure;
 use crate::args::Args;
@@ -25,12 +25,12 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
     heading(&format!(
         "{agents} agents with 8 GPUs, a reading of each a second, three coordinators"
     ));
-    let group = Group::start(program(args)?, 3, 0);
+    let group = HaCluster::start(program(args)?, 3, 0);
     let (leader, term) = (group.leader(), group.term());
     let pids = group.names().into_iter().map(|name| Ok((pid(&group, &name)?, name)));
     let pids = pids.collect::<Result<Vec<(u32, String)>, Failure>>()?;
     let own = || pids.iter().map(|(pid, _)| memory(*pid).own_kib as f64).collect::<Vec<_>>();
-    let mut fleet = Fleet::of(&group);
+    let mut fleet = FakeFleet::of(&group);
     fleet.join(&group, FIRST);
     std::thread::sleep(SETTLED);
     let before = own();
@@ -55,7 +55,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
     }
     let oldest = fleet.oldest_reading(&group)?.as_secs_f64();
     goal("the oldest reading of any GPU, s", oldest, Goal::Below(2.0), 2);
-    let missed = unheard(&group).len();
+    let missed = first_not_ready_times(&group).len();
     goal("agents that live and were missed", missed as f64, Goal::Below(1.0), 0);
     let names = fleet.names();
     let (silent, dead) = (&names[..DEAD], &names[DEAD..2 * DEAD]);
@@ -69,7 +69,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
 }
 
 /// Seconds from what befalls each of these to the event that says so.
-fn noticed(group: &Group, names: &[String], befall: impl Fn(&str)) -> Values {
+fn noticed(group: &HaCluster, names: &[String], befall: impl Fn(&str)) -> Values {
     let at = |name: &String| {
         befall(name);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -77,7 +77,7 @@ fn noticed(group: &Group, names: &[String], befall: impl Fn(&str)) -> Values {
     };
     let at: Vec<u64> = names.iter().map(at).collect();
     let seen = wait_for("the dead to be noticed", NOTICED, || {
-        let seen = unheard(group);
+        let seen = first_not_ready_times(group);
         let all: Option<Vec<u64>> = names.iter().map(|name| seen.get(name).copied()).collect();
         all.ok_or_else(|| format!("{seen:?}"))
     });

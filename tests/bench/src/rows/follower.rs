@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_harness::{Disks, with_disks};
+use runyard_harness::{MountNamespace, with_disks};
 
 use super::group::Secrets;
 use super::stall;
@@ -24,7 +24,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
     outcome
 }
 
-fn on(disks: &Disks, args: &Args) -> Result<(), Failure> {
+fn on(disks: &MountNamespace, args: &Args) -> Result<(), Failure> {
     let (group, own) = stall::group(disks, args)?;
     // Its connection goes on while nothing is measured.
     let runtime = tokio::runtime::Runtime::new()?;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use runyard_harness::Group;
+use runyard_harness::HaCluster;
 use runyard_proto::v1::SetSecretRequest;
 use runyard_proto::v1::fleet_client::FleetClient;
 use tonic::Status;
@@ -69,7 +69,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
     heading("changes of 200 bytes a second, three coordinators");
     let runyard = program(args)?;
     let (group, etcd) = tokio::task::block_in_place(|| {
-        (Group::start(runyard, 3, 0), Etcd::start(&args.etcd, args.etcd_tls))
+        (HaCluster::start(runyard, 3, 0), Etcd::start(&args.etcd, args.etcd_tls))
     });
     let (access, etcd) = (Access::of(&group)?, etcd?);
     let leader = tokio::task::block_in_place(|| group.leader());
@@ -110,7 +110,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
 }
 
 /// Tells what is resident of each member, and returns the ratio of the medians.
-fn compare_memory(group: &Group, etcd: Option<&Etcd>) -> Result<Option<f64>, Failure> {
+fn compare_memory(group: &HaCluster, etcd: Option<&Etcd>) -> Result<Option<f64>, Failure> {
     let resident = |pid| memory(pid).resident_kib as f64 / 1_024.0;
     let names = ["c1", "c2", "c3"].iter().map(|name| pid(group, name));
     let ours: Values = names.collect::<Result<Vec<_>, _>>()?.into_iter().map(resident).collect();

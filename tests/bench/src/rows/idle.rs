@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_harness::Group;
+use runyard_harness::HaCluster;
 
 use crate::Failure;
 use crate::args::Args;
@@ -64,7 +64,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
 /// Three coordinators that nobody asks anything. They tell each other that they live.
 fn group(args: &Args) -> Result<(), Failure> {
     heading(&format!("idle for {} s: three coordinators", args.idle));
-    let group = Group::start(program(args)?, 3, 0);
+    let group = HaCluster::start(program(args)?, 3, 0);
     let (leader, home) = (group.leader(), group.root().join("home"));
     let mut all = Vec::new();
     for name in ["c1", "c2", "c3"] {

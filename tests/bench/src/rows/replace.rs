@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use runyard_harness::Group;
+use runyard_harness::HaCluster;
 use runyard_proto::v1::SubmitRequest;
 
 use crate::Failure;
@@ -24,7 +24,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
     let runs = (args.state_mib << 20) / COMMANDS.iter().sum::<usize>();
     heading(&format!("a coordinator of two replaced, a state of {} MiB", args.state_mib));
     let runyard = program(args)?;
-    let mut group = tokio::task::block_in_place(|| Group::start(runyard, 2, 0));
+    let mut group = tokio::task::block_in_place(|| HaCluster::start(runyard, 2, 0));
     let client = Access::of(&group)?.any().await?;
     let submitted = (0..runs).map(|number| submit(&client, number));
     futures::stream::iter(submitted).buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use runyard_harness::Group;
+use runyard_harness::HaCluster;
 use runyard_proto::v1::{ListQuotasRequest, ListRunsRequest, SubmitRequest};
 use runyard_transport::task;
 
@@ -29,7 +29,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
     let n = args.waiting;
     heading(&format!("one of three killed by -9 and started, to its first answer; {n} tasks wait"));
     let runyard = program(args)?;
-    let mut group = tokio::task::block_in_place(|| Group::start(runyard, 3, 0));
+    let mut group = tokio::task::block_in_place(|| HaCluster::start(runyard, 3, 0));
     let access = Access::of(&group)?;
     let client = access.one(0).await?;
     fill(&client, n).await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use runyard_harness::{Disks, Group, OnMains, with_disks};
+use runyard_harness::{HaCluster, MountNamespace, PowerCutDisk, with_disks};
 
 use super::failover::{Writes, percentiles, write};
 use crate::Failure;
@@ -25,10 +25,10 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
 
 /// Three coordinators, each with a disk that can stand still.
 pub(super) fn group(
-    disks: &Disks,
+    disks: &MountNamespace,
     args: &Args,
-) -> Result<(Group, BTreeMap<String, OnMains>), Failure> {
-    let mut group = Group::start(program(args)?, 3, 0);
+) -> Result<(HaCluster, BTreeMap<String, PowerCutDisk>), Failure> {
+    let mut group = HaCluster::start(program(args)?, 3, 0);
     let mut own = BTreeMap::new();
     for name in group.names() {
         group.kill(&name);
@@ -39,7 +39,7 @@ pub(super) fn group(
     Ok((group, own))
 }
 
-fn on(disks: &Disks, args: &Args) -> Result<(), Failure> {
+fn on(disks: &MountNamespace, args: &Args) -> Result<(), Failure> {
     let (group, own) = group(disks, args)?;
     let mut outages = Values::default();
     for round in 1..=args.losses {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use runyard_harness::Group;
+use runyard_harness::HaCluster;
 use runyard_proto::v1::{
     CancelRequest, EventsRequest, ListRunsRequest, RetryRequest, SubmitRequest,
 };
@@ -41,7 +41,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), Failure> {
         "{wanted} events a second to {RUNS} who watch a run and {ALL} who watch all, three coordinators"
     ));
     let runyard = program(args)?;
-    let group = tokio::task::block_in_place(|| Group::start(runyard, 3, 0));
+    let group = tokio::task::block_in_place(|| HaCluster::start(runyard, 3, 0));
     let access = Access::of(&group)?;
     let client = access.any().await?;
     let mut runs = Vec::new();

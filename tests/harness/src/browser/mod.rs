@@ -10,12 +10,12 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use pipe::Pipe;
+use pipe::DevToolsPipe;
 
 /// A browser on a loaded machine starts slowly.
-const ANSWER: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a condition is looked at.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
 const FLAGS: [&str; 12] = [
     "--remote-debugging-pipe",
@@ -37,7 +37,7 @@ const FLAGS: [&str; 12] = [
 #[derive(Debug)]
 pub struct Browser {
     child: Child,
-    pipe: Pipe,
+    pipe: DevToolsPipe,
     session: String,
     number: u64,
     /// What the page reported so far.
@@ -55,7 +55,8 @@ impl Browser {
         let profile = tempfile::tempdir().map_err(|error| error.to_string())?;
         let said = profile.path().join("said");
         let log = std::fs::File::create(&said).map_err(|error| error.to_string())?;
-        let (pipe, command) = Pipe::open(profile.path()).map_err(|error| error.to_string())?;
+        let (pipe, command) =
+            DevToolsPipe::open(profile.path()).map_err(|error| error.to_string())?;
         let mut command: Command = command;
         let child = command
             .arg(program)
@@ -102,7 +103,7 @@ impl Browser {
             message["sessionId"] = json!(self.session);
         }
         self.pipe.send(&message).map_err(|error| format!("{method}: {error}"))?;
-        let give_up = Instant::now() + ANSWER;
+        let give_up = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             let left = give_up.saturating_duration_since(Instant::now());
             let answer = self.pipe.receive(left).map_err(|error| format!("{method}: {error}"))?;
@@ -148,7 +149,7 @@ impl Browser {
     /// When that takes too long; the page's text is in the message.
     #[track_caller]
     pub fn wait_until(&mut self, condition: &str) {
-        let give_up = Instant::now() + ANSWER;
+        let give_up = Instant::now() + RESPONSE_TIMEOUT;
         // A page that is not there yet has no element to ask.
         let asked = format!(
             "(() => {{ try {{ return Boolean({condition}) }} catch {{ return false }} }})()"
@@ -158,7 +159,7 @@ impl Browser {
                 let text = self.text();
                 panic!("waited in vain for {condition}; the page: {text}");
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

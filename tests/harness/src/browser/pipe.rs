@@ -12,12 +12,12 @@ use nix::unistd::mkfifo;
 use serde_json::Value;
 
 #[derive(Debug)]
-pub(super) struct Pipe {
+pub(super) struct DevToolsPipe {
     to: File,
     from: Receiver<Value>,
 }
 
-impl Pipe {
+impl DevToolsPipe {
     /// Makes the pipes in a folder, and a command that runs the program named next with them as its
     /// descriptors 3 and 4, where browsers look for them.
     pub(super) fn open(folder: &Path) -> io::Result<(Self, Command)> {

@@ -8,10 +8,10 @@ use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Command, Stdio};
 
-use self::namespace::Namespace;
-use self::relay::Relay;
-pub use self::relay::Way;
-use crate::apart::apart;
+use self::namespace::NetNamespace;
+pub use self::relay::LinkConditions;
+use self::relay::PacketRelay;
+use crate::isolated::run_isolated;
 
 /// Its first three numbers, and the last one of the test itself. Nobody else is there: each test has the same.
 const NETWORK: [u8; 3] = [10, 77, 0];
@@ -24,32 +24,32 @@ const ARRIVES: &str = "inet faults arrives";
 
 /// A network that nobody sees but a test and what it starts. The test's own thread is on it, too, and reaches all hosts.
 #[derive(Debug)]
-pub struct Network {
-    hosts: BTreeMap<String, Host>,
+pub struct TestNetwork {
+    hosts: BTreeMap<String, NetworkHost>,
     /// Whether hosts that are made from now on have links that can do more to packets than lose them.
     is_relayed: bool,
 }
 
 #[derive(Debug)]
-struct Host {
+struct NetworkHost {
     address: Ipv4Addr,
-    namespace: Namespace,
-    relay: Option<Relay>,
+    namespace: NetNamespace,
+    relay: Option<PacketRelay>,
 }
 
-/// Runs a test in a thread that has a [`Network`] of its own, which ends with the last of its processes, however they
+/// Runs a test in a thread that has a [`TestNetwork`] of its own, which ends with the last of its processes, however they
 /// end. Skipped, loudly, where the machine does not allow that.
 ///
 /// # Panics
 /// When the test does.
-pub fn with_network(body: impl FnOnce(Network) + Send) {
-    apart(Network::begin, body);
+pub fn with_network(body: impl FnOnce(TestNetwork) + Send) {
+    run_isolated(TestNetwork::begin, body);
 }
 
-impl Network {
+impl TestNetwork {
     fn begin() -> Result<Self, String> {
         let denied = |errno| format!("a network of its own needs root: {errno}");
-        Namespace::create().map_err(denied)?.enter();
+        NetNamespace::create().map_err(denied)?.enter();
         ip(&format!(
             "link set lo up
              link add hub type bridge
@@ -81,12 +81,12 @@ impl Network {
             return host.address.into();
         }
         let number = OWN + 1 + u8::try_from(self.hosts.len()).expect("few hosts");
-        let namespace = Namespace::create().expect("the first one was allowed, too");
+        let namespace = NetNamespace::create().expect("the first one was allowed, too");
         let port = format!("host{number}");
         let link = match self.is_relayed {
             true => namespace
                 .within(|| relay::device("eth0"))
-                .and_then(|end| Ok(Some(Relay::begin([end, relay::device(&port)?]))))
+                .and_then(|end| Ok(Some(PacketRelay::begin([end, relay::device(&port)?]))))
                 .map_err(|error| error.to_string()),
             false => {
                 ip(&format!("link add {port} type veth peer name eth0 netns {}", namespace.path()))
@@ -94,7 +94,7 @@ impl Network {
             }
         };
         let relay = link.unwrap_or_else(|error| panic!("no link to {name}: {error}"));
-        let host = Host { address: address(number), namespace, relay };
+        let host = NetworkHost { address: address(number), namespace, relay };
         let made = ip(&format!("link set {port} master hub up")).and_then(|()| {
             host.namespace.within(|| {
                 ip(&format!(
@@ -129,7 +129,7 @@ impl Network {
     /// The kernel can't do that.
     pub fn plug_in_behind(&mut self, gate: &str, name: &str) -> Result<(), String> {
         self.plug_in(gate);
-        let namespace = Namespace::create().map_err(|errno| errno.to_string())?;
+        let namespace = NetNamespace::create().map_err(|errno| errno.to_string())?;
         self.on(gate, || {
             ip(&format!(
                 "link add inside type veth peer name eth0 netns {}
@@ -154,7 +154,7 @@ impl Network {
                  add chain {ARRIVES} {{ type filter hook input priority 0; }}"
             ))
         })?;
-        self.hosts.insert(name.to_owned(), Host { address: BEHIND, namespace, relay: None });
+        self.hosts.insert(name.to_owned(), NetworkHost { address: BEHIND, namespace, relay: None });
         Ok(())
     }
 
@@ -186,7 +186,7 @@ impl Network {
     ///
     /// # Panics
     /// When the network is not [relayed](Self::relayed).
-    pub fn disturb(&self, host: &str, way: Way) {
+    pub fn disturb(&self, host: &str, way: LinkConditions) {
         let relay = self.host(host).relay.as_ref();
         relay.unwrap_or_else(|| panic!("the link of {host} is no relay")).set(way);
     }
@@ -205,7 +205,7 @@ impl Network {
     pub fn heal(&self) {
         for (name, host) in &self.hosts {
             if let Some(relay) = &host.relay {
-                relay.set(Way::default());
+                relay.set(LinkConditions::default());
             }
             let healed = self.on(name, || {
                 nft(&format!("flush chain {ARRIVES}"))?;
@@ -230,7 +230,7 @@ impl Network {
         String::from_utf8_lossy(&said.stdout).lines().map(str::to_owned).collect()
     }
 
-    fn host(&self, name: &str) -> &Host {
+    fn host(&self, name: &str) -> &NetworkHost {
         self.hosts.get(name).unwrap_or_else(|| panic!("there is no host {name}"))
     }
 

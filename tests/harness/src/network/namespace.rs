@@ -7,21 +7,21 @@ use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
 
 #[derive(Debug)]
-pub(super) struct Namespace(File);
+pub(super) struct NetNamespace(File);
 
 /// Takes the thread back to where it was.
-struct Back(Namespace);
+struct NamespaceGuard(NetNamespace);
 
-impl Drop for Back {
+impl Drop for NamespaceGuard {
     fn drop(&mut self) {
         self.0.enter();
     }
 }
 
-impl Namespace {
+impl NetNamespace {
     /// A new and empty one.
     pub(super) fn create() -> Result<Self, Errno> {
-        let _back = Back(Self::current());
+        let _back = NamespaceGuard(Self::current());
         unshare(CloneFlags::CLONE_NEWNET)?;
         Ok(Self::current())
     }
@@ -38,7 +38,7 @@ impl Namespace {
 
     /// Does something there. What is started meanwhile stays there.
     pub(super) fn within<T>(&self, body: impl FnOnce() -> T) -> T {
-        let _back = Back(Self::current());
+        let _back = NamespaceGuard(Self::current());
         self.enter();
         body()
     }

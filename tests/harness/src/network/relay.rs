@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::dice::Dice;
+use crate::rng::SeededRng;
 
 /// `TUNSETIFF`: makes a device of that name, whose cable is the descriptor.
 const SET_DEVICE: libc::c_ulong = 0x4004_54ca;
@@ -26,7 +26,7 @@ const IDLE: Duration = Duration::from_millis(100);
 
 /// What a host's link does to packets, in both directions. Between two hosts lie two links.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Way {
+pub struct LinkConditions {
     /// For so long each packet is under way.
     pub delay: Duration,
     /// Of a hundred, so many take half as long again, and are overtaken by others.
@@ -37,9 +37,9 @@ pub struct Way {
     pub lost: u8,
 }
 
-impl Way {
+impl LinkConditions {
     /// When a packet arrives, each time that it does.
-    fn arrivals(self, dice: &mut Dice) -> impl Iterator<Item = Duration> + use<> {
+    fn arrivals(self, dice: &mut SeededRng) -> impl Iterator<Item = Duration> + use<> {
         let mut is = |percent: u8| dice.between(0, 100) < u64::from(percent);
         let delay = if is(self.overtaken) { self.delay * 3 / 2 } else { self.delay };
         let times = if is(self.lost) { 0 } else { 1 + usize::from(is(self.doubled)) };
@@ -49,18 +49,18 @@ impl Way {
 
 /// The thread between a host's device and the hub's. It ends with this.
 #[derive(Debug)]
-pub(super) struct Relay(Arc<Mutex<Way>>);
+pub(super) struct PacketRelay(Arc<Mutex<LinkConditions>>);
 
-impl Relay {
+impl PacketRelay {
     /// Carries frames between two devices, at first as a cable does.
     pub(super) fn begin(ends: [File; 2]) -> Self {
-        let way = Arc::new(Mutex::new(Way::default()));
+        let way = Arc::new(Mutex::new(LinkConditions::default()));
         let watched = Arc::downgrade(&way);
         std::thread::spawn(move || carry(&ends, &watched));
         Self(way)
     }
 
-    pub(super) fn set(&self, way: Way) {
+    pub(super) fn set(&self, way: LinkConditions) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = way;
     }
 }
@@ -68,7 +68,7 @@ impl Relay {
 /// Makes a device on this thread's network; what is written to the file arrives there.
 pub(super) fn device(name: &str) -> io::Result<File> {
     #[repr(C)]
-    struct Request {
+    struct InterfaceRequest {
         name: [u8; libc::IFNAMSIZ],
         flags: i16,
         rest: [u8; 22],
@@ -77,7 +77,7 @@ pub(super) fn device(name: &str) -> io::Result<File> {
     let mut options = File::options();
     let file =
         options.read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
-    let mut request = Request { name: [0; libc::IFNAMSIZ], flags: FRAMES, rest: [0; 22] };
+    let mut request = InterfaceRequest { name: [0; libc::IFNAMSIZ], flags: FRAMES, rest: [0; 22] };
     request.name[..name.len()].copy_from_slice(name.as_bytes());
     // SAFETY: the descriptor is open, and the call reads and writes a request of this form, which outlives it.
     match unsafe { libc::ioctl(file.as_raw_fd(), SET_DEVICE as _, &raw mut request) } {
@@ -86,10 +86,10 @@ pub(super) fn device(name: &str) -> io::Result<File> {
     }
 }
 
-fn carry(ends: &[File; 2], way: &Weak<Mutex<Way>>) {
+fn carry(ends: &[File; 2], way: &Weak<Mutex<LinkConditions>>) {
     // By the time at which they are due, in the order in which they came: the end that they leave by, and the frames.
     let mut under_way: BTreeMap<(Instant, u64), (usize, Vec<u8>)> = BTreeMap::new();
-    let (mut dice, mut came, mut frame) = (Dice::of(1), 0, [0; FRAME_MAX]);
+    let (mut dice, mut came, mut frame) = (SeededRng::of(1), 0, [0; FRAME_MAX]);
     while let Some(way) = way.upgrade() {
         let way = *way.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();

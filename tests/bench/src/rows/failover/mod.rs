@@ -8,7 +8,7 @@ mod writes;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use runyard_harness::{Dice, Group, Network, Surroundings, with_network};
+use runyard_harness::{HaCluster, HaClusterOptions, SeededRng, TestNetwork, with_network};
 use runyard_proto::v1::{CreateTokenRequest, EventsRequest, RevokeTokenRequest};
 use runyard_transport::retry::{Backoff, retry};
 use tokio::runtime::Runtime;
@@ -51,16 +51,17 @@ pub(crate) fn measure(args: &Args) -> Result<(), Failure> {
     outcome
 }
 
-fn on(mut network: Network, args: &Args) -> Result<(), Failure> {
+fn on(mut network: TestNetwork, args: &Args) -> Result<(), Failure> {
     network.plug_in(CLIENT);
     let hosts = Etcd::hosts(&mut network);
     let gateway = format!("0.0.0.0:{}", users::PORT);
     let offer = ["--simulate-gpus", "1", "--cpus", "2", "--gateway", gateway.as_str()];
     let offer = offer.map(str::to_owned).to_vec();
-    let surroundings = Surroundings { network: Some(network), offer, ..Surroundings::default() };
-    let mut ours = Runyard::begin(Group::start_in(surroundings, program(args)?, 3, 1))?;
+    let surroundings =
+        HaClusterOptions { network: Some(network), offer, ..HaClusterOptions::default() };
+    let mut ours = Runyard::begin(HaCluster::start_in(surroundings, program(args)?, 3, 1))?;
     let mut etcd = Etcd::start_on(&args.etcd, &hosts, ours.group.network())?;
-    let mut dice = Dice::new();
+    let mut dice = SeededRng::new();
     let mut theirs_rests = Rest::begin(&mut dice);
     let mut taken =
         [(Loss::Killed, "kill -9"), (Loss::Stopped, "SIGSTOP"), (Loss::Cut, "network cut")]
@@ -108,7 +109,7 @@ pub(super) fn percentiles(values: &Values) -> String {
 struct Rest(Instant);
 
 impl Rest {
-    fn begin(dice: &mut Dice) -> Self {
+    fn begin(dice: &mut SeededRng) -> Self {
         Self(Instant::now() + Duration::from_millis(REST_MS + dice.between(0, 500)))
     }
 
@@ -121,7 +122,7 @@ impl Rest {
 /// what it runs.
 struct Runyard {
     users: Users,
-    group: Group,
+    group: HaCluster,
     run: String,
     /// The first event that counts.
     from: u64,
@@ -130,7 +131,7 @@ struct Runyard {
 }
 
 impl Runyard {
-    fn begin(group: Group) -> Result<Self, Failure> {
+    fn begin(group: HaCluster) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let access = Access::of(&group)?;
         users::serve(&group);
@@ -147,7 +148,7 @@ impl Runyard {
     }
 
     /// The outage in milliseconds; all three are back when this returns.
-    fn lose(&mut self, loss: Loss, dice: &mut Dice) -> Result<f64, Failure> {
+    fn lose(&mut self, loss: Loss, dice: &mut SeededRng) -> Result<f64, Failure> {
         self.rests.wait();
         let group = &mut self.group;
         let mut access = Access::of(group)?;
@@ -220,7 +221,7 @@ async fn newest(client: &Client) -> Result<u64, Failure> {
 }
 
 /// Takes a host off the network, as far as the client and these are concerned.
-fn cut(network: &Network, lost: &str, others: &[&str]) {
+fn cut(network: &TestNetwork, lost: &str, others: &[&str]) {
     for other in others.iter().filter(|other| **other != lost).chain([&CLIENT]) {
         network.cut(lost, other);
     }
@@ -250,9 +251,9 @@ pub(super) async fn write(access: Access, report: Report) -> Result<(), Failure>
 
 fn lose_of_etcd(
     etcd: &mut Etcd,
-    network: &Network,
+    network: &TestNetwork,
     loss: Loss,
-    dice: &mut Dice,
+    dice: &mut SeededRng,
 ) -> Result<f64, Failure> {
     let (first, put) = (dice.between(0, 3) as usize, etcd.writer());
     let client = async move |report: Report| {

@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
-use runyard_harness::{Begun, Group, SERVED, http_ask, judged, judged_rows, write_files};
+use runyard_harness::{
+    BackgroundCommand, HaCluster, SERVED, http_request, scored_model_pipeline, scored_model_rows,
+    write_files,
+};
 
 use super::{AGENT, CLIENT};
 use crate::Failure;
@@ -21,7 +24,7 @@ const EVERY: Duration = Duration::from_millis(50);
 
 /// They end with this.
 pub(super) struct Users {
-    follower: Begun,
+    follower: BackgroundCommand,
     reads: JoinHandle<Seen>,
     asks: JoinHandle<Seen>,
     lasts: Arc<()>,
@@ -55,16 +58,16 @@ impl Seen {
 }
 
 /// Has a model served.
-pub(super) fn serve(group: &Group) {
+pub(super) fn serve(group: &HaCluster) {
     let folder = group.folder("served");
-    let pipeline = judged("served", SERVED);
-    write_files(&folder, &[("runyard.yaml", &pipeline), ("rows.csv", &judged_rows())]);
+    let pipeline = scored_model_pipeline("served", SERVED);
+    write_files(&folder, &[("runyard.yaml", &pipeline), ("rows.csv", &scored_model_rows())]);
     group.cli(&folder, &["run", "--wait"]).exits(0);
 }
 
 impl Users {
     /// One of the log of `run`, which [`COUNTS`], and one of the model.
-    pub(super) fn begin(group: &Group, run: &str) -> Result<Self, Failure> {
+    pub(super) fn begin(group: &HaCluster, run: &str) -> Result<Self, Failure> {
         let (network, lasts) = (group.network(), Arc::new(()));
         let follow = || group.cli_begun(group.root(), &["logs", run, "--follow"]);
         let mut follower = network.on(CLIENT, follow);
@@ -88,7 +91,7 @@ impl Users {
         let ask = move || {
             let mut seen = Seen::begin();
             while alive.strong_count() > 0 {
-                let answer = http_ask(gateway, "/served/rows.csv");
+                let answer = http_request(gateway, "/served/rows.csv");
                 seen.note(answer.is_ok_and(|(status, _)| status == 200));
                 sleep(EVERY);
             }

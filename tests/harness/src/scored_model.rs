@@ -35,12 +35,12 @@ pub const SERVED: &str = r#"  serve:
 
 /// A pipeline whose run registers a version of `model`: a folder with its parameter in `kind`, and the repository's
 /// `rows.csv`, which is also what its examples scored. Other stages may follow, as they stand in the file.
-pub fn judged(model: &str, stages: &str) -> String {
+pub fn scored_model_pipeline(model: &str, stages: &str) -> String {
     PIPELINE.replace("NAMED", model) + stages
 }
 
 /// Such a `rows.csv`: what 200 examples scored, nine in ten of them 1.
-pub fn judged_rows() -> String {
+pub fn scored_model_rows() -> String {
     let rows = (0..200).map(|id| format!("{id},{}\n", u32::from(id % 10 != 0)));
     std::iter::once("example_id,score\n".to_owned()).chain(rows).collect()
 }

@@ -12,10 +12,10 @@ use tempfile::TempDir;
 
 use crate::builder::chain;
 use crate::host_lock::HostShare;
-use crate::{Begun, Builder, Hold, Said, cluster, wait_for};
+use crate::{BackgroundCommand, CliOutput, ClusterBuilder, StageBarrier, cluster, wait_for};
 
 /// How long nodes may take to reach a state, on a host that has other things to do.
-const NODES: Duration = Duration::from_secs(120);
+const NODES_TIMEOUT: Duration = Duration::from_secs(120);
 /// What workers get between TERM and KILL when a test is over.
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -30,8 +30,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// A cluster of this binary.
-    pub fn builder(binary: impl Into<PathBuf>) -> Builder {
-        Builder::new(binary.into())
+    pub fn builder(binary: impl Into<PathBuf>) -> ClusterBuilder {
+        ClusterBuilder::new(binary.into())
     }
 
     pub(crate) fn new(inner: cluster::Cluster, dir: TempDir, binary: PathBuf) -> Self {
@@ -52,8 +52,8 @@ impl Cluster {
     }
 
     /// What this cluster's stages can wait for.
-    pub fn hold(&self) -> Hold {
-        Hold::below(self.root())
+    pub fn hold(&self) -> StageBarrier {
+        StageBarrier::below(self.root())
     }
 
     /// The folder in which everything of this cluster lies.
@@ -117,20 +117,20 @@ impl Cluster {
     }
 
     /// Calls the command line in a folder and waits for it.
-    pub fn cli(&self, folder: &Path, args: &[&str]) -> Said {
+    pub fn cli(&self, folder: &Path, args: &[&str]) -> CliOutput {
         let output = self.command(folder, args).output().expect("the binary starts");
-        Said::new(format!("runyard {}", args.join(" ")), output)
+        CliOutput::new(format!("runyard {}", args.join(" ")), output)
     }
 
-    /// Calls the command line in a folder, with its output kept for [`Begun::wait_with_output`].
-    pub fn cli_begun(&self, folder: &Path, args: &[&str]) -> Begun {
+    /// Calls the command line in a folder, with its output kept for [`BackgroundCommand::wait_with_output`].
+    pub fn cli_begun(&self, folder: &Path, args: &[&str]) -> BackgroundCommand {
         let mut command = self.command(folder, args);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        Begun::new(command.spawn().expect("the binary starts"))
+        BackgroundCommand::new(command.spawn().expect("the binary starts"))
     }
 
     /// Calls the command line as a person does who types `typed` at a terminal; `stderr` is what that shows.
-    pub fn cli_typed(&self, folder: &Path, args: &[&str], typed: &str) -> Said {
+    pub fn cli_typed(&self, folder: &Path, args: &[&str], typed: &str) -> CliOutput {
         let OpenptyResult { master, slave } = openpty(None, None).expect("a terminal");
         let mut command = self.command(folder, args);
         command.stdin(slave.try_clone().expect("a descriptor")).stderr(slave);
@@ -143,7 +143,7 @@ impl Cluster {
         // A terminal that nobody has open any more ends in an error.
         let _ = terminal.read_to_end(&mut stderr);
         let output = child.wait_with_output().expect("it ends");
-        Said::new(format!("runyard {}", args.join(" ")), Output { stderr, ..output })
+        CliOutput::new(format!("runyard {}", args.join(" ")), Output { stderr, ..output })
     }
 
     /// The command line in a folder, as [`cli`](Self::cli) calls it, for a test that has to say more.
@@ -168,7 +168,7 @@ impl Cluster {
     /// When that takes too long.
     #[track_caller]
     pub fn wait_nodes(&self, liveness: &str, count: usize) {
-        wait_for(&format!("{count} nodes that are {liveness}"), NODES, || {
+        wait_for(&format!("{count} nodes that are {liveness}"), NODES_TIMEOUT, || {
             let said = self.cli(self.root(), &["nodes", "ls", "-o", "json"]);
             if said.code != Some(0) {
                 return Err(said.to_string());

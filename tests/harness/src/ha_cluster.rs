@@ -13,23 +13,25 @@ use tempfile::TempDir;
 
 use crate::cluster::{ManagedProcess, workers};
 use crate::host_lock::HostShare;
-use crate::{Begun, Clocks, Hold, Network, Said, clock, hold, wait_for};
+use crate::{
+    BackgroundCommand, CliOutput, FakeClocks, StageBarrier, TestNetwork, barrier, clock, wait_for,
+};
 
 /// How long a process may take to serve, and a group to find together.
-const READY: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a run may take to come to a state.
-const OVER: Duration = Duration::from_secs(120);
+const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the kernel may take to end a killed process.
-const KILLED: Duration = Duration::from_secs(30);
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(1);
 
 /// What the processes of a group have of their own; by default, nothing.
 #[derive(Debug, Default)]
-pub struct Surroundings {
-    /// Each coordinator has a wall clock that the test [sets](Group::set_clock).
-    pub clocks: Option<Clocks>,
+pub struct HaClusterOptions {
+    /// Each coordinator has a wall clock that the test [sets](HaCluster::set_clock).
+    pub clocks: Option<FakeClocks>,
     /// Each process is on a host of its own, named like itself. Else all are on loopback.
-    pub network: Option<Network>,
+    pub network: Option<TestNetwork>,
     /// Variables of the agents. In their values `{node}` stands for the node's name.
     pub agents_env: BTreeMap<String, String>,
     /// Environment variables of the coordinators.
@@ -45,30 +47,30 @@ pub struct Surroundings {
 /// Coordinators `c1` and on, agents `node-1` and on; the blobs lie in one folder. All ends with this. Of a test that
 /// panics, the directory is kept.
 #[derive(Debug)]
-pub struct Group {
+pub struct HaCluster {
     dir: Option<TempDir>,
     binary: PathBuf,
     /// By name: where users and agents, and where other coordinators are answered. They stay.
     coordinators: BTreeMap<String, (String, String)>,
     agents: Vec<String>,
     processes: BTreeMap<String, ManagedProcess>,
-    surroundings: Surroundings,
+    surroundings: HaClusterOptions,
     _share: HostShare,
 }
 
-impl Group {
+impl HaCluster {
     /// Starts one coordinator and so many agents with one simulated GPU each, then lets others join until
     /// there are `coordinators` that vote.
     ///
     /// # Panics
     /// When a part does not start; the end of its log is in the message.
     pub fn start(binary: impl Into<PathBuf>, coordinators: u32, agents: u32) -> Self {
-        Self::start_in(Surroundings::default(), binary, coordinators, agents)
+        Self::start_in(HaClusterOptions::default(), binary, coordinators, agents)
     }
 
-    /// The same as [`start`](Self::start) in [`Surroundings`] of its own.
+    /// The same as [`start`](Self::start) in [`HaClusterOptions`] of its own.
     pub fn start_in(
-        surroundings: Surroundings,
+        surroundings: HaClusterOptions,
         binary: impl Into<PathBuf>,
         coordinators: u32,
         agents: u32,
@@ -90,7 +92,7 @@ impl Group {
             init.arg("--ca-cert").arg(certificates).arg("--ca-key").arg(key);
         }
         let made =
-            Said::new("runyard server init".into(), init.output().expect("the binary starts"));
+            CliOutput::new("runyard server init".into(), init.output().expect("the binary starts"));
         let made = made.exits(0).json();
         let pem = made["ca_pem"].as_str().expect("a CA");
         fs_err::write(group.root().join("ca.pem"), pem).expect("written");
@@ -112,7 +114,7 @@ impl Group {
 
     /// Waits until so many nodes are ready.
     pub fn wait_nodes(&self, count: usize) {
-        wait_for("the nodes", READY, || {
+        wait_for("the nodes", READY_TIMEOUT, || {
             let said = self.cli(self.root(), &["nodes", "ls", "-o", "json"]);
             let ready = said.stdout.matches("\"ready\"").count();
             if said.code == Some(0) && ready >= count { Ok(()) } else { Err(said.to_string()) }
@@ -128,7 +130,7 @@ impl Group {
     ///
     /// # Panics
     /// When all are on loopback.
-    pub fn network(&self) -> &Network {
+    pub fn network(&self) -> &TestNetwork {
         self.surroundings.network.as_ref().expect("the group was started on a network of its own")
     }
 
@@ -160,7 +162,8 @@ impl Group {
         let mut join = self.command(self.root(), &["server", "join", "--dir", &home]);
         // By a variable: a command line can be read by everybody on the host.
         join.env("RUNYARD_JOIN", by);
-        Said::new("runyard server join".into(), join.output().expect("the binary starts")).exits(0);
+        CliOutput::new("runyard server join".into(), join.output().expect("the binary starts"))
+            .exits(0);
         self.begin(name);
     }
 
@@ -246,14 +249,14 @@ impl Group {
         let mut command = self.daemon("agent", &home);
         let host = self.host(name).to_string();
         command.args(["--node", name, "--advertise", &host, "--network", "local"]);
-        let Surroundings { offer, agents_env, .. } = &self.surroundings;
+        let HaClusterOptions { offer, agents_env, .. } = &self.surroundings;
         match offer.is_empty() {
             true => command.args(["--simulate-gpus", "1", "--cpus", "2"]),
             false => command.args(offer),
         };
         command.envs(agents_env.iter().map(|(key, value)| (key, value.replace("{node}", name))));
         command.arg("--environments").arg(self.root().join("envs"));
-        command.arg("--mount").arg(self.folder(hold::FOLDER));
+        command.arg("--mount").arg(self.folder(barrier::FOLDER));
         command.env("RUNYARD_JOIN", format!("{token}@{addresses}"));
         self.spawn(name, command);
         if !self.agents.iter().any(|known| known == name) {
@@ -295,7 +298,7 @@ impl Group {
     fn wait_process<T>(&mut self, name: &str, mut ready: impl FnMut() -> Option<T>) -> T {
         let log = self.home(name).with_extension("log");
         let process = self.processes.get_mut(name).expect("it was started");
-        wait_for(&format!("{name} to serve"), READY, || {
+        wait_for(&format!("{name} to serve"), READY_TIMEOUT, || {
             if let Some(found) = ready() {
                 return Ok(found);
             }
@@ -313,7 +316,7 @@ impl Group {
     pub fn kill(&mut self, name: &str) {
         self.signal(name, Signal::SIGKILL);
         let process = self.processes.get_mut(name).expect("it was started");
-        assert!(process.wait(KILLED), "{name} does not end");
+        assert!(process.wait(KILL_TIMEOUT), "{name} does not end");
     }
 
     /// The number of a process that was started.
@@ -357,14 +360,14 @@ impl Group {
     #[track_caller]
     pub fn id(&self, name: &str) -> String {
         let id = |peers: BTreeMap<String, Value>| Some(peers.get(name)?["id"].as_str()?.to_owned());
-        wait_for(&format!("the id of {name}"), READY, || {
+        wait_for(&format!("the id of {name}"), READY_TIMEOUT, || {
             self.peers().and_then(|peers| id(peers).ok_or_else(|| "it is unknown".to_owned()))
         })
     }
 
     /// How often a leader was elected, or nearly so often.
     pub fn term(&self) -> u64 {
-        wait_for("raft's term", READY, || {
+        wait_for("raft's term", READY_TIMEOUT, || {
             let status = self.status()?;
             status["term"].as_u64().ok_or_else(|| status.to_string())
         })
@@ -388,7 +391,7 @@ impl Group {
 
     /// Waits until one coordinator leads and `count` vote, the leader among them.
     pub fn wait_voters(&self, count: usize) {
-        wait_for(&format!("{count} coordinators that vote"), READY, || {
+        wait_for(&format!("{count} coordinators that vote"), READY_TIMEOUT, || {
             let roles = self.roles()?;
             let voters = roles.values().filter(|role| matches!(role.as_str(), "leader" | "voter"));
             if voters.count() == count { Ok(()) } else { Err(format!("{roles:?}")) }
@@ -398,7 +401,7 @@ impl Group {
     /// Waits until each coordinator answers by itself with the latest state: nobody is behind.
     pub fn wait_in_step(&self) {
         for name in self.coordinators.keys() {
-            wait_for(&format!("{name} to be in step"), READY, || {
+            wait_for(&format!("{name} to be in step"), READY_TIMEOUT, || {
                 // Each reads it from its own copy, once that is as new as the leader's.
                 let said = self.cli_at(name, &["token", "ls", "-o", "json"]);
                 if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }
@@ -408,7 +411,7 @@ impl Group {
 
     /// The coordinator that leads.
     pub fn leader(&self) -> String {
-        wait_for("a leader", READY, || {
+        wait_for("a leader", READY_TIMEOUT, || {
             let roles = self.roles()?;
             let leader = roles.iter().find(|(_, role)| *role == "leader");
             leader.map(|(name, _)| name.clone()).ok_or_else(|| format!("{roles:?}"))
@@ -427,8 +430,8 @@ impl Group {
     }
 
     /// What this group's stages can wait for.
-    pub fn hold(&self) -> Hold {
-        Hold::below(self.root())
+    pub fn hold(&self) -> StageBarrier {
+        StageBarrier::below(self.root())
     }
 
     /// The folder in which everything lies.
@@ -449,15 +452,15 @@ impl Group {
     }
 
     /// Calls the command line, which knows all coordinators.
-    pub fn cli(&self, folder: &Path, args: &[&str]) -> Said {
+    pub fn cli(&self, folder: &Path, args: &[&str]) -> CliOutput {
         self.caller().cli(folder, args)
     }
 
     /// Whoever calls the command line while the group is worked on. He knows the coordinators of now.
-    pub fn caller(&self) -> Caller {
+    pub fn caller(&self) -> CliRunner {
         let token = fs_err::read_to_string(self.home("c1").join("admin.token"));
         let token = token.ok().filter(|_| !self.coordinators.is_empty());
-        Caller {
+        CliRunner {
             binary: self.binary.clone(),
             root: self.root().to_owned(),
             login: token.map(|token| (self.addresses(), token.trim().to_owned())),
@@ -473,7 +476,7 @@ impl Group {
     /// Waits until a run is in this state, and describes it.
     #[track_caller]
     pub fn wait_state(&self, run: &str, state: &str) -> Value {
-        wait_for(&format!("{run} to be {state}"), OVER, || {
+        wait_for(&format!("{run} to be {state}"), RUN_TIMEOUT, || {
             let said = self.cli(self.root(), &["describe", run, "-o", "json"]);
             match said.code {
                 Some(0) if said.json()["state"] == state => Ok(said.json()),
@@ -483,15 +486,15 @@ impl Group {
     }
 
     /// Calls it with one coordinator only.
-    pub fn cli_at(&self, name: &str, args: &[&str]) -> Said {
+    pub fn cli_at(&self, name: &str, args: &[&str]) -> CliOutput {
         let mut command = self.command(self.root(), args);
         command.env("RUNYARD_ADDRESS", self.address(name));
         let output = command.output().expect("the binary starts");
-        Said::new(format!("runyard {} (at {name})", args.join(" ")), output)
+        CliOutput::new(format!("runyard {} (at {name})", args.join(" ")), output)
     }
 
-    /// Calls it with its output kept for [`Begun::wait_with_output`].
-    pub fn cli_begun(&self, folder: &Path, args: &[&str]) -> Begun {
+    /// Calls it with its output kept for [`BackgroundCommand::wait_with_output`].
+    pub fn cli_begun(&self, folder: &Path, args: &[&str]) -> BackgroundCommand {
         self.caller().cli_begun(folder, args)
     }
 
@@ -512,16 +515,16 @@ impl Group {
     }
 }
 
-/// Calls the command line of a [`Group`], from any thread.
+/// Calls the command line of a [`HaCluster`], from any thread.
 #[derive(Debug, Clone)]
-pub struct Caller {
+pub struct CliRunner {
     binary: PathBuf,
     root: PathBuf,
     /// Addresses and a token, once there is a coordinator.
     login: Option<(String, String)>,
 }
 
-impl Caller {
+impl CliRunner {
     /// The same by other addresses.
     pub fn at(self, addresses: &str) -> Self {
         let login = self.login.map(|(_, token)| (addresses.to_owned(), token));
@@ -535,21 +538,21 @@ impl Caller {
         let person = Self { login: None, ..self };
         let mut login = person.command(&person.root, &["login", address, "--ca-file"]);
         login.arg(person.root.join("ca.pem")).env("RUNYARD_TOKEN", token);
-        Said::new("runyard login".into(), login.output().expect("the binary starts")).exits(0);
+        CliOutput::new("runyard login".into(), login.output().expect("the binary starts")).exits(0);
         person
     }
 
     /// Calls it in a folder and waits for it.
-    pub fn cli(&self, folder: &Path, args: &[&str]) -> Said {
+    pub fn cli(&self, folder: &Path, args: &[&str]) -> CliOutput {
         let output = self.command(folder, args).output().expect("the binary starts");
-        Said::new(format!("runyard {}", args.join(" ")), output)
+        CliOutput::new(format!("runyard {}", args.join(" ")), output)
     }
 
-    /// The same with its output kept for [`Begun::wait_with_output`].
-    pub fn cli_begun(&self, folder: &Path, args: &[&str]) -> Begun {
+    /// The same with its output kept for [`BackgroundCommand::wait_with_output`].
+    pub fn cli_begun(&self, folder: &Path, args: &[&str]) -> BackgroundCommand {
         let mut command = self.command(folder, args);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        Begun::new(command.spawn().expect("the binary starts"))
+        BackgroundCommand::new(command.spawn().expect("the binary starts"))
     }
 
     fn command(&self, folder: &Path, args: &[&str]) -> Command {
@@ -571,13 +574,13 @@ impl Caller {
     }
 }
 
-impl Drop for Group {
+impl Drop for HaCluster {
     fn drop(&mut self) {
         for process in self.processes.values_mut() {
             process.signal(Signal::SIGKILL);
         }
         for (name, process) in &mut self.processes {
-            if !process.wait(KILLED) {
+            if !process.wait(KILL_TIMEOUT) {
                 eprintln!("warning: {name} does not end");
             }
         }

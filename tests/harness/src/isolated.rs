@@ -7,7 +7,7 @@ use crate::skip;
 ///
 /// # Panics
 /// When the test does.
-pub(crate) fn apart<T>(
+pub(crate) fn run_isolated<T>(
     prepare: impl FnOnce() -> Result<T, String> + Send,
     body: impl FnOnce(T) + Send,
 ) {

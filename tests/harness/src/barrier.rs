@@ -12,11 +12,11 @@ pub(crate) const FOLDER: &str = "hold";
 /// inputs: { hold: { from: "mount:HOLD", at: hold } }
 /// ```
 #[derive(Debug, Clone)]
-pub struct Hold {
+pub struct StageBarrier {
     folder: PathBuf,
 }
 
-impl Hold {
+impl StageBarrier {
     /// The one of a cluster whose files lie below `root`.
     pub(crate) fn below(root: &Path) -> Self {
         Self { folder: root.join(FOLDER) }

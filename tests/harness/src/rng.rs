@@ -3,9 +3,9 @@
 /// A generator (splitmix64) whose seed is printed, so that a failure can be replayed with
 /// `RUNYARD_TEST_SEED`.
 #[derive(Debug)]
-pub struct Dice(u64);
+pub struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     /// With the seed of `RUNYARD_TEST_SEED`, else of the clock.
     pub fn new() -> Self {
         let given = std::env::var("RUNYARD_TEST_SEED").ok().and_then(|text| text.parse().ok());
@@ -32,7 +32,7 @@ impl Dice {
     }
 }
 
-impl Default for Dice {
+impl Default for SeededRng {
     fn default() -> Self {
         Self::new()
     }
