@@ -13,7 +13,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use runyard_fake_driver::{Gpu, SCENE_VARIABLE, Scene, Trouble, Xid, library};
+use runyard_fake_driver::{
+    DriverFault, DriverScenario, FakeGpu, SCENE_VARIABLE, XidEvent, library,
+};
 use runyard_harness::{Cluster, ProcessSweeper, wait_for, write_files};
 use serde_json::Value;
 
@@ -24,7 +26,7 @@ const OVER: Duration = Duration::from_secs(120);
 struct Host {
     name: String,
     dir: PathBuf,
-    scene: Scene,
+    scene: DriverScenario,
     agent: Option<Child>,
     _sweep: ProcessSweeper,
 }
@@ -39,7 +41,7 @@ impl Host {
         // By a name of its own, so that the process that opens it is known as this host's.
         let own = dir.join("libnvidia-ml.so.1");
         std::os::unix::fs::symlink(library(), own).expect("a link");
-        let scene = Scene::of((0..gpus).map(|index| Gpu::new(100 * number + index)));
+        let scene = DriverScenario::of((0..gpus).map(|index| FakeGpu::new(100 * number + index)));
         let mut host = Self { name, scene, agent: None, _sweep: ProcessSweeper::of(&dir), dir };
         host.play(|_| {});
         host.start(cluster, &["--join", &format!("{token}@{}", cluster.address())]);
@@ -72,7 +74,7 @@ impl Host {
     }
 
     /// Changes driver and devices.
-    fn play(&mut self, change: impl FnOnce(&mut Scene)) {
+    fn play(&mut self, change: impl FnOnce(&mut DriverScenario)) {
         change(&mut self.scene);
         self.scene.write(&self.dir.join("scene.json"));
     }
@@ -80,7 +82,7 @@ impl Host {
     fn xid(&mut self, gpu: usize, number: u64) {
         self.play(|scene| {
             let uuid = scene.gpus[gpu].uuid.clone();
-            scene.xids.push(Xid { uuid, number });
+            scene.xids.push(XidEvent { uuid, number });
         });
     }
 

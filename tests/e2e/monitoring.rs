@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use runyard_fake_driver::{Gpu, SCENE_VARIABLE, Scene, Xid, library};
+use runyard_fake_driver::{DriverScenario, FakeGpu, SCENE_VARIABLE, XidEvent, library};
 use runyard_harness::{Cluster, ProcessSweeper, skip, wait_for, write_files};
 use serde_json::Value;
 
@@ -151,7 +151,7 @@ impl Drop for Running {
 struct Ailing {
     /// Where its agent tells its metrics.
     metrics: String,
-    scene: Scene,
+    scene: DriverScenario,
     scene_file: PathBuf,
     _agent: Running,
     /// What it runs outlives its agent, and ends with this.
@@ -161,7 +161,7 @@ struct Ailing {
 impl Ailing {
     /// Its GPU meets an error.
     fn xid(&mut self, number: u64) {
-        self.scene.xids.push(Xid { uuid: self.scene.gpus[0].uuid.clone(), number });
+        self.scene.xids.push(XidEvent { uuid: self.scene.gpus[0].uuid.clone(), number });
         self.scene.write(&self.scene_file);
     }
 }
@@ -171,8 +171,9 @@ fn ailing_node(cluster: &Cluster) -> Ailing {
     let token = said.exits(0).json()["token"].as_str().expect("a token").to_owned();
     let dir = cluster.folder("gpu-1");
     let sweep = ProcessSweeper::of(&dir);
-    let gpu = Gpu { slowed: Some(0x4), nvlink_kib: Some([1, 1]), ..Gpu::new(0) };
-    let (scene, scene_file, metrics) = (Scene::of([gpu]), dir.join("scene.json"), free_address());
+    let gpu = FakeGpu { slowed: Some(0x4), nvlink_kib: Some([1, 1]), ..FakeGpu::new(0) };
+    let (scene, scene_file, metrics) =
+        (DriverScenario::of([gpu]), dir.join("scene.json"), free_address());
     scene.write(&scene_file);
     let mut agent = Command::new(BINARY);
     agent.args(["agent", "--node", "gpu-1", "--cpus", "1", "--metrics", &metrics, "--join"]);

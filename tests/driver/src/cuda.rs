@@ -5,8 +5,8 @@ use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use crate::ptx::Program;
-use crate::{Compute, Scene};
+use crate::ptx::PtxProgram;
+use crate::{ComputeBehavior, DriverScenario};
 
 // By `cuda.h`.
 const SUCCESS: c_int = 0;
@@ -17,15 +17,15 @@ const SYSTEM_NOT_READY: c_int = 802;
 /// Threads whose words differ, as a program says by what it does with their numbers.
 const LANES: usize = 1_024;
 
-static PROGRAM: OnceLock<Program> = OnceLock::new();
+static PROGRAM: OnceLock<PtxProgram> = OnceLock::new();
 static WORDS: OnceLock<Vec<u32>> = OnceLock::new();
 /// The last copy to the device: where to, where from, how many bytes.
 static COPIED: Mutex<Option<(u64, usize, usize)>> = Mutex::new(None);
 
 /// What the shown device does.
-fn device() -> Option<Compute> {
+fn device() -> Option<ComputeBehavior> {
     let shown = std::env::var("CUDA_VISIBLE_DEVICES").ok()?;
-    Scene::read().gpus.iter().find(|gpu| gpu.uuid == shown).map(|gpu| gpu.compute)
+    DriverScenario::read().gpus.iter().find(|gpu| gpu.uuid == shown).map(|gpu| gpu.compute)
 }
 
 /// Writes an address where the caller wants it.
@@ -41,7 +41,7 @@ fn memory(bytes: usize) -> *mut c_void {
 
 #[unsafe(no_mangle)]
 extern "C" fn cuInit(_: c_uint) -> c_int {
-    if device() == Some(Compute::NoCuda) { SYSTEM_NOT_READY } else { SUCCESS }
+    if device() == Some(ComputeBehavior::NoCuda) { SYSTEM_NOT_READY } else { SUCCESS }
 }
 
 #[unsafe(no_mangle)]
@@ -52,10 +52,10 @@ extern "C" fn cuDeviceGet(to: *mut c_int, number: c_int) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn cuDevicePrimaryCtxRetain(to: *mut *mut c_void, _: c_int) -> c_int {
     match device() {
-        Some(Compute::Hangs) => loop {
+        Some(ComputeBehavior::Hangs) => loop {
             std::thread::sleep(Duration::from_secs(1));
         },
-        Some(Compute::Fails(code)) => code,
+        Some(ComputeBehavior::Fails(code)) => code,
         _ => put(to, memory(8)),
     }
 }
@@ -77,7 +77,7 @@ extern "C" fn cuMemAllocHost_v2(to: *mut *mut c_void, bytes: usize) -> c_int {
 
 #[unsafe(no_mangle)]
 extern "C" fn cuMemcpyHtoD_v2(to: u64, from: *const c_void, bytes: usize) -> c_int {
-    if device() == Some(Compute::CopiesSlowly) {
+    if device() == Some(ComputeBehavior::CopiesSlowly) {
         // Half a gigabyte a second.
         std::thread::sleep(Duration::from_nanos(2 * bytes as u64));
     }
@@ -104,7 +104,7 @@ extern "C" fn cuMemcpyDtoH_v2(to: *mut c_void, from: u64, bytes: usize) -> c_int
 extern "C" fn cuModuleLoadData(to: *mut *mut c_void, text: *const c_void) -> c_int {
     // SAFETY: by the header it is a text that ends in a zero.
     let text = unsafe { CStr::from_ptr(text.cast()) };
-    PROGRAM.get_or_init(|| Program::read(text.to_str().expect("a program's text")));
+    PROGRAM.get_or_init(|| PtxProgram::read(text.to_str().expect("a program's text")));
     put(to, memory(8))
 }
 
@@ -148,7 +148,7 @@ extern "C" fn cuLaunchKernel(
     for part in memory.chunks_mut(LANES) {
         part.copy_from_slice(&words[..part.len()]);
     }
-    if device() == Some(Compute::Wrongly)
+    if device() == Some(ComputeBehavior::Wrongly)
         && let Some(last) = memory.last_mut()
     {
         *last ^= 1 << 7;

@@ -15,8 +15,8 @@ use nvml_wrapper_sys::bindings::{
     nvmlValueType_enum_NVML_VALUE_TYPE_UNSIGNED_LONG_LONG as UNSIGNED_LONG_LONG,
 };
 
-use crate::Gpu;
-use crate::answer::{Refused, code, device, handle, newer, put, put_text, supported};
+use crate::FakeGpu;
+use crate::response::{NvmlFailure, code, device, handle, newer, put, put_text, supported};
 
 /// NVML's number of the clock of the memory; the others are those of the chip.
 const MEMORY_CLOCK: nvmlClockType_t = 2;
@@ -27,7 +27,7 @@ const CORRECTED: nvmlMemoryErrorType_t = 0;
 fn tell<T>(
     handle: nvmlDevice_t,
     to: *mut T,
-    value: impl FnOnce(&Gpu) -> Option<T>,
+    value: impl FnOnce(&FakeGpu) -> Option<T>,
 ) -> nvmlReturn_t {
     code(device(handle).and_then(|(gpu, slice)| {
         let value = if slice.is_none() { value(&gpu) } else { None };
@@ -67,7 +67,7 @@ extern "C" fn nvmlDeviceGetVbiosVersion(
 }
 
 /// All memory, and what is used of it.
-fn memory_of(handle: nvmlDevice_t) -> Result<nvmlMemory_t, Refused> {
+fn memory_of(handle: nvmlDevice_t) -> Result<nvmlMemory_t, NvmlFailure> {
     let (gpu, slice) = device(handle)?;
     let (total, used) = match slice {
         Some(slice) => (slice.memory_bytes, slice.memory_used_bytes),
@@ -242,13 +242,13 @@ extern "C" fn nvmlDeviceGetComputeRunningProcesses_v2(
     code(device(handle).and_then(|(gpu, slice)| {
         let processes = if slice.is_none() { gpu.processes } else { Vec::new() };
         if count.is_null() {
-            return Err(Refused(INVALID_ARGUMENT));
+            return Err(NvmlFailure(INVALID_ARGUMENT));
         }
         // SAFETY: by the header the caller has put there for how many there is room.
         let room = unsafe { count.read() } as usize;
         put(count, processes.len() as c_uint)?;
         if processes.len() > room {
-            return Err(Refused(INSUFFICIENT_SIZE));
+            return Err(NvmlFailure(INSUFFICIENT_SIZE));
         }
         for (at, process) in processes.iter().enumerate() {
             // SAFETY: there is room for more than `at` of them.
@@ -297,7 +297,7 @@ extern "C" fn nvmlDeviceGetFieldValues(
         for at in 0..usize::try_from(count).unwrap_or(0) {
             // SAFETY: by the header there are `count` of them, with their fields named.
             let value = unsafe { &mut *values.add(at) };
-            let rows = |pick: fn(&crate::Rows) -> u32| gpu.remapped.as_ref().map(pick);
+            let rows = |pick: fn(&crate::RemappedRows) -> u32| gpu.remapped.as_ref().map(pick);
             let found = match value.fieldId {
                 field_id::NVML_FI_DEV_REMAPPED_COR => rows(|rows| rows.after_corrected),
                 field_id::NVML_FI_DEV_REMAPPED_UNC => rows(|rows| rows.after_uncorrected),
@@ -373,7 +373,7 @@ extern "C" fn nvmlDeviceGetMigDeviceHandleByIndex(
     code(device(parent).and_then(|(gpu, _)| {
         let slices = gpu.slices.unwrap_or_default();
         if index as usize >= slices.len() {
-            return Err(Refused(NOT_FOUND));
+            return Err(NvmlFailure(NOT_FOUND));
         }
         put(slice, handle(parent.addr() - 1, Some(index as usize)))
     }))

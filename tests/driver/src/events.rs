@@ -11,35 +11,35 @@ use nvml_wrapper_sys::bindings::{
     nvmlReturn_enum_NVML_ERROR_TIMEOUT as TIMEOUT, nvmlReturn_t,
 };
 
-use crate::answer::{Refused, code, device, put, scene};
+use crate::response::{NvmlFailure, code, device, put, scene};
 
 /// NVML's type of an event that tells of an XID.
 const XID: c_ulonglong = 8;
 
 /// What a set listens to: devices, and how many of the scene's XIDs it has passed by.
 #[derive(Default)]
-struct Set {
+struct EventSet {
     devices: Vec<(usize, String)>,
     passed: usize,
 }
 
 /// The number of a set, plus one, is its handle.
-static SETS: Mutex<Vec<Set>> = Mutex::new(Vec::new());
+static SETS: Mutex<Vec<EventSet>> = Mutex::new(Vec::new());
 
-fn with<T>(handle: nvmlEventSet_t, act: impl FnOnce(&mut Set) -> T) -> Result<T, Refused> {
+fn with<T>(handle: nvmlEventSet_t, act: impl FnOnce(&mut EventSet) -> T) -> Result<T, NvmlFailure> {
     let mut sets = SETS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let set = handle.addr().checked_sub(1).and_then(|at| sets.get_mut(at));
-    set.map(act).ok_or(Refused(INVALID_ARGUMENT))
+    set.map(act).ok_or(NvmlFailure(INVALID_ARGUMENT))
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn nvmlEventSetCreate(set: *mut nvmlEventSet_t) -> nvmlReturn_t {
     let passed = match scene() {
         Ok(scene) => scene.xids.len(),
-        Err(Refused(code)) => return code,
+        Err(NvmlFailure(code)) => return code,
     };
     let mut sets = SETS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    sets.push(Set { passed, ..Set::default() });
+    sets.push(EventSet { passed, ..EventSet::default() });
     code(put(set, std::ptr::without_provenance_mut(sets.len())))
 }
 
@@ -74,7 +74,7 @@ extern "C" fn nvmlEventSetWait_v2(
     loop {
         let scene = match scene() {
             Ok(scene) => scene,
-            Err(Refused(code)) => return code,
+            Err(NvmlFailure(code)) => return code,
         };
         let next = with(set, |set| {
             while let Some(xid) = scene.xids.get(set.passed) {
@@ -86,7 +86,7 @@ extern "C" fn nvmlEventSetWait_v2(
             }
             let listens = |uuid: &String| set.devices.iter().any(|(_, own)| own == uuid);
             let is_lost = scene.gpus.iter().any(|gpu| gpu.lost && listens(&gpu.uuid));
-            if is_lost { Err(Refused(GPU_IS_LOST)) } else { Ok(None) }
+            if is_lost { Err(NvmlFailure(GPU_IS_LOST)) } else { Ok(None) }
         });
         let next = next.and_then(|next| next);
         match next {
@@ -102,7 +102,7 @@ extern "C" fn nvmlEventSetWait_v2(
             }
             Ok(None) if Instant::now() >= until => return TIMEOUT,
             Ok(None) => std::thread::sleep(Duration::from_millis(10)),
-            Err(Refused(code)) => return code,
+            Err(NvmlFailure(code)) => return code,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::{Gpu, Process};
+use crate::{FakeGpu, GpuProcess};
 
 /// What each of them has of the device's memory.
 const MEMORY_BYTES: u64 = 1 << 30;
@@ -11,24 +11,24 @@ const MEMORY_BYTES: u64 = 1 << 30;
 const FRESH: Duration = Duration::from_millis(500);
 
 /// Numbers of processes with the names of the devices' files that they have open.
-type Found = Vec<(u32, String)>;
+type OpenDeviceFiles = Vec<(u32, String)>;
 
-static LAST: Mutex<Option<(Instant, Found)>> = Mutex::new(None);
+static LAST: Mutex<Option<(Instant, OpenDeviceFiles)>> = Mutex::new(None);
 
 /// Adds to a device whoever has its file open, and what that takes of its memory.
-pub(crate) fn add(gpu: &mut Gpu) {
+pub(crate) fn add(gpu: &mut FakeGpu) {
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
     if last.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH) {
         *last = Some((Instant::now(), look()));
     }
     let all = last.iter().flat_map(|(_, found)| found);
     for (pid, _) in all.filter(|(_, name)| *name == gpu.uuid) {
-        gpu.processes.push(Process { pid: *pid, memory_bytes: Some(MEMORY_BYTES) });
+        gpu.processes.push(GpuProcess { pid: *pid, memory_bytes: Some(MEMORY_BYTES) });
         gpu.memory_used_bytes += MEMORY_BYTES;
     }
 }
 
-fn look() -> Found {
+fn look() -> OpenDeviceFiles {
     let pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     let open = |pid: u32| {

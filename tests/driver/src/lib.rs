@@ -1,24 +1,27 @@
 //! Stands in for the driver's library, so that all that is done with GPUs can be tested without one.
 //!
-//! A test writes a [`Scene`] to a file and names it by [`SCENE_VARIABLE`] in the environment of whoever opens
+//! A test writes a [`DriverScenario`] to a file and names it by [`SCENE_VARIABLE`] in the environment of whoever opens
 //! [`library`], be it as NVML or as CUDA. The file is read anew with each call, so that devices come, go and fail while they are looked at.
 //!
 //! Invariant: layouts and error codes are those of NVIDIA's header, and what a scene does not give is
 //! "not supported", as with real devices.
 #![expect(unsafe_code, reason = "it is a C library")]
 
-mod answer;
 mod cuda;
 mod device;
 mod events;
 mod holders;
 mod ptx;
-mod scene;
+mod response;
+mod scenario;
 mod system;
 
 use std::path::PathBuf;
 
-pub use scene::{Compute, Gpu, Process, Rows, SCENE_VARIABLE, Scene, Slice, Trouble, Xid};
+pub use scenario::{
+    ComputeBehavior, DriverFault, DriverScenario, FakeGpu, GpuProcess, MigInstance, RemappedRows,
+    SCENE_VARIABLE, XidEvent,
+};
 
 /// Where cargo has put the library: beside the test that asks, or in the folder `deps` beside a program.
 ///

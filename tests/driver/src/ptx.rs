@@ -6,20 +6,20 @@ use std::collections::HashMap;
 const REGISTERS: usize = 16;
 
 /// A program of one entry, read from its text.
-pub(crate) struct Program {
-    steps: Vec<Step>,
+pub(crate) struct PtxProgram {
+    steps: Vec<Instruction>,
 }
 
-struct Step {
+struct Instruction {
     /// The predicate under which it is done.
-    only_if: Option<Place>,
-    what: What,
+    only_if: Option<Operand>,
+    what: Opcode,
     /// Where its result goes, or what it is about.
-    to: Place,
-    from: [Place; 3],
+    to: Operand,
+    from: [Operand; 3],
 }
 
-enum What {
+enum Opcode {
     End,
     Jump,
     Store,
@@ -28,7 +28,7 @@ enum What {
 }
 
 #[derive(Clone, Copy)]
-enum Place {
+enum Operand {
     /// Of words, fractions, addresses or predicates, one kind after the other.
     Register(usize),
     Number(u64),
@@ -47,11 +47,11 @@ fn fraction(value: u64) -> f32 {
     f32::from_bits(word(value))
 }
 
-fn what(name: &str) -> What {
-    What::Compute(match name {
-        "ret" => return What::End,
-        "bra" => return What::Jump,
-        "st.global.u32" => return What::Store,
+fn what(name: &str) -> Opcode {
+    Opcode::Compute(match name {
+        "ret" => return Opcode::End,
+        "bra" => return Opcode::Jump,
+        "st.global.u32" => return Opcode::Store,
         "ld.param.u64" | "ld.param.u32" | "cvta.to.global.u64" | "mov.u32" | "mov.b32" => {
             |[a, ..]| a
         }
@@ -71,15 +71,15 @@ fn what(name: &str) -> What {
     })
 }
 
-fn register(name: &str) -> Option<Place> {
+fn register(name: &str) -> Option<Operand> {
     let name = name.strip_prefix('%')?;
     let at = name.find(|c: char| c.is_ascii_digit())?;
     let kind = ["r", "f", "rd", "p"].iter().position(|kind| *kind == &name[..at])?;
     let number: usize = name[at..].parse().ok().filter(|number| *number < REGISTERS)?;
-    Some(Place::Register(kind * REGISTERS + number))
+    Some(Operand::Register(kind * REGISTERS + number))
 }
 
-impl Program {
+impl PtxProgram {
     /// # Panics
     /// It has something that is not known here.
     pub(crate) fn read(text: &str) -> Self {
@@ -97,16 +97,16 @@ impl Program {
             }
         }
         let place = |word: &str| match word.trim().trim_matches(['[', ']']) {
-            "%ctaid.x" => Place::Block,
-            "%ntid.x" => Place::Threads,
-            "%tid.x" => Place::Thread,
+            "%ctaid.x" => Operand::Block,
+            "%ntid.x" => Operand::Threads,
+            "%tid.x" => Operand::Thread,
             word => register(word)
-                .or_else(|| Some(Place::Parameter(parameters.iter().position(|p| *p == word)?)))
-                .or_else(|| labels.get(word).map(|step| Place::Number(*step)))
+                .or_else(|| Some(Operand::Parameter(parameters.iter().position(|p| *p == word)?)))
+                .or_else(|| labels.get(word).map(|step| Operand::Number(*step)))
                 .or_else(|| {
-                    u64::from_str_radix(word.strip_prefix("0f")?, 16).ok().map(Place::Number)
+                    u64::from_str_radix(word.strip_prefix("0f")?, 16).ok().map(Operand::Number)
                 })
-                .or_else(|| word.parse().ok().map(Place::Number))
+                .or_else(|| word.parse().ok().map(Operand::Number))
                 .unwrap_or_else(|| panic!("{word} is not known")),
         };
         let step = |line: &&str| {
@@ -117,8 +117,8 @@ impl Program {
             .expect("an instruction");
             let (name, places) = line.split_once(' ').unwrap_or((line, ""));
             let mut places = places.split(',').filter(|word| !word.is_empty()).map(place);
-            let mut next = || places.next().unwrap_or(Place::Number(0));
-            Step { only_if, what: what(name), to: next(), from: [next(), next(), next()] }
+            let mut next = || places.next().unwrap_or(Operand::Number(0));
+            Instruction { only_if, what: what(name), to: next(), from: [next(), next(), next()] }
         };
         Self { steps: steps.iter().map(step).collect() }
     }
@@ -129,26 +129,26 @@ impl Program {
         let (mut at, mut written) = (0, None);
         while let Some(step) = self.steps.get(at) {
             at += 1;
-            let value = |place: Place| match place {
-                Place::Register(register) => registers[register],
-                Place::Number(value) => value,
-                Place::Parameter(number) => parameters[number],
-                Place::Block => number / threads,
-                Place::Threads => threads,
-                Place::Thread => number % threads,
+            let value = |place: Operand| match place {
+                Operand::Register(register) => registers[register],
+                Operand::Number(value) => value,
+                Operand::Parameter(number) => parameters[number],
+                Operand::Block => number / threads,
+                Operand::Threads => threads,
+                Operand::Thread => number % threads,
             };
             if step.only_if.is_some_and(|predicate| value(predicate) == 0) {
                 continue;
             }
             match (&step.what, step.to) {
-                (What::End, _) => break,
-                (What::Jump, to) => at = value(to) as usize,
-                (What::Store, to) => written = Some((value(to), word(value(step.from[0])))),
-                (What::Compute(result), Place::Register(to)) => {
+                (Opcode::End, _) => break,
+                (Opcode::Jump, to) => at = value(to) as usize,
+                (Opcode::Store, to) => written = Some((value(to), word(value(step.from[0])))),
+                (Opcode::Compute(result), Operand::Register(to)) => {
                     let result = result(step.from.map(value));
                     registers[to] = result;
                 }
-                (What::Compute(_), _) => panic!("a result goes to a register"),
+                (Opcode::Compute(_), _) => panic!("a result goes to a register"),
             }
         }
         written.expect("it writes a word")

@@ -8,7 +8,7 @@ use nvml_wrapper_sys::bindings::{
     nvmlReturn_enum_NVML_SUCCESS as SUCCESS, nvmlReturn_t,
 };
 
-use crate::answer::{Refused, code, handle, put, put_text, scene};
+use crate::response::{NvmlFailure, code, handle, put, put_text, scene};
 
 #[unsafe(no_mangle)]
 extern "C" fn nvmlInit_v2() -> nvmlReturn_t {
@@ -46,9 +46,9 @@ extern "C" fn nvmlDeviceGetHandleByIndex_v2(
     device: *mut nvmlDevice_t,
 ) -> nvmlReturn_t {
     let found = scene().and_then(|scene| match scene.gpus.get(index as usize) {
-        Some(gpu) if gpu.lost => Err(Refused(GPU_IS_LOST)),
+        Some(gpu) if gpu.lost => Err(NvmlFailure(GPU_IS_LOST)),
         Some(_) => put(device, handle(index as usize, None)),
-        None => Err(Refused(INVALID_ARGUMENT)),
+        None => Err(NvmlFailure(INVALID_ARGUMENT)),
     });
     code(found)
 }

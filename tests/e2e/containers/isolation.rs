@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use runyard_fake_driver::{Gpu, SCENE_VARIABLE, Scene, library};
+use runyard_fake_driver::{DriverScenario, FakeGpu, SCENE_VARIABLE, library};
 use runyard_harness::ProcessSweeper;
 
 use super::*;
@@ -85,12 +85,12 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
     };
     let cluster = podman.cluster(0);
     // By a number that no other test has, since the specification is the host's.
-    let scene = Scene::of([Gpu::new(900), Gpu::new(901)]);
+    let scene = DriverScenario::of([FakeGpu::new(900), FakeGpu::new(901)]);
     scene.write(&cluster.root().join("scene.json"));
     let node = format!("/dev/runyard-test-{}", std::process::id());
     let made = Command::new("mknod").args([&node, "c", "1", "5"]).status().expect("it runs");
     assert!(made.success());
-    let device = |gpu: &Gpu| {
+    let device = |gpu: &FakeGpu| {
         let edits = serde_json::json!({
             "env": [format!("CDI_{}=given", gpu.uuid.replace('-', "_"))],
             "deviceNodes": [{ "path": node }],

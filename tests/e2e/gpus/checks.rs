@@ -1,6 +1,6 @@
 //! GPUs that compute for a moment between jobs, to see whether they are well.
 
-use runyard_fake_driver::Compute;
+use runyard_fake_driver::ComputeBehavior;
 
 use super::*;
 
@@ -8,7 +8,7 @@ use super::*;
 fn a_gpu_that_computes_wrongly_is_found_between_jobs_and_told_to_who_has_just_used_it() {
     let (cluster, mut hosts) = cluster(1, 2);
     let host = &mut hosts[0];
-    host.play(|scene| scene.gpus[1].compute = Compute::Wrongly);
+    host.play(|scene| scene.gpus[1].compute = ComputeBehavior::Wrongly);
     host.kill();
     host.start(&cluster, &["--gpu-checks", "10s"]);
     let health = |node: &Value, index: usize| {
@@ -25,7 +25,7 @@ fn a_gpu_that_computes_wrongly_is_found_between_jobs_and_told_to_who_has_just_us
     // The other one fails while it is used: who used it is told, and nobody else gets it.
     let run = submit(&cluster, "trusting", "while [ ! -e hold/go ]; do sleep 0.1; done");
     wait_attempt(&cluster, &run, 1);
-    host.play(|scene| scene.gpus[0].compute = Compute::Wrongly);
+    host.play(|scene| scene.gpus[0].compute = ComputeBehavior::Wrongly);
     // As long as is waited for at its end.
     std::thread::sleep(Duration::from_secs(3));
     cluster.hold().release();

@@ -1,6 +1,6 @@
 //! `runyard doctor` on the host itself, beside its agent.
 
-use runyard_fake_driver::Compute;
+use runyard_fake_driver::ComputeBehavior;
 
 use super::*;
 
@@ -32,9 +32,9 @@ fn on_the_host_the_doctor_tells_what_its_agent_withholds_and_frees_nothing() {
     let [silent, fails] = free[..] else { panic!("{node}") };
 
     // One tells of an error once; the other is well again, which its agent has not seen yet.
-    host.play(|scene| scene.gpus[fails].compute = Compute::Fails(214));
+    host.play(|scene| scene.gpus[fails].compute = ComputeBehavior::Fails(214));
     cluster.cli(cluster.root(), &["doctor", "--node", &host.name]).exits(1);
-    host.play(|scene| scene.gpus[fails].compute = Compute::Rightly);
+    host.play(|scene| scene.gpus[fails].compute = ComputeBehavior::Rightly);
     host.xid(silent, 119);
     let ill = |node: &Value| free.iter().filter(|at| node["devices"][at]["health"] != "ok").count();
     host.until(&cluster, "two to be withheld", |node| ill(node) == 2);

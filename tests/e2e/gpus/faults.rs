@@ -140,7 +140,7 @@ fn f38_a_driver_that_hangs_disturbs_neither_agent_nor_worker_and_its_caller_dies
     let host = &mut hosts[0];
     let run = submit(&cluster, "calm", WAITS);
     wait_attempt(&cluster, &run, 1);
-    host.play(|scene| scene.trouble = Some(Trouble::Hangs));
+    host.play(|scene| scene.trouble = Some(DriverFault::Hangs));
     let is_ill = |node: &Value| node["devices"][0]["health"] != "ok";
     let node = host.until(&cluster, "no answer", is_ill);
     assert!(node["devices"][0]["health"].as_str().expect("text").contains("it hangs"), "{node}");
@@ -153,7 +153,7 @@ fn f38_a_driver_that_hangs_disturbs_neither_agent_nor_worker_and_its_caller_dies
         processes_of(dir).into_iter().filter(|line| line.contains("__devices")).collect::<Vec<_>>()
     };
     assert_eq!(callers(&host.dir).len(), 1);
-    host.play(|scene| scene.trouble = Some(Trouble::Hangs));
+    host.play(|scene| scene.trouble = Some(DriverFault::Hangs));
     host.kill();
     wait_for("the caller's end", OVER, || match callers(&host.dir) {
         left if left.is_empty() => Ok(()),

@@ -1,6 +1,6 @@
 //! Devices are offered when they are empty.
 
-use runyard_fake_driver::Process;
+use runyard_fake_driver::GpuProcess;
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn a_gpu_on_which_memory_is_left_is_not_given_to_the_next() {
 fn a_gpu_that_somebody_else_uses_is_busy_and_is_offered_when_he_is_done() {
     let (cluster, mut hosts) = cluster(1, 2);
     let host = &mut hosts[0];
-    let other = Process { pid: std::process::id(), memory_bytes: Some(1 << 30) };
+    let other = GpuProcess { pid: std::process::id(), memory_bytes: Some(1 << 30) };
     host.play(|scene| {
         for gpu in &mut scene.gpus {
             gpu.processes = vec![other];

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_fake_driver::{Scene, Trouble, Xid};
+use runyard_fake_driver::{DriverFault, DriverScenario, XidEvent};
 use runyard_harness::{SeededRng, wait_for};
 use runyard_runtime::WorkerDir;
 use serde_json::Value;
@@ -91,7 +91,7 @@ enum Fault {
     /// A GPU of it can't be used until it is reset.
     Gpu(usize),
     /// The driver hangs, or each call kills its caller.
-    Driver(usize, Trouble),
+    Driver(usize, DriverFault),
     /// Some shims die, whoever they are of.
     Shims,
 }
@@ -104,8 +104,8 @@ impl Fault {
             Self::Upgrade(_) => "agent upgraded",
             Self::Coordinator(_) => "coordinator killed",
             Self::Gpu(_) => "GPU failed",
-            Self::Driver(_, Trouble::Hangs) => "driver hangs",
-            Self::Driver(_, Trouble::Crashes) => "driver crashes",
+            Self::Driver(_, DriverFault::Hangs) => "driver hangs",
+            Self::Driver(_, DriverFault::Crashes) => "driver crashes",
             Self::Shims => "shims killed",
         }
     }
@@ -153,8 +153,8 @@ impl Faults {
             3 => Fault::Upgrade(host),
             4 | 5 => Fault::Coordinator(dice.between(0, site.group.names().len() as u64) as usize),
             6 | 7 => Fault::Gpu(host),
-            8 => Fault::Driver(host, Trouble::Hangs),
-            9 => Fault::Driver(host, Trouble::Crashes),
+            8 => Fault::Driver(host, DriverFault::Hangs),
+            9 => Fault::Driver(host, DriverFault::Crashes),
             _ => Fault::Shims,
         }
     }
@@ -185,7 +185,7 @@ fn begin(site: &mut Site, fault: Fault, dice: &mut SeededRng) {
             let mut told: Option<Instant> = None;
             wait_health(site, host, false, |scene| {
                 if told.is_none_or(|at| at.elapsed() >= TOLD_EVERY) {
-                    scene.xids.push(Xid { uuid: uuid.clone(), number });
+                    scene.xids.push(XidEvent { uuid: uuid.clone(), number });
                     told = Some(Instant::now());
                 }
             });
@@ -201,7 +201,12 @@ fn begin(site: &mut Site, fault: Fault, dice: &mut SeededRng) {
 }
 
 /// Waits until the group sees a host well, or not so; before each look its driver and devices change.
-fn wait_health(site: &mut Site, host: usize, is_well: bool, mut change: impl FnMut(&mut Scene)) {
+fn wait_health(
+    site: &mut Site,
+    host: usize,
+    is_well: bool,
+    mut change: impl FnMut(&mut DriverScenario),
+) {
     let name = site.hosts[host].name.clone();
     wait_for(&format!("the health of {name}"), SEEN, || {
         site.hosts[host].play(&mut change);

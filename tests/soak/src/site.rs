@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use runyard_fake_driver::{Gpu, SCENE_VARIABLE, Scene, library};
+use runyard_fake_driver::{DriverScenario, FakeGpu, SCENE_VARIABLE, library};
 use runyard_harness::{HaCluster, HaClusterOptions};
 use tempfile::TempDir;
 
@@ -35,13 +35,13 @@ pub(crate) struct Site {
 /// A node, and what its driver tells.
 pub(crate) struct Host {
     pub(crate) name: String,
-    pub(crate) scene: Scene,
+    pub(crate) scene: DriverScenario,
     file: PathBuf,
 }
 
 impl Host {
     /// Changes driver and devices.
-    pub(crate) fn play(&mut self, change: impl FnOnce(&mut Scene)) {
+    pub(crate) fn play(&mut self, change: impl FnOnce(&mut DriverScenario)) {
         change(&mut self.scene);
         self.scene.write(&self.file);
     }
@@ -74,10 +74,10 @@ impl Site {
             fs_err::write(held.join(name), script).expect("written");
         }
         let hosts = (1..=HOSTS).map(|number| {
-            let gpu = |index| Gpu { by_file: true, ..Gpu::new(100 * number + index) };
+            let gpu = |index| FakeGpu { by_file: true, ..FakeGpu::new(100 * number + index) };
             let name = format!("node-{number}");
             let file = own.path().join(format!("{name}.json"));
-            let mut host = Host { name, scene: Scene::of((0..GPUS).map(gpu)), file };
+            let mut host = Host { name, scene: DriverScenario::of((0..GPUS).map(gpu)), file };
             for gpu in &host.scene.gpus {
                 fs_err::write(held.join(&gpu.uuid), "").expect("written");
             }

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use runyard_devices::health::WorkloadImpact;
 use runyard_devices::{DeviceInfo, DeviceManager, DevicesConfig, DevicesError, HealthStatus};
 use runyard_fake_driver::{
-    Compute, Gpu, Process, Rows, SCENE_VARIABLE, Scene, Slice, Trouble, Xid, library,
+    ComputeBehavior, DriverFault, DriverScenario, FakeGpu, GpuProcess, MigInstance, RemappedRows,
+    SCENE_VARIABLE, XidEvent, library,
 };
 use runyard_types::{ByteSize, ProjectName, WorkerKey};
 use tempfile::TempDir;
@@ -21,7 +22,7 @@ struct Host {
 }
 
 impl Host {
-    fn new(scene: &Scene) -> Self {
+    fn new(scene: &DriverScenario) -> Self {
         let host = Self { dir: tempfile::tempdir().expect("a folder") };
         host.play(scene);
         // Tests of one process have different scenes.
@@ -43,7 +44,7 @@ impl Host {
         self.dir.path().join("helper")
     }
 
-    fn play(&self, scene: &Scene) {
+    fn play(&self, scene: &DriverScenario) {
         scene.write(&self.scene());
     }
 
@@ -53,7 +54,7 @@ impl Host {
     }
 
     /// The kernel logs an error of a device, whether somebody listens or not.
-    fn log(&self, line: u64, gpu: &Gpu, xid: u64) {
+    fn log(&self, line: u64, gpu: &FakeGpu, xid: u64) {
         let path = self.kernel_log();
         let mut log =
             std::fs::OpenOptions::new().create(true).append(true).open(path).expect("a log");
@@ -111,18 +112,22 @@ fn worker() -> WorkerKey {
 
 #[test]
 fn all_that_the_driver_tells_is_known_and_what_it_does_not_support_is_absent() {
-    let full = Gpu {
+    let full = FakeGpu {
         utilization_percent: Some(97),
         slowed: Some(0x4 | 0x1),
         pcie_bytes: Some([5, 7]),
-        remapped: Some(Rows { after_corrected: 1, after_uncorrected: 2, ..Rows::default() }),
+        remapped: Some(RemappedRows {
+            after_corrected: 1,
+            after_uncorrected: 2,
+            ..RemappedRows::default()
+        }),
         nvlinks: vec![0x11, 0x11],
         nvlink_kib: Some([3, 4]),
         nvlink_replays: Some(6),
-        processes: vec![Process { pid: std::process::id(), memory_bytes: Some(3 << 20) }],
-        ..Gpu::new(0)
+        processes: vec![GpuProcess { pid: std::process::id(), memory_bytes: Some(3 << 20) }],
+        ..FakeGpu::new(0)
     };
-    let old = Gpu {
+    let old = FakeGpu {
         memory_bytes: None,
         utilization_percent: None,
         milliwatts: None,
@@ -131,9 +136,9 @@ fn all_that_the_driver_tells_is_known_and_what_it_does_not_support_is_absent() {
         pcie_bytes: None,
         ecc_errors: None,
         remapped: None,
-        ..Gpu::new(1)
+        ..FakeGpu::new(1)
     };
-    let devices = Host::new(&Scene::of([full, old])).open();
+    let devices = Host::new(&DriverScenario::of([full, old])).open();
     let (infos, samples) = (devices.inventory(), devices.samples());
     assert_eq!((infos.len(), samples.len()), (2, 2));
     let info = &infos[0];
@@ -178,9 +183,9 @@ fn all_that_the_driver_tells_is_known_and_what_it_does_not_support_is_absent() {
 
 #[test]
 fn a_driver_of_before_510_tells_of_memory_and_processes_too() {
-    let process = Process { pid: std::process::id(), memory_bytes: Some(3 << 20) };
-    let gpu = Gpu { processes: vec![process], ..Gpu::new(0) };
-    let devices = Host::new(&Scene { older: true, ..Scene::of([gpu]) }).open();
+    let process = GpuProcess { pid: std::process::id(), memory_bytes: Some(3 << 20) };
+    let gpu = FakeGpu { processes: vec![process], ..FakeGpu::new(0) };
+    let devices = Host::new(&DriverScenario { older: true, ..DriverScenario::of([gpu]) }).open();
     let (info, sample) = (&devices.inventory()[0], &devices.samples()[0]);
     assert_eq!(
         (info.memory, sample.memory_used),
@@ -193,14 +198,14 @@ fn a_driver_of_before_510_tells_of_memory_and_processes_too() {
 
 #[test]
 fn f38_a_driver_that_hangs_crashes_or_is_unloaded_leaves_no_device_to_offer_until_it_is_back() {
-    let well = Scene::of([Gpu::new(0)]);
+    let well = DriverScenario::of([FakeGpu::new(0)]);
     let host = Host::new(&well);
     let devices = host.open();
     assert_eq!(devices.inventory()[0].health, HealthStatus::Ok);
     for (scene, words) in [
-        (Scene { trouble: Some(Trouble::Hangs), ..well.clone() }, "it hangs"),
-        (Scene { trouble: Some(Trouble::Crashes), ..well.clone() }, "died"),
-        (Scene { unloaded: true, ..well.clone() }, "not loaded"),
+        (DriverScenario { trouble: Some(DriverFault::Hangs), ..well.clone() }, "it hangs"),
+        (DriverScenario { trouble: Some(DriverFault::Crashes), ..well.clone() }, "died"),
+        (DriverScenario { unloaded: true, ..well.clone() }, "not loaded"),
     ] {
         host.play(&scene);
         let is_told = |all: &[DeviceInfo]| faulty(&all[0]).is_some_and(|why| why.contains(words));
@@ -214,29 +219,29 @@ fn f38_a_driver_that_hangs_crashes_or_is_unloaded_leaves_no_device_to_offer_unti
 
 #[test]
 fn devices_that_come_are_offered_and_those_that_go_are_missed() {
-    let host = Host::new(&Scene { unloaded: true, ..Scene::default() });
+    let host = Host::new(&DriverScenario { unloaded: true, ..DriverScenario::default() });
     let devices = host.open();
     assert_eq!(devices.inventory(), []);
-    host.play(&Scene::of([Gpu::new(0), Gpu::new(1)]));
+    host.play(&DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]));
     until(&devices, "a driver that is loaded later", |all| all.len() == 2);
-    let lost = Gpu { lost: true, ..Gpu::new(0) };
-    host.play(&Scene::of([lost, Gpu::new(1)]));
+    let lost = FakeGpu { lost: true, ..FakeGpu::new(0) };
+    host.play(&DriverScenario::of([lost, FakeGpu::new(1)]));
     let is_lost = |why: &str| why.starts_with("the driver has lost it; ");
     let all = until(&devices, "a loss", |all| faulty(&all[0]).is_some_and(is_lost));
     assert_eq!(all[1].health, HealthStatus::Ok);
-    host.play(&Scene::of([Gpu::new(0), Gpu::new(1)]));
+    host.play(&DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]));
     until(&devices, "its return", |all| all.iter().all(|info| info.health == HealthStatus::Ok));
 }
 
 #[test]
 fn f37_an_xid_is_told_at_once_outlasts_the_agent_and_is_over_with_a_reset() {
-    let mut scene = Scene::of([Gpu::new(0), Gpu::new(1)]);
+    let mut scene = DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]);
     let host = Host::new(&scene);
     let devices = host.open();
     let uuid = scene.gpus[0].uuid.clone();
     devices.set_holder(&uuid, Some(worker()));
     assert_eq!((devices.work(&worker()), devices.drains()), (None, None));
-    scene.xids.push(Xid { uuid: uuid.clone(), number: 79 });
+    scene.xids.push(XidEvent { uuid: uuid.clone(), number: 79 });
     host.play(&scene);
     let all = until(&devices, "XID 79", |all| faulty(&all[0]).is_some());
     let why = faulty(&all[0]).expect("faulty").to_owned();
@@ -261,15 +266,15 @@ fn f37_an_xid_is_told_at_once_outlasts_the_agent_and_is_over_with_a_reset() {
 }
 
 /// A fault; how it is scripted; what becomes of the device and of the work that has it.
-type Fault = (&'static str, fn(&mut Scene), (&'static str, WorkloadImpact));
+type Fault = (&'static str, fn(&mut DriverScenario), (&'static str, WorkloadImpact));
 
 #[test]
 fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
-    fn xid(scene: &mut Scene, number: u64) {
+    fn xid(scene: &mut DriverScenario, number: u64) {
         let uuid = scene.gpus[0].uuid.clone();
-        scene.xids.push(Xid { uuid, number });
+        scene.xids.push(XidEvent { uuid, number });
     }
-    fn rows(scene: &mut Scene, rows: Rows) {
+    fn rows(scene: &mut DriverScenario, rows: RemappedRows) {
         scene.gpus[0].remapped = Some(rows);
     }
     // As the faults have it that a host is to withstand, not as the rules have it.
@@ -326,12 +331,12 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         ),
         (
             "a remap is pending",
-            |scene| rows(scene, Rows { pending: true, ..Rows::default() }),
+            |scene| rows(scene, RemappedRows { pending: true, ..RemappedRows::default() }),
             ("offered, for an operator", WorkloadImpact::Untouched),
         ),
         (
             "a remap has failed",
-            |scene| rows(scene, Rows { failed: true, ..Rows::default() }),
+            |scene| rows(scene, RemappedRows { failed: true, ..RemappedRows::default() }),
             ("its node is drained", WorkloadImpact::Excused),
         ),
         // By NVML's bits: too hot; at its power limit, as each that works hard.
@@ -348,12 +353,12 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         ("lost", |scene| scene.gpus[0].lost = true, ("withheld", WorkloadImpact::Stopped)),
         (
             "the driver hangs",
-            |scene| scene.trouble = Some(Trouble::Hangs),
+            |scene| scene.trouble = Some(DriverFault::Hangs),
             ("withheld", WorkloadImpact::Untouched),
         ),
         (
             "the driver crashes",
-            |scene| scene.trouble = Some(Trouble::Crashes),
+            |scene| scene.trouble = Some(DriverFault::Crashes),
             ("withheld", WorkloadImpact::Untouched),
         ),
         (
@@ -363,7 +368,7 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         ),
     ];
     for (fault, script, outcome) in FAULTS {
-        let mut scene = Scene::of([Gpu::new(0)]);
+        let mut scene = DriverScenario::of([FakeGpu::new(0)]);
         let host = Host::new(&scene);
         let devices = host.open();
         devices.set_holder(&scene.gpus[0].uuid, Some(worker()));
@@ -387,14 +392,14 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
 #[test]
 fn f37_work_on_a_device_that_is_named_no_more_is_stopped_and_a_driver_that_is_loaded_anew_stops_none()
  {
-    let well = Scene::of([Gpu::new(0), Gpu::new(1)]);
+    let well = DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]);
     let (host, other) = (Host::new(&well), Host::new(&well));
     let (devices, reloaded) = (host.open(), other.open());
     let uuid = &well.gpus[1].uuid;
     [&devices, &reloaded].iter().for_each(|one| one.set_holder(uuid, Some(worker())));
-    other.play(&Scene { unloaded: true, ..Scene::default() });
+    other.play(&DriverScenario { unloaded: true, ..DriverScenario::default() });
     until(&reloaded, "no driver", |all| faulty(&all[1]).is_some());
-    host.play(&Scene::of([Gpu::new(0)]));
+    host.play(&DriverScenario::of([FakeGpu::new(0)]));
     until(&devices, "it is missed", |all| faulty(&all[1]).is_some());
     assert_eq!(
         devices.work(&worker()).expect("it is hit").0,
@@ -409,9 +414,9 @@ fn f37_work_on_a_device_that_is_named_no_more_is_stopped_and_a_driver_that_is_lo
 
 #[test]
 fn f37_errors_that_came_while_no_agent_listened_are_found_in_the_kernels_log() {
-    let mut scene = Scene::of([Gpu::new(0), Gpu::new(1), Gpu::new(2)]);
+    let mut scene = DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1), FakeGpu::new(2)]);
     let host = Host::new(&scene);
-    let [first, second, third] = [0, 1, 2].map(Gpu::new);
+    let [first, second, third] = [0, 1, 2].map(FakeGpu::new);
     // Nobody knows what was done about what came before the first agent.
     host.log(40, &first, 79);
     let devices = host.open();
@@ -441,13 +446,13 @@ fn f37_errors_that_came_while_no_agent_listened_are_found_in_the_kernels_log() {
 
 #[test]
 fn a_device_that_somebody_else_uses_is_busy_and_not_ill() {
-    let used = Gpu {
-        processes: vec![Process { pid: std::process::id(), memory_bytes: Some(9 << 30) }],
+    let used = FakeGpu {
+        processes: vec![GpuProcess { pid: std::process::id(), memory_bytes: Some(9 << 30) }],
         memory_used_bytes: 9 << 30,
-        ..Gpu::new(0)
+        ..FakeGpu::new(0)
     };
-    let hidden = Gpu { memory_used_bytes: 9 << 30, ..Gpu::new(1) };
-    let host = Host::new(&Scene::of([used.clone(), hidden]));
+    let hidden = FakeGpu { memory_used_bytes: 9 << 30, ..FakeGpu::new(1) };
+    let host = Host::new(&DriverScenario::of([used.clone(), hidden]));
     let devices = host.open();
     let busy = |info: &DeviceInfo| match &info.health {
         HealthStatus::Busy(who) => who.clone(),
@@ -462,21 +467,23 @@ fn a_device_that_somebody_else_uses_is_busy_and_not_ill() {
     // One of ours is no reason.
     devices.set_holder(&used.uuid, Some(worker()));
     assert_eq!(devices.inventory()[0].health, HealthStatus::Ok);
-    host.play(&Scene::of([Gpu::new(0), Gpu::new(1)]));
+    host.play(&DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]));
     devices.look();
     assert_eq!(devices.left_on(&used.uuid), None);
 }
 
 #[test]
 fn of_a_device_in_mig_mode_its_instances_are_offered() {
-    let slice = |number: u32| Slice {
+    let slice = |number: u32| MigInstance {
         uuid: format!("MIG-{number}"),
         name: "NVIDIA H100 80GB HBM3 MIG 3g.40gb".into(),
         memory_bytes: 40 << 30,
         memory_used_bytes: 1 << 20,
     };
-    let mut scene =
-        Scene::of([Gpu { slices: Some(vec![slice(1), slice(2)]), ..Gpu::new(0) }, Gpu::new(1)]);
+    let mut scene = DriverScenario::of([
+        FakeGpu { slices: Some(vec![slice(1), slice(2)]), ..FakeGpu::new(0) },
+        FakeGpu::new(1),
+    ]);
     let host = Host::new(&scene);
     let devices = host.open();
     let all = devices.inventory();
@@ -487,14 +494,14 @@ fn of_a_device_in_mig_mode_its_instances_are_offered() {
     assert_eq!(all[1].slice_of.as_ref(), Some(&all[0].uuid));
     assert_eq!(devices.samples()[1].utilization_ratio, None);
     // What its hardware shows is theirs.
-    scene.xids.push(Xid { uuid: all[0].uuid.clone(), number: 119 });
+    scene.xids.push(XidEvent { uuid: all[0].uuid.clone(), number: 119 });
     host.play(&scene);
     until(&devices, "XID 119", |all| all[..3].iter().all(|info| faulty(info).is_some()));
 }
 
 #[test]
 fn a_library_that_was_named_must_be_one() {
-    let host = Host::new(&Scene::default());
+    let host = Host::new(&DriverScenario::default());
     let named = Some(PathBuf::from("/nonexistent/libnvidia-ml.so"));
     let refused = DeviceManager::open(&DevicesConfig { nvml_library: named, ..host.config() });
     let error = refused.expect_err("refused");
@@ -506,7 +513,7 @@ fn a_library_that_was_named_must_be_one() {
 
 #[test]
 fn the_hosts_own_devices_are_read_or_there_are_none() {
-    let host = Host::new(&Scene::default());
+    let host = Host::new(&DriverScenario::default());
     let own = DevicesConfig { nvml_library: None, ..host.config() };
     let devices = DeviceManager::open(&own).expect("a host without a driver is fine");
     let inventory = devices.inventory();
@@ -517,16 +524,16 @@ fn the_hosts_own_devices_are_read_or_there_are_none() {
 #[test]
 fn a_device_that_computes_wrongly_hangs_or_fails_is_withheld_until_a_check_or_a_reset_says_otherwise()
  {
-    let gpu = |number, compute| Gpu { compute, ..Gpu::new(number) };
-    let mut scene = Scene::of([
-        gpu(0, Compute::Rightly),
-        gpu(1, Compute::Wrongly),
+    let gpu = |number, compute| FakeGpu { compute, ..FakeGpu::new(number) };
+    let mut scene = DriverScenario::of([
+        gpu(0, ComputeBehavior::Rightly),
+        gpu(1, ComputeBehavior::Wrongly),
         // Memory that can't be corrected.
-        gpu(2, Compute::Fails(214)),
-        gpu(3, Compute::CopiesSlowly),
-        gpu(4, Compute::NoCuda),
+        gpu(2, ComputeBehavior::Fails(214)),
+        gpu(3, ComputeBehavior::CopiesSlowly),
+        gpu(4, ComputeBehavior::NoCuda),
         // Somebody else has it.
-        gpu(5, Compute::Fails(46)),
+        gpu(5, ComputeBehavior::Fails(46)),
     ]);
     let host = Host::new(&scene);
     let devices = host.open();
@@ -551,7 +558,7 @@ fn a_device_that_computes_wrongly_hangs_or_fails_is_withheld_until_a_check_or_a_
     assert_eq!(awaits, [false, false, true, false, false, false]);
 
     // Who fails once may be well again. Who has computed wrongly is not believed before a reset.
-    scene.gpus.iter_mut().for_each(|gpu| gpu.compute = Compute::Rightly);
+    scene.gpus.iter_mut().for_each(|gpu| gpu.compute = ComputeBehavior::Rightly);
     host.play(&scene);
     uuids.iter().for_each(|uuid| devices.check(uuid));
     let ill =
@@ -564,7 +571,10 @@ fn a_device_that_computes_wrongly_hangs_or_fails_is_withheld_until_a_check_or_a_
 
 #[test]
 fn a_check_gives_way_to_a_worker_and_one_that_hangs_is_a_sign() {
-    let host = Host::new(&Scene::of([Gpu { compute: Compute::Hangs, ..Gpu::new(0) }]));
+    let host = Host::new(&DriverScenario::of([FakeGpu {
+        compute: ComputeBehavior::Hangs,
+        ..FakeGpu::new(0)
+    }]));
     let devices = host.open();
     let uuid = devices.inventory()[0].uuid.clone();
     let begun = Instant::now();

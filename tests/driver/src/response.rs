@@ -14,30 +14,30 @@ use nvml_wrapper_sys::bindings::{
     nvmlReturn_enum_NVML_SUCCESS as SUCCESS, nvmlReturn_t,
 };
 
-use crate::{Gpu, Scene, Slice, Trouble, holders};
+use crate::{DriverFault, DriverScenario, FakeGpu, MigInstance, holders};
 
 /// Handles of slices begin behind those of devices.
 const SLICES: usize = 1_000;
 
 /// Refused, with NVML's code.
-pub(crate) struct Refused(pub(crate) nvmlReturn_t);
+pub(crate) struct NvmlFailure(pub(crate) nvmlReturn_t);
 
 /// The scene, for a call that needs the driver.
-pub(crate) fn scene() -> Result<Arc<Scene>, Refused> {
+pub(crate) fn scene() -> Result<Arc<DriverScenario>, NvmlFailure> {
     loop {
-        let scene = Scene::read();
+        let scene = DriverScenario::read();
         match scene.trouble {
-            Some(Trouble::Hangs) => std::thread::sleep(Duration::from_millis(20)),
-            Some(Trouble::Crashes) => std::process::abort(),
-            None if scene.unloaded => return Err(Refused(DRIVER_NOT_LOADED)),
+            Some(DriverFault::Hangs) => std::thread::sleep(Duration::from_millis(20)),
+            Some(DriverFault::Crashes) => std::process::abort(),
+            None if scene.unloaded => return Err(NvmlFailure(DRIVER_NOT_LOADED)),
             None => return Ok(scene),
         }
     }
 }
 
 /// Refuses a call that came with driver 510 where an older one is played.
-pub(crate) fn newer() -> Result<(), Refused> {
-    if scene()?.older { Err(Refused(FUNCTION_NOT_FOUND)) } else { Ok(()) }
+pub(crate) fn newer() -> Result<(), NvmlFailure> {
+    if scene()?.older { Err(NvmlFailure(FUNCTION_NOT_FOUND)) } else { Ok(()) }
 }
 
 /// The handle of a device, or of one of its slices.
@@ -47,12 +47,12 @@ pub(crate) fn handle(gpu: usize, slice: Option<usize>) -> nvmlDevice_t {
 }
 
 /// The device of a handle, and the slice if it is one's.
-pub(crate) fn device(handle: nvmlDevice_t) -> Result<(Gpu, Option<Slice>), Refused> {
-    let number = handle.addr().checked_sub(1).ok_or(Refused(INVALID_ARGUMENT))?;
+pub(crate) fn device(handle: nvmlDevice_t) -> Result<(FakeGpu, Option<MigInstance>), NvmlFailure> {
+    let number = handle.addr().checked_sub(1).ok_or(NvmlFailure(INVALID_ARGUMENT))?;
     let (gpu, slice) = (number % SLICES, number / SLICES);
-    let mut gpu = scene()?.gpus.get(gpu).cloned().ok_or(Refused(INVALID_ARGUMENT))?;
+    let mut gpu = scene()?.gpus.get(gpu).cloned().ok_or(NvmlFailure(INVALID_ARGUMENT))?;
     if gpu.lost {
-        return Err(Refused(GPU_IS_LOST));
+        return Err(NvmlFailure(GPU_IS_LOST));
     }
     if gpu.by_file {
         holders::add(&mut gpu);
@@ -61,26 +61,26 @@ pub(crate) fn device(handle: nvmlDevice_t) -> Result<(Gpu, Option<Slice>), Refus
         None => None,
         Some(at) => {
             let found = gpu.slices.as_ref().and_then(|slices| slices.get(at).cloned());
-            Some(found.ok_or(Refused(INVALID_ARGUMENT))?)
+            Some(found.ok_or(NvmlFailure(INVALID_ARGUMENT))?)
         }
     };
     Ok((gpu, slice))
 }
 
 /// What a device has of something, or that it does not support it.
-pub(crate) fn supported<T>(value: Option<T>) -> Result<T, Refused> {
-    value.ok_or(Refused(NOT_SUPPORTED))
+pub(crate) fn supported<T>(value: Option<T>) -> Result<T, NvmlFailure> {
+    value.ok_or(NvmlFailure(NOT_SUPPORTED))
 }
 
 /// The code for what was done.
-pub(crate) fn code(done: Result<(), Refused>) -> nvmlReturn_t {
-    done.map_or_else(|Refused(code)| code, |()| SUCCESS)
+pub(crate) fn code(done: Result<(), NvmlFailure>) -> nvmlReturn_t {
+    done.map_or_else(|NvmlFailure(code)| code, |()| SUCCESS)
 }
 
 /// Writes a value where the caller wants it.
-pub(crate) fn put<T>(to: *mut T, value: T) -> Result<(), Refused> {
+pub(crate) fn put<T>(to: *mut T, value: T) -> Result<(), NvmlFailure> {
     if to.is_null() {
-        return Err(Refused(INVALID_ARGUMENT));
+        return Err(NvmlFailure(INVALID_ARGUMENT));
     }
     // SAFETY: by the header it points to room for one `T`.
     unsafe { to.write(value) };
@@ -88,12 +88,12 @@ pub(crate) fn put<T>(to: *mut T, value: T) -> Result<(), Refused> {
 }
 
 /// Writes text with its zero into room for `length` bytes.
-pub(crate) fn put_text(to: *mut c_char, length: c_uint, text: &str) -> Result<(), Refused> {
+pub(crate) fn put_text(to: *mut c_char, length: c_uint, text: &str) -> Result<(), NvmlFailure> {
     if to.is_null() {
-        return Err(Refused(INVALID_ARGUMENT));
+        return Err(NvmlFailure(INVALID_ARGUMENT));
     }
     if text.len() >= length as usize {
-        return Err(Refused(INSUFFICIENT_SIZE));
+        return Err(NvmlFailure(INSUFFICIENT_SIZE));
     }
     // SAFETY: by the header there is room for `length` bytes, which is more than the text has.
     unsafe {

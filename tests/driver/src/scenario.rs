@@ -6,30 +6,30 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-/// Names the file that a [`Scene`] was written to.
+/// Names the file that a [`DriverScenario`] was written to.
 pub const SCENE_VARIABLE: &str = "RUNYARD_FAKE_DRIVER";
 
 /// By which a file is known that was put in the place of another: its inode, and when it was written.
-type Written = (u64, i64, i64);
+type FileStamp = (u64, i64, i64);
 
 /// Driver and devices as they are from now on.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Scene {
+pub struct DriverScenario {
     /// The kernel's part is not there.
     pub unloaded: bool,
     /// It is older than 510, and knows some calls in their older form alone.
     pub older: bool,
     /// What becomes of every call.
-    pub trouble: Option<Trouble>,
-    pub gpus: Vec<Gpu>,
+    pub trouble: Option<DriverFault>,
+    pub gpus: Vec<FakeGpu>,
     /// In the order in which they happened. Who begins to listen hears those that are added later.
-    pub xids: Vec<Xid>,
+    pub xids: Vec<XidEvent>,
 }
 
 /// What becomes of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Trouble {
+pub enum DriverFault {
     /// It does not return.
     Hangs,
     /// The process that made it dies.
@@ -39,7 +39,7 @@ pub enum Trouble {
 /// A device. What is `None` it does not support.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Gpu {
+pub struct FakeGpu {
     pub uuid: String,
     pub name: String,
     /// Of its file, `/dev/nvidiaN`.
@@ -68,7 +68,7 @@ pub struct Gpu {
     pub pcie_bytes: Option<[u64; 2]>,
     /// Corrected and uncorrected memory errors since the driver was loaded.
     pub ecc_errors: Option<[u64; 2]>,
-    pub remapped: Option<Rows>,
+    pub remapped: Option<RemappedRows>,
     /// PCI buses of those at the other ends of its NVLinks, one a link.
     pub nvlinks: Vec<u32>,
     /// KiB sent and received over all of them.
@@ -76,16 +76,16 @@ pub struct Gpu {
     /// How often one of them has sent something again.
     pub nvlink_replays: Option<u64>,
     /// Instances, where it is in MIG mode.
-    pub slices: Option<Vec<Slice>>,
-    pub processes: Vec<Process>,
+    pub slices: Option<Vec<MigInstance>>,
+    pub processes: Vec<GpuProcess>,
     /// Whoever has a file open that bears the uuid as its name computes here as well, with a gigabyte of its memory.
     pub by_file: bool,
-    pub compute: Compute,
+    pub compute: ComputeBehavior,
 }
 
 /// What becomes of programs on a device.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Compute {
+pub enum ComputeBehavior {
     #[default]
     Rightly,
     /// One word of many is wrong.
@@ -100,13 +100,13 @@ pub enum Compute {
     NoCuda,
 }
 
-impl Default for Gpu {
+impl Default for FakeGpu {
     fn default() -> Self {
         Self::new(0)
     }
 }
 
-impl Gpu {
+impl FakeGpu {
     /// An idle H100 that tells all.
     pub fn new(number: u32) -> Self {
         Self {
@@ -129,14 +129,14 @@ impl Gpu {
             slowed: Some(0),
             pcie_bytes: Some([0, 0]),
             ecc_errors: Some([0, 0]),
-            remapped: Some(Rows::default()),
+            remapped: Some(RemappedRows::default()),
             nvlinks: Vec::new(),
             nvlink_kib: None,
             nvlink_replays: None,
             slices: None,
             processes: Vec::new(),
             by_file: false,
-            compute: Compute::Rightly,
+            compute: ComputeBehavior::Rightly,
         }
     }
 }
@@ -144,7 +144,7 @@ impl Gpu {
 /// Rows of memory that were, or are to be, replaced by spare ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Rows {
+pub struct RemappedRows {
     pub after_corrected: u32,
     pub after_uncorrected: u32,
     /// One is replaced with the next reset.
@@ -155,7 +155,7 @@ pub struct Rows {
 
 /// An instance of a device in MIG mode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Slice {
+pub struct MigInstance {
     pub uuid: String,
     pub name: String,
     pub memory_bytes: u64,
@@ -164,7 +164,7 @@ pub struct Slice {
 
 /// A process that computes on a device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Process {
+pub struct GpuProcess {
     pub pid: u32,
     /// `None` where the driver does not tell.
     pub memory_bytes: Option<u64>,
@@ -172,15 +172,15 @@ pub struct Process {
 
 /// An error that the driver tells of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Xid {
+pub struct XidEvent {
     /// Of its device.
     pub uuid: String,
     pub number: u64,
 }
 
-impl Scene {
+impl DriverScenario {
     /// Devices that are idle and well.
-    pub fn of(gpus: impl IntoIterator<Item = Gpu>) -> Self {
+    pub fn of(gpus: impl IntoIterator<Item = FakeGpu>) -> Self {
         Self { gpus: gpus.into_iter().collect(), ..Self::default() }
     }
 
@@ -197,7 +197,7 @@ impl Scene {
     /// The scene that the environment names.
     pub(crate) fn read() -> Arc<Self> {
         // A reading asks hundreds of times, and a busy host must not make it look like a driver that hangs.
-        static LAST: Mutex<Option<(Written, Arc<Scene>)>> = Mutex::new(None);
+        static LAST: Mutex<Option<(FileStamp, Arc<DriverScenario>)>> = Mutex::new(None);
         let read = || {
             let path = std::env::var_os(SCENE_VARIABLE)?;
             let file = std::fs::metadata(&path).ok()?;
