@@ -20,7 +20,7 @@ use runyard_harness::{
     scored_model_pipeline, scored_model_rows, skip, wait_for, with_disks, with_network,
     write_files,
 };
-use runyard_linearizability::{End, History, Limits};
+use runyard_linearizability::{CallOutcome, CheckLimits, History};
 use tokio::runtime::Runtime;
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -145,13 +145,13 @@ fn play(
 fn judge(path: &Path, phases: &Phases, clients: u32) {
     let history = History::read(path).expect("a history");
     let begun = Instant::now();
-    let report = history.check(Limits::default());
+    let report = history.check(CheckLimits::default());
     let took = begun.elapsed();
     assert!(report.invalid.is_empty(), "{report}");
     assert!(report.timed_out.is_empty(), "not decided: {report}");
-    let ended = |is: fn(&End) -> bool| history.events.iter().filter(|e| is(&e.end)).count();
-    let unknown = ended(|end| matches!(end, End::Unknown { .. }));
-    let failed = ended(|end| matches!(end, End::Failed { .. }));
+    let ended = |is: fn(&CallOutcome) -> bool| history.events.iter().filter(|e| is(&e.end)).count();
+    let unknown = ended(|end| matches!(end, CallOutcome::Unknown { .. }));
+    let failed = ended(|end| matches!(end, CallOutcome::Failed { .. }));
     let verdict = report.to_string();
     let verdict = verdict.trim_end();
     println!(
@@ -172,12 +172,12 @@ fn judge(path: &Path, phases: &Phases, clients: u32) {
 
 /// Returns the rate at which calls were answered within these spans.
 fn answers_per_second(history: &History, spans: &[Range<Duration>]) -> f64 {
-    let is_within = |end: &End| match end {
-        End::Answered { at_ns, .. } => {
+    let is_within = |end: &CallOutcome| match end {
+        CallOutcome::Answered { at_ns, .. } => {
             let at = Duration::from_nanos(*at_ns);
             spans.iter().any(|span| span.contains(&at))
         }
-        End::Unknown { .. } | End::Failed { .. } => false,
+        CallOutcome::Unknown { .. } | CallOutcome::Failed { .. } => false,
     };
     let answers = history.events.iter().filter(|event| is_within(&event.end)).count();
     let time: Duration = spans.iter().map(|span| span.end - span.start).sum();

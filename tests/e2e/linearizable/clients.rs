@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use runyard_harness::{HaCluster, SeededRng};
-use runyard_linearizability::{Answer, Call, Recorder};
+use runyard_linearizability::{Call, CallResponse, Recorder};
 use runyard_proto::v1;
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::models_client::ModelsClient;
@@ -49,7 +49,7 @@ const WAITS: &str =
 
 /// What a client learns of its call.
 enum Told {
-    Answer(Answer),
+    Answer(CallResponse),
     Unknown(String),
     /// It never left: nobody could be reached.
     Failed(String),
@@ -173,7 +173,7 @@ impl Clients {
                 }
                 place += dice.between(1, 3);
                 // A refusal is not remembered: the try that was lost may yet arrive, and meet none.
-                if let made @ Told::Answer(Answer::Moved { .. } | Answer::Cancelled) =
+                if let made @ Told::Answer(CallResponse::Moved { .. } | CallResponse::Cancelled) =
                     self.try_at(place, (&call, key), &mut dice).await
                 {
                     told = made;
@@ -226,10 +226,10 @@ impl Clients {
         });
     }
 
-    fn learn(&self, call: &Call, answer: &Answer) {
+    fn learn(&self, call: &Call, answer: &CallResponse) {
         match (call, answer) {
-            (_, Answer::Submitted { run }) => locked(&self.runs).push(run.clone()),
-            (Call::ReadAlias { alias }, Answer::Alias { revision, .. }) => {
+            (_, CallResponse::Submitted { run }) => locked(&self.runs).push(run.clone()),
+            (Call::ReadAlias { alias }, CallResponse::Alias { revision, .. }) => {
                 locked(&self.revisions).insert(alias.clone(), revision.unwrap_or(0));
             }
             _ => {}
@@ -276,7 +276,7 @@ impl Clients {
         peer: Peer,
         (call, key): (&Call, RequestKey),
         dice: &mut SeededRng,
-    ) -> Result<Answer, Status> {
+    ) -> Result<CallResponse, Status> {
         let (mut runs, mut models) = (RunsClient::new(peer.clone()), ModelsClient::new(peer));
         let alias_of = |alias: &str| alias.rsplit('@').next().unwrap_or_default().to_owned();
         match call {
@@ -293,7 +293,7 @@ impl Clients {
                     ..Default::default()
                 };
                 models.set_alias(keyed(request, key)).await?;
-                Ok(Answer::Moved { revision: None })
+                Ok(CallResponse::Moved { revision: None })
             }
             Call::ReadAlias { alias } => {
                 let name = self.model.clone();
@@ -301,7 +301,7 @@ impl Clients {
                 let model = models.get_model(request).await?.into_inner();
                 let name = alias_of(alias);
                 let found = model.aliases.iter().find(|alias| alias.name == name);
-                Ok(Answer::Alias {
+                Ok(CallResponse::Alias {
                     version: found.map(|alias| alias.version),
                     revision: Some(found.map_or(0, |alias| alias.revision)),
                 })
@@ -312,12 +312,12 @@ impl Clients {
                     pipeline: WAITS.into(),
                     ..Default::default()
                 };
-                Ok(Answer::Submitted { run: runs.submit(request).await?.into_inner().run })
+                Ok(CallResponse::Submitted { run: runs.submit(request).await?.into_inner().run })
             }
             Call::Cancel { run } => {
                 let request = v1::CancelRequest { run: run.clone(), ..Default::default() };
                 runs.cancel(keyed(request, key)).await?;
-                Ok(Answer::Cancelled)
+                Ok(CallResponse::Cancelled)
             }
             Call::ReadRun { run } => {
                 let request = v1::GetRunRequest { run: run.clone(), ..Default::default() };
@@ -329,7 +329,7 @@ impl Clients {
                 let state = if is_stopping { "stopping" } else { &run.state };
                 let state = serde_json::from_value(state.into())
                     .unwrap_or_else(|_| panic!("{} is {state}", run.name));
-                Ok(Answer::Run { key: run.uid, state })
+                Ok(CallResponse::Run { key: run.uid, state })
             }
         }
     }
@@ -379,10 +379,12 @@ fn understood(call: &Call, status: &Status) -> Told {
         (
             Call::SetAlias { version: None, .. } | Call::Cancel { .. } | Call::ReadRun { .. },
             Code::NotFound,
-        ) => Told::Answer(Answer::NotFound),
-        (Call::Cancel { .. }, Code::FailedPrecondition) => Told::Answer(Answer::Ended),
-        (Call::CompareAndSet { .. }, Code::FailedPrecondition) => Told::Answer(Answer::Conflict),
-        (Call::Submit { .. }, Code::AlreadyExists) => Told::Answer(Answer::Conflict),
+        ) => Told::Answer(CallResponse::NotFound),
+        (Call::Cancel { .. }, Code::FailedPrecondition) => Told::Answer(CallResponse::Ended),
+        (Call::CompareAndSet { .. }, Code::FailedPrecondition) => {
+            Told::Answer(CallResponse::Conflict)
+        }
+        (Call::Submit { .. }, Code::AlreadyExists) => Told::Answer(CallResponse::Conflict),
         // As on a full disk: it is refused before anything is done.
         (_, Code::ResourceExhausted) => Told::Failed(status.to_string()),
         (

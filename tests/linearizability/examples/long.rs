@@ -9,7 +9,7 @@ mod workload;
 
 use std::time::Instant;
 
-use runyard_linearizability::{Answer, End, Limits};
+use runyard_linearizability::{CallOutcome, CallResponse, CheckLimits};
 use workload::Workload;
 
 #[expect(clippy::print_stdout, reason = "this is a command line tool")]
@@ -25,13 +25,15 @@ fn main() {
         if is_spoilt {
             // The last alias that was read is one that nobody set.
             let read = history.events.iter_mut().rev().find_map(|event| match &mut event.end {
-                End::Answered { answer: Answer::Alias { version, .. }, .. } => Some(version),
+                CallOutcome::Answered { answer: CallResponse::Alias { version, .. }, .. } => {
+                    Some(version)
+                }
                 _ => None,
             });
             *read.expect("an alias was read") = Some(99);
         }
         let began = Instant::now();
-        let report = history.check(Limits::default());
+        let report = history.check(CheckLimits::default());
         let took = began.elapsed();
         let verdict = report.to_string();
         println!(

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::explain::{Clash, explain};
-use crate::model::{Model, Operation};
-use crate::search::{Budget, Found, Search};
-use crate::table::Table;
+use crate::explain::{Counterexample, explain};
+use crate::model::{Operation, SequentialModel};
+use crate::search::{Search, SearchBudget, SearchOutcome};
+use crate::table::OperationTable;
 
 /// What a check may take.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct CheckLimits {
     /// After this long, what has not been decided is [`Verdict::TimedOut`].
     pub time: Duration,
     /// How much longer it may take to explain an object that has no order.
@@ -26,7 +26,7 @@ pub struct Limits {
     pub memory_bytes: usize,
 }
 
-impl Default for Limits {
+impl Default for CheckLimits {
     fn default() -> Self {
         Self {
             time: Duration::from_secs(60),
@@ -40,7 +40,7 @@ impl Default for Limits {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict<S> {
     Valid,
-    Invalid(Clash<S>),
+    Invalid(Counterexample<S>),
     /// Neither was found within the limits.
     TimedOut,
 }
@@ -51,53 +51,53 @@ impl<S> Verdict<S> {
         match self {
             Self::Valid => Verdict::Valid,
             Self::TimedOut => Verdict::TimedOut,
-            Self::Invalid(Clash { fitting, culprit, with, around, order, state }) => {
+            Self::Invalid(Counterexample { fitting, culprit, with, around, order, state }) => {
                 let state = state.map(show);
-                Verdict::Invalid(Clash { fitting, culprit, with, around, order, state })
+                Verdict::Invalid(Counterexample { fitting, culprit, with, around, order, state })
             }
         }
     }
 }
 
 /// Checks the operations on one object on this thread.
-pub fn check<M: Model>(
+pub fn check<M: SequentialModel>(
     model: &M,
     operations: &[Operation<M::Call, M::Answer>],
-    limits: Limits,
+    limits: CheckLimits,
 ) -> Verdict<M::State> {
     check_until(model, operations, limits, Instant::now() + limits.time)
 }
 
-pub(crate) fn check_until<M: Model>(
+pub(crate) fn check_until<M: SequentialModel>(
     model: &M,
     operations: &[Operation<M::Call, M::Answer>],
-    limits: Limits,
+    limits: CheckLimits,
     deadline: Instant,
 ) -> Verdict<M::State> {
-    let budget = Budget { deadline, memory_bytes: limits.memory_bytes };
-    let table = Table::new(model, operations);
+    let budget = SearchBudget { deadline, memory_bytes: limits.memory_bytes };
+    let table = OperationTable::new(model, operations);
     let mut search = Search::new(model, &table, budget);
     let farthest = match search.run() {
-        Found::Order => return Verdict::Valid,
-        Found::TimedOut => return Verdict::TimedOut,
-        Found::Nothing => search.farthest,
+        SearchOutcome::Order => return Verdict::Valid,
+        SearchOutcome::TimedOut => return Verdict::TimedOut,
+        SearchOutcome::Nothing => search.farthest,
     };
     // Its memory is needed for the next.
     drop(search);
     let deadline = Instant::now() + limits.explain;
-    Verdict::Invalid(explain(model, operations, farthest, Budget { deadline, ..budget }))
+    Verdict::Invalid(explain(model, operations, farthest, SearchBudget { deadline, ..budget }))
 }
 
 /// Does `work` for each item on as many threads as there are processors; the answers are in the items' order.
 /// Each is told what it may take, and until when.
 pub(crate) fn in_parallel<T: Sync, R: Send>(
     items: &[T],
-    limits: Limits,
-    work: impl Fn(&T, Limits, Instant) -> R + Sync,
+    limits: CheckLimits,
+    work: impl Fn(&T, CheckLimits, Instant) -> R + Sync,
 ) -> Vec<R> {
     let deadline = Instant::now() + limits.time;
     let threads = thread::available_parallelism().map_or(1, usize::from).min(items.len()).max(1);
-    let limits = Limits { memory_bytes: limits.memory_bytes / threads, ..limits };
+    let limits = CheckLimits { memory_bytes: limits.memory_bytes / threads, ..limits };
     let (next, done) = (AtomicUsize::new(0), Mutex::new(Vec::with_capacity(items.len())));
     thread::scope(|scope| {
         let worker = || {

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use crate::model::{Model, Operation};
-use crate::search::{Budget, Found, Search};
-use crate::table::Table;
+use crate::model::{Operation, SequentialModel};
+use crate::search::{Search, SearchBudget, SearchOutcome};
+use crate::table::OperationTable;
 
 /// Why the operations on one object have no order. Operations are named by their ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Clash<S> {
+pub struct Counterexample<S> {
     /// So many answers, by their times, have an order.
     pub fitting: usize,
     /// With the answer of this one the history has no order; up to it, it has.
@@ -26,21 +26,21 @@ pub struct Clash<S> {
     pub state: Option<S>,
 }
 
-type Operations<M> = Vec<Operation<<M as Model>::Call, <M as Model>::Answer>>;
+type Operations<M> = Vec<Operation<<M as SequentialModel>::Call, <M as SequentialModel>::Answer>>;
 
 /// Explains why `operations` have no order. `farthest` of them, by the time of their answers, are known to have
 /// one. When the time is over it settles for a longer beginning, and for more operations than are needed.
-pub(crate) fn explain<M: Model>(
+pub(crate) fn explain<M: SequentialModel>(
     model: &M,
     operations: &[Operation<M::Call, M::Answer>],
     farthest: usize,
-    budget: Budget,
-) -> Clash<M::State> {
+    budget: SearchBudget,
+) -> Counterexample<M::State> {
     let found = |operations: &[Operation<_, _>]| {
         if Instant::now() >= budget.deadline {
-            return Found::TimedOut;
+            return SearchOutcome::TimedOut;
         }
-        Search::new(model, &Table::new(model, operations), budget).run()
+        Search::new(model, &OperationTable::new(model, operations), budget).run()
     };
     let mut answers: Vec<_> = operations.iter().filter_map(Operation::answered).collect();
     answers.sort_unstable();
@@ -50,9 +50,9 @@ pub(crate) fn explain<M: Model>(
     while low < high {
         let middle = if stride < high - low { low + stride } else { low + (high - low) / 2 };
         match found(&until::<M>(operations, answers[middle])) {
-            Found::Order => (low, stride) = (middle + 1, stride.saturating_mul(2).max(1)),
-            Found::Nothing => (high, stride) = (middle, usize::MAX),
-            Found::TimedOut => break,
+            SearchOutcome::Order => (low, stride) = (middle + 1, stride.saturating_mul(2).max(1)),
+            SearchOutcome::Nothing => (high, stride) = (middle, usize::MAX),
+            SearchOutcome::TimedOut => break,
         }
     }
     let last = answers.get(high).copied().unwrap_or_default();
@@ -61,7 +61,7 @@ pub(crate) fn explain<M: Model>(
     for operation in others.iter_mut().filter(|operation| operation.id == culprit) {
         operation.answer = None;
     }
-    let table = Table::new(model, &others);
+    let table = OperationTable::new(model, &others);
     let mut search = Search::new(model, &table, budget);
     search.run();
     let (order, state) = match search.end.take() {
@@ -69,7 +69,8 @@ pub(crate) fn explain<M: Model>(
         None => (Vec::new(), None),
     };
 
-    let with = needed::<M>(&beginning, culprit, |operations| found(operations) == Found::Nothing);
+    let with =
+        needed::<M>(&beginning, culprit, |operations| found(operations) == SearchOutcome::Nothing);
     let called = beginning.iter().find(|operation| operation.id == culprit);
     let called = called.map_or(0, |operation| operation.called_at);
     let is_around = |operation: &&Operation<_, _>| {
@@ -77,7 +78,7 @@ pub(crate) fn explain<M: Model>(
             && !with.contains(&operation.id)
             && operation.answer.as_ref().is_none_or(|(at, _)| *at >= called)
     };
-    Clash {
+    Counterexample {
         fitting: high,
         culprit,
         around: by_call(beginning.iter().filter(is_around)),
@@ -87,7 +88,7 @@ pub(crate) fn explain<M: Model>(
     }
 }
 
-fn until<M: Model>(
+fn until<M: SequentialModel>(
     operations: &[Operation<M::Call, M::Answer>],
     answer: (u64, usize),
 ) -> Operations<M> {
@@ -104,7 +105,7 @@ fn by_call<'a, C: 'a, A: 'a>(operations: impl Iterator<Item = &'a Operation<C, A
 /// The answered operations without which `culprit` would fit. Forgetting an answer only ever allows more
 /// orders, so what can be forgotten without allowing one has no part in the clash. Halves, quarters and so on
 /// are tried at once, since nearly all of a long history can go.
-fn needed<M: Model>(
+fn needed<M: SequentialModel>(
     operations: &[Operation<M::Call, M::Answer>],
     culprit: usize,
     has_none: impl Fn(&[Operation<M::Call, M::Answer>]) -> bool,

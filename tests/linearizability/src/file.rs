@@ -11,8 +11,8 @@
 //! The first line names the format and its version; a reader refuses a version that it does not know. Each
 //! further line is the beginning or the end of a call, `call` and `end` being the call's number. Times are
 //! nanoseconds of one monotonic clock since the recording began; they tell the order, the lines need not be in
-//! it. `do` and `answer` are a [`Call`] and an [`Answer`]; instead of `answer` there may be `unknown` or
-//! `failed` with a reason, see [`End`]. A call without an end is unknown. What follows the last line break is
+//! it. `do` and `answer` are a [`Call`] and an [`CallResponse`]; instead of `answer` there may be `unknown` or
+//! `failed` with a reason, see [`CallOutcome`]. A call without an end is unknown. What follows the last line break is
 //! left by a recorder that was killed, and is passed over: at worst an answer becomes unknown.
 
 use std::collections::BTreeMap;
@@ -21,14 +21,14 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::{Answer, Call, End, Event, History};
+use crate::history::{Call, CallOutcome, CallResponse, History, HistoryEvent};
 
 const FORMAT: &str = "runyard-history";
 /// The version that is written, and the newest that is read.
 const VERSION: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Header {
+struct HistoryHeader {
     format: String,
     version: u32,
 }
@@ -36,7 +36,7 @@ struct Header {
 /// A line after the first.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum Line<'a> {
+pub(crate) enum HistoryLine<'a> {
     Begin {
         call: u64,
         at_ns: u64,
@@ -48,14 +48,14 @@ pub(crate) enum Line<'a> {
         end: u64,
         at_ns: u64,
         #[serde(flatten)]
-        how: How,
+        how: EndKind,
     },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum How {
-    Answer(Answer),
+pub(crate) enum EndKind {
+    Answer(CallResponse),
     Unknown(String),
     Failed(String),
 }
@@ -96,13 +96,13 @@ impl History {
     pub fn read_from(mut from: impl BufRead) -> Result<Self, ReadError> {
         let mut text = Vec::new();
         from.read_until(b'\n', &mut text)?;
-        let header: Header = serde_json::from_slice(&text).map_err(|_| ReadError::Format)?;
+        let header: HistoryHeader = serde_json::from_slice(&text).map_err(|_| ReadError::Format)?;
         match header {
-            Header { format, .. } if format != FORMAT => return Err(ReadError::Format),
-            Header { version: VERSION, .. } => {}
-            Header { version, .. } => return Err(ReadError::Version(version)),
+            HistoryHeader { format, .. } if format != FORMAT => return Err(ReadError::Format),
+            HistoryHeader { version: VERSION, .. } => {}
+            HistoryHeader { version, .. } => return Err(ReadError::Version(version)),
         }
-        let mut events: BTreeMap<u64, Event> = BTreeMap::new();
+        let mut events: BTreeMap<u64, HistoryEvent> = BTreeMap::new();
         // Threads may write an end before its call's line is out of another's hands, so ends wait.
         let mut ends = Vec::new();
         for line in 2.. {
@@ -113,14 +113,15 @@ impl History {
             }
             let parsed = serde_json::from_slice(&text);
             match parsed.map_err(|source| ReadError::Line { line, source })? {
-                Line::Begin { call, at_ns, client, what } => {
-                    let end = End::Unknown { why: String::new() };
-                    let event = Event { client, call: what.into_owned(), called_at_ns: at_ns, end };
+                HistoryLine::Begin { call, at_ns, client, what } => {
+                    let end = CallOutcome::Unknown { why: String::new() };
+                    let event =
+                        HistoryEvent { client, call: what.into_owned(), called_at_ns: at_ns, end };
                     if events.insert(call, event).is_some() {
                         return Err(ReadError::Order { line, what: "that call began before" });
                     }
                 }
-                Line::End { end, at_ns, how } => ends.push((line, end, at_ns, how)),
+                HistoryLine::End { end, at_ns, how } => ends.push((line, end, at_ns, how)),
             }
         }
         let mut ended = std::collections::BTreeSet::new();
@@ -136,12 +137,12 @@ impl History {
                 return wrong("the call ended before it began");
             }
             event.end = match how {
-                How::Answer(answer) => End::Answered { at_ns, answer },
-                How::Unknown(why) => End::Unknown { why },
-                How::Failed(why) => End::Failed { why },
+                EndKind::Answer(answer) => CallOutcome::Answered { at_ns, answer },
+                EndKind::Unknown(why) => CallOutcome::Unknown { why },
+                EndKind::Failed(why) => CallOutcome::Failed { why },
             };
         }
-        let mut events: Vec<Event> = events.into_values().collect();
+        let mut events: Vec<HistoryEvent> = events.into_values().collect();
         events.sort_by_key(|event| event.called_at_ns);
         Ok(Self { events })
     }

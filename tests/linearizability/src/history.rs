@@ -41,7 +41,7 @@ pub enum Call {
 /// What a client was told.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Answer {
+pub enum CallResponse {
     /// The alias was moved, or removed; with its new revision where the service tells it.
     Moved { revision: Option<u64> },
     /// The alias is not at the expected revision, or the key was used for another request.
@@ -62,10 +62,10 @@ pub enum Answer {
 
 /// How a call ended. Times are in nanoseconds since the recording began.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum CallOutcome {
     Answered {
         at_ns: u64,
-        answer: Answer,
+        answer: CallResponse,
     },
     /// It may have taken effect, may still do so, or never will: a deadline, a lost connection.
     Unknown {
@@ -79,17 +79,17 @@ pub enum End {
 
 /// One call of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Event {
+pub struct HistoryEvent {
     pub client: u32,
     pub call: Call,
     pub called_at_ns: u64,
-    pub end: End,
+    pub end: CallOutcome,
 }
 
 /// All calls, by the time at which they were made. `src/file.rs` describes the files that hold it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
-    pub events: Vec<Event>,
+    pub events: Vec<HistoryEvent>,
 }
 
 impl fmt::Display for Call {
@@ -111,7 +111,7 @@ impl fmt::Display for Call {
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for CallResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = |revision: &Option<u64>| {
             revision.map(|revision| format!(", revision {revision}")).unwrap_or_default()
@@ -132,7 +132,7 @@ impl fmt::Display for Answer {
     }
 }
 
-impl fmt::Display for End {
+impl fmt::Display for CallOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Answered { answer, .. } => answer.fmt(f),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use runyard_linearizability::{History, Limits};
+use runyard_linearizability::{CheckLimits, History};
 
 const USAGE: &str = "usage: runyard-linearizability [--seconds N] [--memory MIB] HISTORY
 Says `valid` (exit status 0), `invalid` with the operations that have no order (1), or `timed out` (3).";
@@ -37,8 +37,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn arguments() -> Option<(PathBuf, Limits)> {
-    let (mut path, mut limits) = (None, Limits::default());
+fn arguments() -> Option<(PathBuf, CheckLimits)> {
+    let (mut path, mut limits) = (None, CheckLimits::default());
     let mut arguments = std::env::args_os().skip(1);
     while let Some(argument) = arguments.next() {
         let mut number = || arguments.next()?.to_str()?.parse::<u32>().ok();

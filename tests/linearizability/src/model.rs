@@ -6,7 +6,7 @@ use std::hash::Hash;
 /// The sequential behaviour of an object, against which a concurrent history is held.
 ///
 /// A state may stand for several real ones ("at least this far"): then a step narrows it down.
-pub trait Model {
+pub trait SequentialModel {
     /// What a client asks for.
     type Call: Debug + Clone + Eq + Hash;
     /// What it is told.

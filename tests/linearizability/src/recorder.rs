@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::file::{How, Line, header};
-use crate::history::{Answer, Call};
+use crate::file::{EndKind, HistoryLine, header};
+use crate::history::{Call, CallResponse};
 
 /// Appends calls and answers to a file; clones write to the same one, from any thread.
 ///
@@ -17,11 +17,11 @@ use crate::history::{Answer, Call};
 /// Should a write fail, the client is not bothered: [`finish`](Self::finish) tells.
 #[derive(Debug, Clone)]
 pub struct Recorder {
-    shared: Arc<Shared>,
+    shared: Arc<RecorderState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct RecorderState {
     began: Instant,
     next: AtomicU64,
     file: Mutex<(File, io::Result<()>)>,
@@ -30,8 +30,8 @@ struct Shared {
 /// A call that has begun. Dropped without a word, its end stays unknown.
 #[derive(Debug)]
 #[must_use = "the end of the call is to be told"]
-pub struct Pending {
-    shared: Arc<Shared>,
+pub struct PendingCall {
+    shared: Arc<RecorderState>,
     call: u64,
 }
 
@@ -44,7 +44,7 @@ impl Recorder {
         let mut file =
             fs_err::OpenOptions::new().append(true).create_new(true).open(path)?.into_parts().0;
         file.write_all(header().as_bytes())?;
-        let shared = Shared {
+        let shared = RecorderState {
             began: Instant::now(),
             next: AtomicU64::new(0),
             file: Mutex::new((file, Ok(()))),
@@ -53,11 +53,16 @@ impl Recorder {
     }
 
     /// Notes that a client is about to ask for something; to be called before it does.
-    pub fn begin(&self, client: u32, call: &Call) -> Pending {
+    pub fn begin(&self, client: u32, call: &Call) -> PendingCall {
         let number = self.shared.next.fetch_add(1, Ordering::Relaxed);
         let at_ns = self.shared.now();
-        self.shared.write(&Line::Begin { call: number, at_ns, client, what: Cow::Borrowed(call) });
-        Pending { shared: self.shared.clone(), call: number }
+        self.shared.write(&HistoryLine::Begin {
+            call: number,
+            at_ns,
+            client,
+            what: Cow::Borrowed(call),
+        });
+        PendingCall { shared: self.shared.clone(), call: number }
     }
 
     /// The time by which the history goes.
@@ -75,34 +80,34 @@ impl Recorder {
     }
 }
 
-impl Pending {
+impl PendingCall {
     /// The client was answered.
-    pub fn answer(self, answer: Answer) {
-        self.end(How::Answer(answer));
+    pub fn answer(self, answer: CallResponse) {
+        self.end(EndKind::Answer(answer));
     }
 
     /// Nobody knows whether it took effect, or still will: a deadline passed, a connection was lost.
     pub fn unknown(self, why: impl Into<String>) {
-        self.end(How::Unknown(why.into()));
+        self.end(EndKind::Unknown(why.into()));
     }
 
     /// It certainly had no effect, and never will. When in doubt it is [`unknown`](Self::unknown).
     pub fn failed(self, why: impl Into<String>) {
-        self.end(How::Failed(why.into()));
+        self.end(EndKind::Failed(why.into()));
     }
 
-    fn end(self, how: How) {
+    fn end(self, how: EndKind) {
         let at_ns = self.shared.now();
-        self.shared.write(&Line::End { end: self.call, at_ns, how });
+        self.shared.write(&HistoryLine::End { end: self.call, at_ns, how });
     }
 }
 
-impl Shared {
+impl RecorderState {
     fn now(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    fn write(&self, line: &Line<'_>) {
+    fn write(&self, line: &HistoryLine<'_>) {
         let text = serde_json::to_vec(line).map(|mut text| {
             text.push(b'\n');
             text

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use crate::check::{Limits, Verdict, in_parallel};
-use crate::explain::Clash;
-use crate::history::{End, Event, History};
+use crate::check::{CheckLimits, Verdict, in_parallel};
+use crate::explain::Counterexample;
+use crate::history::{CallOutcome, History, HistoryEvent};
 use crate::runyard::objects;
 
 /// Rows of a timeline: those that clash, which are few unless time was short, and others.
@@ -13,12 +13,12 @@ const AROUND_MAX: usize = 10;
 
 /// What was found of a history.
 #[derive(Debug)]
-pub struct Report<'a> {
+pub struct HistoryReport<'a> {
     history: &'a History,
     /// How many aliases, runs and series of numbers were checked.
     pub objects: usize,
     /// Those whose operations have no order.
-    pub invalid: Vec<(String, Clash<String>)>,
+    pub invalid: Vec<(String, Counterexample<String>)>,
     /// Those that could not be decided within the limits.
     pub timed_out: Vec<String>,
 }
@@ -26,13 +26,17 @@ pub struct Report<'a> {
 impl History {
     /// Checks whether all that clients were told can have happened in one order that respects real time: then
     /// the history is linearizable.
-    pub fn check(&self, limits: Limits) -> Report<'_> {
+    pub fn check(&self, limits: CheckLimits) -> HistoryReport<'_> {
         let objects = objects(self);
         let verdicts = in_parallel(&objects, limits, |object, limits, deadline| {
             object.check(limits, deadline)
         });
-        let mut report =
-            Report { history: self, objects: objects.len(), invalid: vec![], timed_out: vec![] };
+        let mut report = HistoryReport {
+            history: self,
+            objects: objects.len(),
+            invalid: vec![],
+            timed_out: vec![],
+        };
         for (object, verdict) in objects.into_iter().zip(verdicts) {
             match verdict {
                 Verdict::Valid => {}
@@ -44,14 +48,14 @@ impl History {
     }
 }
 
-impl Report<'_> {
+impl HistoryReport<'_> {
     /// Whether everything was checked and has an order.
     pub fn is_valid(&self) -> bool {
         self.invalid.is_empty() && self.timed_out.is_empty()
     }
 }
 
-impl fmt::Display for Report<'_> {
+impl fmt::Display for HistoryReport<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operations = self.history.events.len();
         let word = match (self.invalid.is_empty(), self.timed_out.is_empty()) {
@@ -72,8 +76,8 @@ impl fmt::Display for Report<'_> {
     }
 }
 
-impl Report<'_> {
-    fn explain(&self, f: &mut fmt::Formatter<'_>, clash: &Clash<String>) -> fmt::Result {
+impl HistoryReport<'_> {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, clash: &Counterexample<String>) -> fmt::Result {
         let state = clash.state.as_deref().unwrap_or("unknown");
         writeln!(f, "  the first {} answers have one, after which it is: {state}", clash.fitting)?;
         match clash.with.len() {
@@ -103,12 +107,12 @@ impl Report<'_> {
     fn timeline(
         &self,
         f: &mut fmt::Formatter<'_>,
-        clash: &Clash<String>,
+        clash: &Counterexample<String>,
         rows: &[usize],
     ) -> fmt::Result {
         let events = &self.history.events;
         let last = answered_at(&events[clash.culprit]).unwrap_or(u64::MAX);
-        let end = |event: &Event| answered_at(event).filter(|at| *at <= last);
+        let end = |event: &HistoryEvent| answered_at(event).filter(|at| *at <= last);
         // Of what happened at once, calls come first: it counts as concurrent.
         let mut moments: Vec<(u64, bool)> = Vec::new();
         for event in rows.iter().map(|row| &events[*row]) {
@@ -146,9 +150,9 @@ impl Report<'_> {
     }
 }
 
-fn answered_at(event: &Event) -> Option<u64> {
+fn answered_at(event: &HistoryEvent) -> Option<u64> {
     match &event.end {
-        End::Answered { at_ns, .. } => Some(*at_ns),
-        End::Unknown { .. } | End::Failed { .. } => None,
+        CallOutcome::Answered { at_ns, .. } => Some(*at_ns),
+        CallOutcome::Unknown { .. } | CallOutcome::Failed { .. } => None,
     }
 }

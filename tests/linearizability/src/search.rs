@@ -8,23 +8,23 @@
 
 use std::time::Instant;
 
-use crate::model::Model;
-use crate::seen::{Seen, of_state};
-use crate::table::Table;
+use crate::model::SequentialModel;
+use crate::table::OperationTable;
+use crate::visited::{VisitedSet, of_state};
 
 /// Steps between two looks at the clock.
 const STEPS_PER_LOOK: u32 = 256;
 
 /// What a search may use.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Budget {
+pub(crate) struct SearchBudget {
     pub(crate) deadline: Instant,
     pub(crate) memory_bytes: usize,
 }
 
 /// What came of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum SearchOutcome {
     Order,
     /// There is none.
     Nothing,
@@ -33,7 +33,7 @@ pub(crate) enum Found {
 
 /// A configuration whose ways on are being tried.
 #[derive(Debug)]
-struct Frame<S> {
+struct SearchFrame<S> {
     /// The first answered operation that has not taken effect.
     due: usize,
     state: S,
@@ -48,17 +48,17 @@ struct Frame<S> {
 
 /// The search over one table.
 #[derive(Debug)]
-pub(crate) struct Search<'a, M: Model> {
+pub(crate) struct Search<'a, M: SequentialModel> {
     model: &'a M,
-    table: &'a Table<'a, M>,
-    budget: Budget,
-    frames: Vec<Frame<M::State>>,
+    table: &'a OperationTable<'a, M>,
+    budget: SearchBudget,
+    frames: Vec<SearchFrame<M::State>>,
     /// What took effect, in order, and the same by number.
     pub(crate) order: Vec<usize>,
     taken: Vec<bool>,
     /// Of the set of what took effect.
     fingerprint: u128,
-    seen: Seen,
+    seen: VisitedSet,
     /// So many operations, by the time of their answers, have an order; there may be more.
     pub(crate) farthest: usize,
     /// The state after the order that was found.
@@ -66,8 +66,12 @@ pub(crate) struct Search<'a, M: Model> {
     next: Vec<M::State>,
 }
 
-impl<'a, M: Model> Search<'a, M> {
-    pub(crate) fn new(model: &'a M, table: &'a Table<'a, M>, budget: Budget) -> Self {
+impl<'a, M: SequentialModel> Search<'a, M> {
+    pub(crate) fn new(
+        model: &'a M,
+        table: &'a OperationTable<'a, M>,
+        budget: SearchBudget,
+    ) -> Self {
         Self {
             model,
             table,
@@ -76,7 +80,7 @@ impl<'a, M: Model> Search<'a, M> {
             order: Vec::new(),
             taken: vec![false; table.rows.len()],
             fingerprint: 0,
-            seen: Seen::new(budget.memory_bytes),
+            seen: VisitedSet::new(budget.memory_bytes),
             farthest: 0,
             end: None,
             next: Vec::new(),
@@ -84,15 +88,15 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     /// Looks for an order.
-    pub(crate) fn run(&mut self) -> Found {
+    pub(crate) fn run(&mut self) -> SearchOutcome {
         if self.enter(0, 0, self.model.start(), None) {
-            return Found::Order;
+            return SearchOutcome::Order;
         }
         let mut steps = 0u32;
         while !self.frames.is_empty() {
             steps = steps.wrapping_add(1);
             if steps.is_multiple_of(STEPS_PER_LOOK) && Instant::now() >= self.budget.deadline {
-                return Found::TimedOut;
+                return SearchOutcome::TimedOut;
             }
             match self.way_on() {
                 Some((number, state, unseen)) => {
@@ -100,7 +104,7 @@ impl<'a, M: Model> Search<'a, M> {
                         (self.frames[self.frames.len() - 1].due, self.order.len());
                     self.take(number);
                     if self.enter(due, order_len, state, unseen) {
-                        return Found::Order;
+                        return SearchOutcome::Order;
                     }
                 }
                 None => {
@@ -110,11 +114,11 @@ impl<'a, M: Model> Search<'a, M> {
                 }
             }
         }
-        Found::Nothing
+        SearchOutcome::Nothing
     }
 
     /// The next operation that may take effect in the newest configuration, the state after it, and what
-    /// [`Frame::unseen`] is to be.
+    /// [`SearchFrame::unseen`] is to be.
     fn way_on(&mut self) -> Option<(usize, M::State, Option<M::State>)> {
         let Self { model, table, frames, taken, next, .. } = self;
         let frame = frames.last_mut()?;
@@ -171,7 +175,7 @@ impl<'a, M: Model> Search<'a, M> {
             return false;
         }
         let unseen = unseen.filter(|_| self.order.len() == taken);
-        self.frames.push(Frame { due, state, order_len, position: 0, branch: 0, unseen });
+        self.frames.push(SearchFrame { due, state, order_len, position: 0, branch: 0, unseen });
         false
     }
 

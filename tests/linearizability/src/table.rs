@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
-use crate::model::{Model, Operation};
-use crate::seen::of_operation;
+use crate::model::{Operation, SequentialModel};
+use crate::visited::of_operation;
 
 /// One operation.
 #[derive(Debug)]
-pub(crate) struct Row<'a, M: Model> {
+pub(crate) struct OperationRow<'a, M: SequentialModel> {
     pub(crate) id: usize,
     pub(crate) call: &'a M::Call,
     pub(crate) answer: Option<&'a M::Answer>,
@@ -19,8 +19,8 @@ pub(crate) struct Row<'a, M: Model> {
 
 /// The answered operations by the time of their answers, then the unanswered ones by the time of their calls.
 #[derive(Debug)]
-pub(crate) struct Table<'a, M: Model> {
-    pub(crate) rows: Vec<Row<'a, M>>,
+pub(crate) struct OperationTable<'a, M: SequentialModel> {
+    pub(crate) rows: Vec<OperationRow<'a, M>>,
     /// How many have an answer.
     pub(crate) answered: usize,
     /// For each answered operation a range of `open`, by its end.
@@ -34,7 +34,7 @@ pub(crate) struct Table<'a, M: Model> {
     twins: Vec<Option<usize>>,
 }
 
-impl<'a, M: Model> Table<'a, M> {
+impl<'a, M: SequentialModel> OperationTable<'a, M> {
     pub(crate) fn new(model: &M, operations: &'a [Operation<M::Call, M::Answer>]) -> Self {
         let mut sorted: Vec<_> = operations.iter().collect();
         sorted.sort_by_key(|operation| match operation.answered() {
@@ -54,7 +54,7 @@ impl<'a, M: Model> Table<'a, M> {
             if answer.is_none() {
                 twins.push(last.insert(class, number));
             }
-            rows.push(Row {
+            rows.push(OperationRow {
                 id: operation.id,
                 call: &operation.call,
                 answer,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::model::Model;
+use crate::model::SequentialModel;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum AliasCall {
@@ -17,7 +17,7 @@ pub enum AliasCall {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum AliasAnswer {
+pub enum AliasResponse {
     /// It was moved. Where the service tells the new revision, it is greater than all before.
     Moved {
         revision: Option<u64>,
@@ -88,11 +88,11 @@ impl fmt::Display for AliasState {
 /// After a move whose revision nobody was told, a conflict is always believed: the state does not keep which
 /// revisions were excluded.
 #[derive(Debug, Clone, Copy)]
-pub struct Alias;
+pub struct AliasModel;
 
-impl Model for Alias {
+impl SequentialModel for AliasModel {
     type Call = AliasCall;
-    type Answer = AliasAnswer;
+    type Answer = AliasResponse;
     type State = AliasState;
 
     fn start(&self) -> AliasState {
@@ -103,32 +103,32 @@ impl Model for Alias {
         &self,
         state: &AliasState,
         call: &AliasCall,
-        answer: Option<&AliasAnswer>,
+        answer: Option<&AliasResponse>,
         next: &mut Vec<AliasState>,
     ) {
         let same = |fits: bool| fits.then(|| state.clone());
         let exists = state.version.is_some();
         next.extend(match (call, answer) {
-            (AliasCall::Set(None), None | Some(AliasAnswer::Moved { .. })) if !exists => None,
+            (AliasCall::Set(None), None | Some(AliasResponse::Moved { .. })) if !exists => None,
             (AliasCall::Set(version), None) => state.moved(*version, None),
-            (AliasCall::Set(version), Some(AliasAnswer::Moved { revision })) => {
+            (AliasCall::Set(version), Some(AliasResponse::Moved { revision })) => {
                 state.moved(*version, *revision)
             }
-            (AliasCall::Set(None), Some(AliasAnswer::NotFound)) => same(!exists),
+            (AliasCall::Set(None), Some(AliasResponse::NotFound)) => same(!exists),
 
             (AliasCall::CompareAndSet { expected, version }, None) => {
                 compared(state, *expected).and_then(|state| state.moved(*version, None))
             }
             (
                 AliasCall::CompareAndSet { expected, version },
-                Some(AliasAnswer::Moved { revision }),
+                Some(AliasResponse::Moved { revision }),
             ) => compared(state, *expected).and_then(|state| state.moved(*version, *revision)),
-            (AliasCall::CompareAndSet { expected, .. }, Some(AliasAnswer::Conflict)) => {
+            (AliasCall::CompareAndSet { expected, .. }, Some(AliasResponse::Conflict)) => {
                 same(state.can_differ(*expected))
             }
 
             (AliasCall::Read, None) => same(true),
-            (AliasCall::Read, Some(AliasAnswer::Is { version, revision })) => match revision {
+            (AliasCall::Read, Some(AliasResponse::Is { version, revision })) => match revision {
                 _ if *version != state.version => None,
                 Some(revision) if exists => compared(state, *revision),
                 Some(revision) => same(*revision == 0),
@@ -138,24 +138,26 @@ impl Model for Alias {
         });
     }
 
-    fn only_looks(&self, call: &AliasCall, answer: &AliasAnswer) -> bool {
+    fn only_looks(&self, call: &AliasCall, answer: &AliasResponse) -> bool {
         matches!(call, AliasCall::Read)
-            || matches!(answer, AliasAnswer::Conflict | AliasAnswer::NotFound)
+            || matches!(answer, AliasResponse::Conflict | AliasResponse::NotFound)
     }
 
-    fn is_too_late(&self, state: &AliasState, call: &AliasCall, answer: &AliasAnswer) -> bool {
+    fn is_too_late(&self, state: &AliasState, call: &AliasCall, answer: &AliasResponse) -> bool {
         match (call, answer) {
-            (_, AliasAnswer::Moved { revision: Some(revision) }) if *revision <= state.revision => {
+            (_, AliasResponse::Moved { revision: Some(revision) })
+                if *revision <= state.revision =>
+            {
                 true
             }
             (
                 AliasCall::CompareAndSet { expected: expected @ 1.., .. },
-                AliasAnswer::Moved { .. },
+                AliasResponse::Moved { .. },
             ) => state.is_past(*expected),
-            (_, AliasAnswer::Is { version: Some(_), revision: Some(revision) }) => {
+            (_, AliasResponse::Is { version: Some(_), revision: Some(revision) }) => {
                 state.is_past(*revision)
             }
-            (_, AliasAnswer::Odd) => true,
+            (_, AliasResponse::Odd) => true,
             _ => false,
         }
     }

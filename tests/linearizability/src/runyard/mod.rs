@@ -5,7 +5,7 @@ mod numbers;
 mod objects;
 mod run;
 
-pub use alias::{Alias, AliasAnswer, AliasCall, AliasState};
-pub use numbers::{Numbered, Numbers};
+pub use alias::{AliasCall, AliasModel, AliasResponse, AliasState};
+pub use numbers::{AssignRunNumber, RunNumberModel};
 pub(crate) use objects::objects;
-pub use run::{Run, RunAnswer, RunCall, RunState, Submitted};
+pub use run::{RunCall, RunModel, RunResponse, RunState, SubmittedRun};

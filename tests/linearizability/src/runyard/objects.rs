@@ -3,54 +3,57 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use super::alias::{Alias, AliasAnswer, AliasCall};
-use super::numbers::{Numbered, Numbers};
-use super::run::{Run, RunAnswer, RunCall, show};
-use crate::check::{Limits, Verdict, check_until};
-use crate::history::{Answer, Call, End, Event, History};
+use super::alias::{AliasCall, AliasModel, AliasResponse};
+use super::numbers::{AssignRunNumber, RunNumberModel};
+use super::run::{RunCall, RunModel, RunResponse, show};
+use crate::check::{CheckLimits, Verdict, check_until};
+use crate::history::{Call, CallOutcome, CallResponse, History, HistoryEvent};
 use crate::model::Operation;
 
 /// The operations on one object. Their ids are places in the history.
 #[derive(Debug)]
-pub(crate) struct Object {
+pub(crate) struct ObjectHistory {
     pub(crate) name: String,
-    pub(crate) operations: Operations,
+    pub(crate) operations: ObjectOperations,
 }
 
 #[derive(Debug)]
-pub(crate) enum Operations {
-    Alias(Vec<Operation<AliasCall, AliasAnswer>>),
-    Run(Vec<Operation<RunCall, RunAnswer>>),
-    Numbers(Vec<Operation<Numbered, ()>>),
+pub(crate) enum ObjectOperations {
+    Alias(Vec<Operation<AliasCall, AliasResponse>>),
+    Run(Vec<Operation<RunCall, RunResponse>>),
+    Numbers(Vec<Operation<AssignRunNumber, ()>>),
 }
 
-impl Object {
-    pub(crate) fn check(&self, limits: Limits, deadline: Instant) -> Verdict<String> {
+impl ObjectHistory {
+    pub(crate) fn check(&self, limits: CheckLimits, deadline: Instant) -> Verdict<String> {
         match &self.operations {
-            Operations::Alias(operations) => {
-                check_until(&Alias, operations, limits, deadline).map(|state| state.to_string())
+            ObjectOperations::Alias(operations) => {
+                check_until(&AliasModel, operations, limits, deadline)
+                    .map(|state| state.to_string())
             }
-            Operations::Run(operations) => {
-                check_until(&Run, operations, limits, deadline).map(show)
+            ObjectOperations::Run(operations) => {
+                check_until(&RunModel, operations, limits, deadline).map(show)
             }
-            Operations::Numbers(operations) => check_until(&Numbers, operations, limits, deadline)
-                .map(|last| format!("run {last} was the last")),
+            ObjectOperations::Numbers(operations) => {
+                check_until(&RunNumberModel, operations, limits, deadline)
+                    .map(|last| format!("run {last} was the last"))
+            }
         }
     }
 }
 
 /// The objects of a history: aliases, runs, and the numbers of each pipeline's runs.
-pub(crate) fn objects(history: &History) -> Vec<Object> {
-    let names = Names::of(history);
+pub(crate) fn objects(history: &History) -> Vec<ObjectHistory> {
+    let names = RunNameIndex::of(history);
     let mut aliases: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-    let mut runs: BTreeMap<Owner<'_>, Vec<_>> = BTreeMap::new();
+    let mut runs: BTreeMap<RunIdentity<'_>, Vec<_>> = BTreeMap::new();
     let mut requests = BTreeMap::new();
     for (id, event) in history.events.iter().enumerate() {
         let is_read = matches!(event.call, Call::ReadAlias { .. } | Call::ReadRun { .. });
         let says_nothing = match event.end {
-            End::Answered { .. } => false,
-            End::Unknown { .. } => is_read,
-            End::Failed { .. } => true,
+            CallOutcome::Answered { .. } => false,
+            CallOutcome::Unknown { .. } => is_read,
+            CallOutcome::Failed { .. } => true,
         };
         if says_nothing {
             continue;
@@ -65,7 +68,9 @@ pub(crate) fn objects(history: &History) -> Vec<Object> {
                 let fresh = requests.len() as u32;
                 let request = *requests.entry(request).or_insert(fresh);
                 let call = RunCall::Submit { request };
-                runs.entry(Owner::Key(key)).or_default().push(on_run(id, event, call, &names));
+                runs.entry(RunIdentity::Key(key))
+                    .or_default()
+                    .push(on_run(id, event, call, &names));
             }
             Call::Cancel { run } => {
                 let operation = on_run(id, event, RunCall::Cancel, &names);
@@ -77,18 +82,18 @@ pub(crate) fn objects(history: &History) -> Vec<Object> {
             }
         }
     }
-    let numbers = numbers(&runs, &names).into_iter().map(|(pipeline, operations)| Object {
+    let numbers = numbers(&runs, &names).into_iter().map(|(pipeline, operations)| ObjectHistory {
         name: format!("numbers of {pipeline}"),
-        operations: Operations::Numbers(operations),
+        operations: ObjectOperations::Numbers(operations),
     });
     let numbers: Vec<_> = numbers.collect();
-    let aliases = aliases.into_iter().map(|(alias, operations)| Object {
+    let aliases = aliases.into_iter().map(|(alias, operations)| ObjectHistory {
         name: format!("alias {alias}"),
-        operations: Operations::Alias(operations),
+        operations: ObjectOperations::Alias(operations),
     });
-    let runs = runs.into_iter().map(|(owner, operations)| Object {
+    let runs = runs.into_iter().map(|(owner, operations)| ObjectHistory {
         name: names.describe(owner),
-        operations: Operations::Run(operations),
+        operations: ObjectOperations::Run(operations),
     });
     aliases.chain(runs).chain(numbers).collect()
 }
@@ -96,26 +101,28 @@ pub(crate) fn objects(history: &History) -> Vec<Object> {
 /// Which run is whose. The first answer that joins a name and a key is believed; one that says otherwise fits
 /// nowhere.
 #[derive(Debug, Default)]
-struct Names<'a> {
+struct RunNameIndex<'a> {
     by_key: BTreeMap<&'a str, &'a str>,
     by_run: BTreeMap<&'a str, &'a str>,
 }
 
 /// What stands for a run: its key, or its name if nobody was told the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Owner<'a> {
+enum RunIdentity<'a> {
     Key(&'a str),
     Name(&'a str),
 }
 
-impl<'a> Names<'a> {
+impl<'a> RunNameIndex<'a> {
     fn of(history: &'a History) -> Self {
         let mut told: Vec<(u64, &str, &str)> = Vec::new();
         for event in &history.events {
-            let End::Answered { at_ns, answer } = &event.end else { continue };
+            let CallOutcome::Answered { at_ns, answer } = &event.end else { continue };
             match (&event.call, answer) {
-                (Call::Submit { key, .. }, Answer::Submitted { run })
-                | (Call::ReadRun { run }, Answer::Run { key, .. }) => told.push((*at_ns, key, run)),
+                (Call::Submit { key, .. }, CallResponse::Submitted { run })
+                | (Call::ReadRun { run }, CallResponse::Run { key, .. }) => {
+                    told.push((*at_ns, key, run))
+                }
                 _ => {}
             }
         }
@@ -130,18 +137,18 @@ impl<'a> Names<'a> {
         names
     }
 
-    fn owner(&self, run: &'a str) -> Owner<'a> {
-        self.by_run.get(run).map_or(Owner::Name(run), |key| Owner::Key(key))
+    fn owner(&self, run: &'a str) -> RunIdentity<'a> {
+        self.by_run.get(run).map_or(RunIdentity::Name(run), |key| RunIdentity::Key(key))
     }
 
     fn agree(&self, key: &str, run: &str) -> bool {
         self.by_key.get(key) == Some(&run) && self.by_run.get(run) == Some(&key)
     }
 
-    fn describe(&self, owner: Owner<'_>) -> String {
+    fn describe(&self, owner: RunIdentity<'_>) -> String {
         match owner {
-            Owner::Name(run) => format!("run {run}"),
-            Owner::Key(key) => match self.by_key.get(key) {
+            RunIdentity::Name(run) => format!("run {run}"),
+            RunIdentity::Key(key) => match self.by_key.get(key) {
                 Some(run) => format!("run {run} of key {key}"),
                 None => format!("run of key {key}"),
             },
@@ -149,7 +156,7 @@ impl<'a> Names<'a> {
     }
 }
 
-fn on_alias(id: usize, event: &Event) -> Operation<AliasCall, AliasAnswer> {
+fn on_alias(id: usize, event: &HistoryEvent) -> Operation<AliasCall, AliasResponse> {
     let call = match &event.call {
         Call::SetAlias { version, .. } => AliasCall::Set(*version),
         Call::CompareAndSet { expected_revision, version, .. } => {
@@ -161,48 +168,51 @@ fn on_alias(id: usize, event: &Event) -> Operation<AliasCall, AliasAnswer> {
         | Call::ReadRun { .. } => AliasCall::Read,
     };
     operation(id, event, call, |answer| match answer {
-        Answer::Moved { revision } => AliasAnswer::Moved { revision: *revision },
-        Answer::Conflict => AliasAnswer::Conflict,
-        Answer::NotFound => AliasAnswer::NotFound,
-        Answer::Alias { version, revision } => {
-            AliasAnswer::Is { version: *version, revision: *revision }
+        CallResponse::Moved { revision } => AliasResponse::Moved { revision: *revision },
+        CallResponse::Conflict => AliasResponse::Conflict,
+        CallResponse::NotFound => AliasResponse::NotFound,
+        CallResponse::Alias { version, revision } => {
+            AliasResponse::Is { version: *version, revision: *revision }
         }
-        Answer::Submitted { .. } | Answer::Cancelled | Answer::Ended | Answer::Run { .. } => {
-            AliasAnswer::Odd
-        }
+        CallResponse::Submitted { .. }
+        | CallResponse::Cancelled
+        | CallResponse::Ended
+        | CallResponse::Run { .. } => AliasResponse::Odd,
     })
 }
 
 fn on_run(
     id: usize,
-    event: &Event,
+    event: &HistoryEvent,
     call: RunCall,
-    names: &Names<'_>,
-) -> Operation<RunCall, RunAnswer> {
+    names: &RunNameIndex<'_>,
+) -> Operation<RunCall, RunResponse> {
     operation(id, event, call, |answer| match (&event.call, answer) {
-        (Call::Submit { key, .. }, Answer::Submitted { run }) if names.agree(key, run) => {
-            RunAnswer::Submitted
+        (Call::Submit { key, .. }, CallResponse::Submitted { run }) if names.agree(key, run) => {
+            RunResponse::Submitted
         }
-        (Call::ReadRun { run }, Answer::Run { key, state }) if names.agree(key, run) => {
-            RunAnswer::Is(*state)
+        (Call::ReadRun { run }, CallResponse::Run { key, state }) if names.agree(key, run) => {
+            RunResponse::Is(*state)
         }
-        (Call::Submit { .. }, Answer::Conflict) => RunAnswer::Conflict,
-        (Call::Cancel { .. }, Answer::Cancelled) => RunAnswer::Cancelled,
-        (Call::Cancel { .. }, Answer::Ended) => RunAnswer::Ended,
-        (Call::Cancel { .. } | Call::ReadRun { .. }, Answer::NotFound) => RunAnswer::NotFound,
-        _ => RunAnswer::Odd,
+        (Call::Submit { .. }, CallResponse::Conflict) => RunResponse::Conflict,
+        (Call::Cancel { .. }, CallResponse::Cancelled) => RunResponse::Cancelled,
+        (Call::Cancel { .. }, CallResponse::Ended) => RunResponse::Ended,
+        (Call::Cancel { .. } | Call::ReadRun { .. }, CallResponse::NotFound) => {
+            RunResponse::NotFound
+        }
+        _ => RunResponse::Odd,
     })
 }
 
 fn operation<C, A>(
     id: usize,
-    event: &Event,
+    event: &HistoryEvent,
     call: C,
-    translate: impl FnOnce(&Answer) -> A,
+    translate: impl FnOnce(&CallResponse) -> A,
 ) -> Operation<C, A> {
     let answer = match &event.end {
-        End::Answered { at_ns, answer } => Some((*at_ns, translate(answer))),
-        End::Unknown { .. } | End::Failed { .. } => None,
+        CallOutcome::Answered { at_ns, answer } => Some((*at_ns, translate(answer))),
+        CallOutcome::Unknown { .. } | CallOutcome::Failed { .. } => None,
     };
     Operation { id, call, called_at: event.called_at_ns, answer }
 }
@@ -210,12 +220,12 @@ fn operation<C, A>(
 /// When the runs of each pipeline came to be: after the first submission with their key was called, and
 /// before anybody was told of them.
 fn numbers<'a>(
-    runs: &BTreeMap<Owner<'a>, Vec<Operation<RunCall, RunAnswer>>>,
-    names: &Names<'a>,
-) -> BTreeMap<&'a str, Vec<Operation<Numbered, ()>>> {
+    runs: &BTreeMap<RunIdentity<'a>, Vec<Operation<RunCall, RunResponse>>>,
+    names: &RunNameIndex<'a>,
+) -> BTreeMap<&'a str, Vec<Operation<AssignRunNumber, ()>>> {
     let mut numbers: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (owner, operations) in runs {
-        let Owner::Key(key) = owner else { continue };
+        let RunIdentity::Key(key) = owner else { continue };
         let run = names.by_key.get(key).filter(|run| names.agree(key, run));
         let Some((pipeline, number)) = run.and_then(|run| run.rsplit_once('-')) else { continue };
         let Ok(number) = number.parse() else { continue };
@@ -224,13 +234,13 @@ fn numbers<'a>(
             .filter(|operation| matches!(operation.call, RunCall::Submit { .. }))
             .min_by_key(|operation| operation.called_at);
         let told = operations.iter().filter_map(|operation| match operation.answer {
-            None | Some((_, RunAnswer::NotFound | RunAnswer::Odd)) => None,
+            None | Some((_, RunResponse::NotFound | RunResponse::Odd)) => None,
             Some((at, _)) => Some(at),
         });
         let (Some(submitted), Some(told)) = (submitted, told.min()) else { continue };
         numbers.entry(pipeline).or_default().push(Operation {
             id: submitted.id,
-            call: Numbered(number),
+            call: AssignRunNumber(number),
             called_at: submitted.called_at,
             // Of a run that was told of before anybody asked for it, its own object tells.
             answer: Some((told.max(submitted.called_at), ())),

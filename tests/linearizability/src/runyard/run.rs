@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::Model;
+use crate::model::SequentialModel;
 
 /// What a run is read to be. `Stopping` is a run that was cancelled and whose workers have yet to end: the
 /// service says `running`, with the reason.
@@ -52,7 +52,7 @@ pub enum RunCall {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum RunAnswer {
+pub enum RunResponse {
     Submitted,
     /// The key was used for another request.
     Conflict,
@@ -67,13 +67,13 @@ pub enum RunAnswer {
 
 /// What may be known of a run; it may have come farther by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Submitted {
+pub struct SubmittedRun {
     request: u32,
     at_least: RunState,
 }
 
 /// Shows a state to people.
-pub(super) fn show(state: Option<Submitted>) -> String {
+pub(super) fn show(state: Option<SubmittedRun>) -> String {
     match state {
         None => "no such run".into(),
         Some(run) => run.at_least.to_string(),
@@ -96,73 +96,75 @@ impl fmt::Display for RunState {
 
 /// The one run of an idempotency key, which does not exist at first.
 #[derive(Debug, Clone, Copy)]
-pub struct Run;
+pub struct RunModel;
 
-impl Model for Run {
+impl SequentialModel for RunModel {
     type Call = RunCall;
-    type Answer = RunAnswer;
-    type State = Option<Submitted>;
+    type Answer = RunResponse;
+    type State = Option<SubmittedRun>;
 
-    fn start(&self) -> Option<Submitted> {
+    fn start(&self) -> Option<SubmittedRun> {
         None
     }
 
     fn step(
         &self,
-        state: &Option<Submitted>,
+        state: &Option<SubmittedRun>,
         call: &RunCall,
-        answer: Option<&RunAnswer>,
-        next: &mut Vec<Option<Submitted>>,
+        answer: Option<&RunResponse>,
+        next: &mut Vec<Option<SubmittedRun>>,
     ) {
         let Some(run) = state else {
             next.extend(match (call, answer) {
-                (RunCall::Submit { request }, None | Some(RunAnswer::Submitted)) => {
-                    Some(Some(Submitted { request: *request, at_least: RunState::Queued }))
+                (RunCall::Submit { request }, None | Some(RunResponse::Submitted)) => {
+                    Some(Some(SubmittedRun { request: *request, at_least: RunState::Queued }))
                 }
-                (RunCall::Cancel | RunCall::Read, None | Some(RunAnswer::NotFound)) => Some(None),
+                (RunCall::Cancel | RunCall::Read, None | Some(RunResponse::NotFound)) => Some(None),
                 _ => None,
             });
             return;
         };
-        let mut now = |at_least| next.push(Some(Submitted { at_least, ..run.clone() }));
+        let mut now = |at_least| next.push(Some(SubmittedRun { at_least, ..run.clone() }));
         let from = run.at_least;
         match (call, answer) {
             (RunCall::Submit { .. } | RunCall::Read, None) => now(from),
-            (RunCall::Submit { request }, Some(RunAnswer::Submitted))
+            (RunCall::Submit { request }, Some(RunResponse::Submitted))
                 if *request == run.request =>
             {
                 now(from);
             }
-            (RunCall::Submit { request }, Some(RunAnswer::Conflict)) if *request != run.request => {
+            (RunCall::Submit { request }, Some(RunResponse::Conflict))
+                if *request != run.request =>
+            {
                 now(from);
             }
-            (RunCall::Cancel, None | Some(RunAnswer::Cancelled))
+            (RunCall::Cancel, None | Some(RunResponse::Cancelled))
                 if from.can_become(RunState::Stopping) =>
             {
                 now(RunState::Stopping);
             }
-            (RunCall::Cancel, Some(RunAnswer::Ended)) => {
+            (RunCall::Cancel, Some(RunResponse::Ended)) => {
                 let ends = OWN_ENDS.into_iter().chain([RunState::Cancelled]);
                 ends.filter(|end| from.leads_to(*end)).for_each(now);
             }
-            (RunCall::Read, Some(RunAnswer::Is(state))) if from.leads_to(*state) => now(*state),
+            (RunCall::Read, Some(RunResponse::Is(state))) if from.leads_to(*state) => now(*state),
             _ => {}
         }
     }
 
-    fn only_looks(&self, call: &RunCall, answer: &RunAnswer) -> bool {
+    fn only_looks(&self, call: &RunCall, answer: &RunResponse) -> bool {
         match answer {
-            RunAnswer::Submitted | RunAnswer::Cancelled | RunAnswer::Odd => false,
-            RunAnswer::Conflict | RunAnswer::NotFound | RunAnswer::Ended => true,
-            RunAnswer::Is(_) => matches!(call, RunCall::Read),
+            RunResponse::Submitted | RunResponse::Cancelled | RunResponse::Odd => false,
+            RunResponse::Conflict | RunResponse::NotFound | RunResponse::Ended => true,
+            RunResponse::Is(_) => matches!(call, RunCall::Read),
         }
     }
 
-    fn is_too_late(&self, state: &Option<Submitted>, _: &RunCall, answer: &RunAnswer) -> bool {
+    fn is_too_late(&self, state: &Option<SubmittedRun>, _: &RunCall, answer: &RunResponse) -> bool {
         match (state, answer) {
-            (_, RunAnswer::Odd) | (Some(_), RunAnswer::NotFound) => true,
-            (Some(run), RunAnswer::Is(state)) => !run.at_least.can_become(*state),
-            (Some(run), RunAnswer::Cancelled) => !run.at_least.can_become(RunState::Stopping),
+            (_, RunResponse::Odd) | (Some(_), RunResponse::NotFound) => true,
+            (Some(run), RunResponse::Is(state)) => !run.at_least.can_become(*state),
+            (Some(run), RunResponse::Cancelled) => !run.at_least.can_become(RunState::Stopping),
             _ => false,
         }
     }

@@ -5,19 +5,22 @@ use std::fmt::Debug;
 
 use crate::dice::Dice;
 use runyard_linearizability::runyard::{
-    Alias, AliasAnswer, AliasCall, Numbered, Numbers, Run, RunAnswer, RunCall, RunState,
+    AliasCall, AliasModel, AliasResponse, AssignRunNumber, RunCall, RunModel, RunNumberModel,
+    RunResponse, RunState,
 };
-use runyard_linearizability::{Clash, Limits, Model, Operation, Verdict, check};
+use runyard_linearizability::{
+    CheckLimits, Counterexample, Operation, SequentialModel, Verdict, check,
+};
 
 /// More makes trying all orders too slow.
 const OPERATIONS_MAX: u64 = 7;
 
-type Operations<M> = Vec<Operation<<M as Model>::Call, <M as Model>::Answer>>;
+type Operations<M> = Vec<Operation<<M as SequentialModel>::Call, <M as SequentialModel>::Answer>>;
 
 /// Whether any order of all answered operations, and of any of the others, explains all answers. It asks the
 /// model for nothing but its steps.
-fn has_order<M: Model>(model: &M, operations: &Operations<M>) -> bool {
-    fn go_on<M: Model>(
+fn has_order<M: SequentialModel>(model: &M, operations: &Operations<M>) -> bool {
+    fn go_on<M: SequentialModel>(
         model: &M,
         operations: &Operations<M>,
         placed: &mut Vec<usize>,
@@ -51,7 +54,7 @@ fn has_order<M: Model>(model: &M, operations: &Operations<M>) -> bool {
 }
 
 /// A history that has an order, made by taking steps at random moments, and then often spoilt.
-fn history<M: Model>(
+fn history<M: SequentialModel>(
     model: &M,
     dice: &mut Dice,
     calls: &[M::Call],
@@ -106,7 +109,11 @@ fn history<M: Model>(
     operations
 }
 
-fn explained<M: Model>(model: &M, operations: &Operations<M>, clash: &Clash<M::State>) {
+fn explained<M: SequentialModel>(
+    model: &M,
+    operations: &Operations<M>,
+    clash: &Counterexample<M::State>,
+) {
     let mut answers: Vec<(u64, usize)> = operations
         .iter()
         .filter_map(|operation| Some((operation.answer.as_ref()?.0, operation.id)))
@@ -140,7 +147,7 @@ fn explained<M: Model>(model: &M, operations: &Operations<M>, clash: &Clash<M::S
 }
 
 #[track_caller]
-fn compare<M: Model>(model: &M, calls: &[M::Call], answers: &[M::Answer]) {
+fn compare<M: SequentialModel>(model: &M, calls: &[M::Call], answers: &[M::Answer]) {
     let given = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let count = 20_000 * given("RUNYARD_TEST_SCALE").unwrap_or(1);
     let first = given("RUNYARD_TEST_SEED").unwrap_or(1);
@@ -153,7 +160,7 @@ fn compare<M: Model>(model: &M, calls: &[M::Call], answers: &[M::Answer]) {
         let wanted = has_order(model, &operations);
         // Without memory it takes longer, and comes to the same.
         let memory_bytes = if seed % 2 == 0 { 0 } else { 1 << 20 };
-        match check(model, &operations, Limits { memory_bytes, ..Limits::default() }) {
+        match check(model, &operations, CheckLimits { memory_bytes, ..CheckLimits::default() }) {
             Verdict::Valid if wanted => valid += 1,
             Verdict::Invalid(clash) if !wanted => {
                 let told = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -175,23 +182,23 @@ fn compare<M: Model>(model: &M, calls: &[M::Call], answers: &[M::Answer]) {
 fn of_an_alias() {
     let mut calls = vec![AliasCall::Read, AliasCall::Read, AliasCall::Set(None)];
     let mut answers = vec![
-        AliasAnswer::Conflict,
-        AliasAnswer::NotFound,
-        AliasAnswer::Moved { revision: None },
-        AliasAnswer::Is { version: None, revision: None },
+        AliasResponse::Conflict,
+        AliasResponse::NotFound,
+        AliasResponse::Moved { revision: None },
+        AliasResponse::Is { version: None, revision: None },
     ];
     for version in 1..=2 {
         calls.push(AliasCall::Set(Some(version)));
         for expected in 0..=3 {
             calls.push(AliasCall::CompareAndSet { expected, version: Some(version) });
         }
-        answers.push(AliasAnswer::Is { version: Some(version), revision: None });
+        answers.push(AliasResponse::Is { version: Some(version), revision: None });
         for revision in 1..=5 {
-            answers.push(AliasAnswer::Is { version: Some(version), revision: Some(revision) });
-            answers.push(AliasAnswer::Moved { revision: Some(revision) });
+            answers.push(AliasResponse::Is { version: Some(version), revision: Some(revision) });
+            answers.push(AliasResponse::Moved { revision: Some(revision) });
         }
     }
-    compare(&Alias, &calls, &answers);
+    compare(&AliasModel, &calls, &answers);
 }
 
 #[test]
@@ -205,22 +212,22 @@ fn of_a_run() {
         RunCall::Read,
     ];
     let answers = [
-        RunAnswer::Submitted,
-        RunAnswer::Conflict,
-        RunAnswer::Cancelled,
-        RunAnswer::Ended,
-        RunAnswer::NotFound,
-        RunAnswer::Is(RunState::Queued),
-        RunAnswer::Is(RunState::Running),
-        RunAnswer::Is(RunState::Stopping),
-        RunAnswer::Is(RunState::Succeeded),
-        RunAnswer::Is(RunState::Cancelled),
+        RunResponse::Submitted,
+        RunResponse::Conflict,
+        RunResponse::Cancelled,
+        RunResponse::Ended,
+        RunResponse::NotFound,
+        RunResponse::Is(RunState::Queued),
+        RunResponse::Is(RunState::Running),
+        RunResponse::Is(RunState::Stopping),
+        RunResponse::Is(RunState::Succeeded),
+        RunResponse::Is(RunState::Cancelled),
     ];
-    compare(&Run, &calls, &answers);
+    compare(&RunModel, &calls, &answers);
 }
 
 #[test]
 fn of_numbers() {
-    let calls: Vec<_> = (1..=12).map(Numbered).collect();
-    compare(&Numbers, &calls, &[()]);
+    let calls: Vec<_> = (1..=12).map(AssignRunNumber).collect();
+    compare(&RunNumberModel, &calls, &[()]);
 }

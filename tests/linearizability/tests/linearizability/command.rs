@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use runyard_linearizability::{Answer, Call, Recorder};
+use runyard_linearizability::{Call, CallResponse, Recorder};
 
 /// One client writes twice and reads `version`; what the program says of it, with its exit status.
 fn say(folder: &Path, version: u64) -> (Option<i32>, String) {
@@ -12,10 +12,10 @@ fn say(folder: &Path, version: u64) -> (Option<i32>, String) {
     let alias = || "digits@champion".to_owned();
     for version in 1..=2 {
         let call = Call::SetAlias { alias: alias(), version: Some(version) };
-        recorder.begin(7, &call).answer(Answer::Moved { revision: None });
+        recorder.begin(7, &call).answer(CallResponse::Moved { revision: None });
     }
     let read = recorder.begin(8, &Call::ReadAlias { alias: alias() });
-    read.answer(Answer::Alias { version: Some(version), revision: None });
+    read.answer(CallResponse::Alias { version: Some(version), revision: None });
     recorder.finish().expect("all was written");
     run(&path)
 }

@@ -1,20 +1,20 @@
 //! Histories that can't be are refused, each for what is wrong with it; their nearest relatives are accepted.
 
 use crate::picture::{Case, cases};
-use runyard_linearizability::Limits;
+use runyard_linearizability::CheckLimits;
 
 #[track_caller]
 fn judge(cases: &[Case]) {
     let mut wrong = Vec::new();
     for Case { title, bad, good } in cases {
-        let report = bad.history.check(Limits::default());
+        let report = bad.history.check(CheckLimits::default());
         let culprits: Vec<usize> = report.invalid.iter().map(|(_, clash)| clash.culprit).collect();
         let wanted = bad.culprit.unwrap_or_else(|| panic!("{title}: who is to blame?"));
         if culprits != [wanted] {
             wrong
                 .push(format!("{title}: it is not operation {wanted} that fits nowhere\n{report}"));
         }
-        let report = good.history.check(Limits::default());
+        let report = good.history.check(CheckLimits::default());
         if !report.is_valid() {
             wrong.push(format!("{title}: its relative is refused\n{report}"));
         }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use crate::dice::Dice;
 use crate::workload::Workload;
-use runyard_linearizability::{Answer, Call, End, Event, History, Limits, Recorder};
+use runyard_linearizability::{
+    Call, CallOutcome, CallResponse, CheckLimits, History, HistoryEvent, Recorder,
+};
 
 /// 30 s of 16 clients at 100 calls a second, some of them lost while nobody leads.
 fn workload(seed: u64, tells_revisions: bool) -> Workload {
@@ -12,9 +14,9 @@ fn workload(seed: u64, tells_revisions: bool) -> Workload {
     Workload { seed, seconds: 30, clients, calls_per_second, aliases: 4, tells_revisions }
 }
 
-fn limits() -> Limits {
+fn limits() -> CheckLimits {
     // On a busy machine; alone it takes some milliseconds.
-    Limits { time: Duration::from_secs(120), ..Limits::default() }
+    CheckLimits { time: Duration::from_secs(120), ..CheckLimits::default() }
 }
 
 #[test]
@@ -22,8 +24,10 @@ fn a_long_history_is_valid() {
     for seed in 1..=10 {
         for tells_revisions in [true, false] {
             let history = workload(seed, tells_revisions).play();
-            let lost =
-                history.events.iter().filter(|event| matches!(event.end, End::Unknown { .. }));
+            let lost = history
+                .events
+                .iter()
+                .filter(|event| matches!(event.end, CallOutcome::Unknown { .. }));
             assert!(history.events.len() >= 2_000 && lost.count() >= 5, "seed {seed}: too little");
             let report = history.check(limits());
             assert!(report.is_valid(), "seed {seed}: {report}");
@@ -40,7 +44,9 @@ fn one_stale_answer_in_a_long_history_is_found() {
         let (old, new) = stale_pair(&history, &mut dice);
         let stale = history.events[old].end.clone();
         match (&mut history.events[new].end, stale) {
-            (End::Answered { answer, .. }, End::Answered { answer: stale, .. }) => *answer = stale,
+            (CallOutcome::Answered { answer, .. }, CallOutcome::Answered { answer: stale, .. }) => {
+                *answer = stale
+            }
             _ => unreachable!("both were answered"),
         }
         let report = history.check(limits());
@@ -53,17 +59,17 @@ fn one_stale_answer_in_a_long_history_is_found() {
 
 /// Two reads of an alias, with an acknowledged move of it between them.
 fn stale_pair(history: &History, dice: &mut Dice) -> (usize, usize) {
-    let answered = |event: &Event| match event.end {
-        End::Answered { at_ns, .. } => at_ns,
-        End::Unknown { .. } | End::Failed { .. } => u64::MAX,
+    let answered = |event: &HistoryEvent| match event.end {
+        CallOutcome::Answered { at_ns, .. } => at_ns,
+        CallOutcome::Unknown { .. } | CallOutcome::Failed { .. } => u64::MAX,
     };
     loop {
         let moved = dice.pick(&history.events);
         let Call::SetAlias { alias, .. } = &moved.call else { continue };
         let read = Call::ReadAlias { alias: alias.clone() };
-        let is_read = |event: &Event| event.call == read && answered(event) < u64::MAX;
-        let before = |event: &Event| is_read(event) && answered(event) < moved.called_at_ns;
-        let after = |event: &Event| is_read(event) && event.called_at_ns > answered(moved);
+        let is_read = |event: &HistoryEvent| event.call == read && answered(event) < u64::MAX;
+        let before = |event: &HistoryEvent| is_read(event) && answered(event) < moved.called_at_ns;
+        let after = |event: &HistoryEvent| is_read(event) && event.called_at_ns > answered(moved);
         let before = history.events.iter().rposition(before);
         if let Some(pair) = before.zip(history.events.iter().position(after)) {
             return pair;
@@ -75,20 +81,21 @@ fn stale_pair(history: &History, dice: &mut Dice) -> (usize, usize) {
 #[test]
 fn what_takes_too_long_is_not_guessed() {
     let alias = || "digits@champion".to_owned();
-    let event = |client, call, called_at_ns, at_ns, answer| Event {
+    let event = |client, call, called_at_ns, at_ns, answer| HistoryEvent {
         client,
         call,
         called_at_ns,
-        end: End::Answered { at_ns, answer },
+        end: CallOutcome::Answered { at_ns, answer },
     };
     let write = |version: u32| {
         let call = Call::SetAlias { alias: alias(), version: Some(version.into()) };
-        event(version, call, 0, 10 + u64::from(version), Answer::Moved { revision: None })
+        event(version, call, 0, 10 + u64::from(version), CallResponse::Moved { revision: None })
     };
-    let mut events: Vec<Event> = (1..=60).map(write).collect();
-    let nothing = Answer::Alias { version: None, revision: None };
+    let mut events: Vec<HistoryEvent> = (1..=60).map(write).collect();
+    let nothing = CallResponse::Alias { version: None, revision: None };
     events.push(event(0, Call::ReadAlias { alias: alias() }, 100, 110, nothing));
-    let limits = Limits { time: Duration::from_millis(100), memory_bytes: 1 << 20, ..limits() };
+    let limits =
+        CheckLimits { time: Duration::from_millis(100), memory_bytes: 1 << 20, ..limits() };
     let history = History { events };
     let report = history.check(limits);
     assert_eq!((report.invalid.len(), report.timed_out.len()), (0, 1), "{report}");
@@ -112,7 +119,7 @@ fn what_is_recorded_is_read_again() {
                         0 => pending.unknown("the connection was lost"),
                         1 => pending.failed("nobody leads"),
                         2 => drop(pending),
-                        _ => pending.answer(Answer::Moved { revision: Some(version) }),
+                        _ => pending.answer(CallResponse::Moved { revision: Some(version) }),
                     }
                 }
             });
@@ -128,12 +135,12 @@ fn what_is_recorded_is_read_again() {
             let alias = format!("digits@{client}");
             assert_eq!(event.call, Call::SetAlias { alias, version: Some(version) });
             let is_as_told = match (&event.end, version % 10) {
-                (End::Unknown { why }, 0) => why == "the connection was lost",
-                (End::Failed { why }, 1) => why == "nobody leads",
-                (End::Unknown { why }, 2) => why.is_empty(),
-                (End::Answered { at_ns, answer }, _) => {
+                (CallOutcome::Unknown { why }, 0) => why == "the connection was lost",
+                (CallOutcome::Failed { why }, 1) => why == "nobody leads",
+                (CallOutcome::Unknown { why }, 2) => why.is_empty(),
+                (CallOutcome::Answered { at_ns, answer }, _) => {
                     *at_ns >= event.called_at_ns
-                        && *answer == Answer::Moved { revision: Some(version) }
+                        && *answer == CallResponse::Moved { revision: Some(version) }
                 }
                 _ => false,
             };

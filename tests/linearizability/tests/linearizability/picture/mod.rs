@@ -1,7 +1,7 @@
 //! Histories drawn as text; `histories/README.md` has the notation.
 
 use runyard_linearizability::runyard::RunState;
-use runyard_linearizability::{Answer, Call, End, Event, History};
+use runyard_linearizability::{Call, CallOutcome, CallResponse, History, HistoryEvent};
 
 /// The alias that all pictures are about.
 const ALIAS: &str = "digits@champion";
@@ -40,11 +40,11 @@ impl Picture {
                 let (call, answer) = operation(&words.split_whitespace().collect::<Vec<_>>());
                 let at_ns = (from + 1 + length) as u64;
                 let end_of_call = match &end[..1] {
-                    "?" => End::Unknown { why: String::new() },
-                    "~" => End::Failed { why: String::new() },
-                    _ => End::Answered { at_ns, answer: answer.expect("it was answered") },
+                    "?" => CallOutcome::Unknown { why: String::new() },
+                    "~" => CallOutcome::Failed { why: String::new() },
+                    _ => CallOutcome::Answered { at_ns, answer: answer.expect("it was answered") },
                 };
-                let event = Event {
+                let event = HistoryEvent {
                     client: client as u32,
                     call,
                     called_at_ns: from as u64,
@@ -60,14 +60,14 @@ impl Picture {
     }
 }
 
-fn operation(words: &[&str]) -> (Call, Option<Answer>) {
+fn operation(words: &[&str]) -> (Call, Option<CallResponse>) {
     let number = |text: &str| text.parse().unwrap_or_else(|_| panic!("no number: {words:?}"));
     let revision = |text: &str| number(text.strip_prefix('@').expect("a revision"));
     let moved = |rest: &[&str]| match rest {
-        [] => Answer::Moved { revision: None },
-        ["no"] => Answer::Conflict,
-        ["none"] => Answer::NotFound,
-        [at] => Answer::Moved { revision: Some(revision(at)) },
+        [] => CallResponse::Moved { revision: None },
+        ["no"] => CallResponse::Conflict,
+        ["none"] => CallResponse::NotFound,
+        [at] => CallResponse::Moved { revision: Some(revision(at)) },
         _ => panic!("too much: {words:?}"),
     };
     let (alias, name) = (ALIAS.to_owned(), |text: &str| text.to_owned());
@@ -81,33 +81,33 @@ fn operation(words: &[&str]) -> (Call, Option<Answer>) {
             (Call::CompareAndSet { alias, expected_revision, version }, Some(moved(rest)))
         }
         ["read", "none"] => {
-            (Call::ReadAlias { alias }, Some(Answer::Alias { version: None, revision: None }))
+            (Call::ReadAlias { alias }, Some(CallResponse::Alias { version: None, revision: None }))
         }
         ["read", version, rest @ ..] => {
             let revision = rest.first().map(|at| revision(at));
-            let answer = Answer::Alias { version: Some(number(version)), revision };
+            let answer = CallResponse::Alias { version: Some(number(version)), revision };
             (Call::ReadAlias { alias }, Some(answer))
         }
         ["submit", key, rest @ ..] => {
             let (key, request) = key.split_once('/').unwrap_or((key, "digits"));
             let answer = rest.first().map(|word| match *word {
-                "no" => Answer::Conflict,
-                run => Answer::Submitted { run: name(run) },
+                "no" => CallResponse::Conflict,
+                run => CallResponse::Submitted { run: name(run) },
             });
             (Call::Submit { key: name(key), request: name(request) }, answer)
         }
         ["cancel", run, rest @ ..] => {
             let answer = match rest {
-                [] => Answer::Cancelled,
-                ["ended"] => Answer::Ended,
-                ["none"] => Answer::NotFound,
+                [] => CallResponse::Cancelled,
+                ["ended"] => CallResponse::Ended,
+                ["none"] => CallResponse::NotFound,
                 _ => panic!("too much: {words:?}"),
             };
             (Call::Cancel { run: name(run) }, Some(answer))
         }
-        ["see", run, "none"] => (Call::ReadRun { run: name(run) }, Some(Answer::NotFound)),
+        ["see", run, "none"] => (Call::ReadRun { run: name(run) }, Some(CallResponse::NotFound)),
         ["see", run, key, state] => {
-            let answer = Answer::Run { key: name(key), state: state_of(state) };
+            let answer = CallResponse::Run { key: name(key), state: state_of(state) };
             (Call::ReadRun { run: name(run) }, Some(answer))
         }
         _ => panic!("no operation: {words:?}"),

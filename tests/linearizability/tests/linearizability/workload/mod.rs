@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use runyard_linearizability::runyard::RunState;
-use runyard_linearizability::{Answer, Call, End, Event, History};
+use runyard_linearizability::{Call, CallOutcome, CallResponse, History, HistoryEvent};
 
 use crate::dice::Dice;
 
@@ -43,47 +43,47 @@ struct Service {
 }
 
 impl Service {
-    fn ask(&mut self, call: &Call, dice: &mut Dice) -> Answer {
+    fn ask(&mut self, call: &Call, dice: &mut Dice) -> CallResponse {
         self.index += 1 + dice.below(3);
         let revision = Some(self.index);
         match call {
             Call::SetAlias { alias, version: Some(version) } => {
                 self.aliases.insert(alias.clone(), (*version, self.index));
-                Answer::Moved { revision }
+                CallResponse::Moved { revision }
             }
             Call::SetAlias { alias, version: None } => match self.aliases.remove(alias) {
-                Some(_) => Answer::Moved { revision },
-                None => Answer::NotFound,
+                Some(_) => CallResponse::Moved { revision },
+                None => CallResponse::NotFound,
             },
             Call::CompareAndSet { alias, expected_revision, version } => {
                 if self.aliases.get(alias).map_or(0, |(_, at)| *at) != *expected_revision {
-                    return Answer::Conflict;
+                    return CallResponse::Conflict;
                 }
                 self.aliases.insert(alias.clone(), (version.unwrap_or(1), self.index));
-                Answer::Moved { revision }
+                CallResponse::Moved { revision }
             }
             Call::ReadAlias { alias } => match self.aliases.get(alias) {
                 Some((version, at)) => {
-                    Answer::Alias { version: Some(*version), revision: Some(*at) }
+                    CallResponse::Alias { version: Some(*version), revision: Some(*at) }
                 }
-                None => Answer::Alias { version: None, revision: None },
+                None => CallResponse::Alias { version: None, revision: None },
             },
             Call::Submit { key, .. } => {
                 let next = format!("digits-{}", self.runs.len() + 1);
                 let run = self.keys.entry(key.clone()).or_insert(next).clone();
                 self.runs.entry(run.clone()).or_insert((key.clone(), RunState::Queued));
-                Answer::Submitted { run }
+                CallResponse::Submitted { run }
             }
             Call::Cancel { run } => match self.runs.get_mut(run) {
-                None => Answer::NotFound,
+                None => CallResponse::NotFound,
                 Some((_, state @ (RunState::Queued | RunState::Running))) => {
                     *state = RunState::Cancelled;
-                    Answer::Cancelled
+                    CallResponse::Cancelled
                 }
-                Some(_) => Answer::Ended,
+                Some(_) => CallResponse::Ended,
             },
             Call::ReadRun { run } => match self.runs.get_mut(run) {
-                None => Answer::NotFound,
+                None => CallResponse::NotFound,
                 Some((key, state)) => {
                     if dice.percent(30) {
                         *state = match *state {
@@ -92,7 +92,7 @@ impl Service {
                             other => other,
                         };
                     }
-                    Answer::Run { key: key.clone(), state: *state }
+                    CallResponse::Run { key: key.clone(), state: *state }
                 }
             },
         }
@@ -128,7 +128,7 @@ impl Workload {
     pub(crate) fn play(&self) -> History {
         let mut dice = Dice(self.seed);
         let (mut service, mut known) = (Service::default(), Known::default());
-        let (mut events, mut answers) = (Vec::<Event>::new(), BTreeMap::new());
+        let (mut events, mut answers) = (Vec::<HistoryEvent>::new(), BTreeMap::new());
         let pause = 2 * u64::from(self.clients) * 1_000 * MS / self.calls_per_second;
         let (end, outage) = (self.seconds * 1_000 * MS, self.seconds * 500 * MS);
         let mut agenda: BinaryHeap<Reverse<(u64, Step)>> = (0..self.clients)
@@ -144,8 +144,8 @@ impl Workload {
                     let begin = if is_out { outage + OUTAGE_NS } else { now };
                     let effect = begin + 1 + dice.below(5 * MS);
                     let answer = effect + 1 + dice.below(5 * MS);
-                    let end = End::Unknown { why: "the connection was lost".into() };
-                    events.push(Event { client, call, called_at_ns: now, end });
+                    let end = CallOutcome::Unknown { why: "the connection was lost".into() };
+                    events.push(HistoryEvent { client, call, called_at_ns: now, end });
                     if !is_lost {
                         agenda.push(Reverse((effect, Step::Effect(number))));
                         agenda.push(Reverse((answer, Step::Answer(number))));
@@ -164,17 +164,17 @@ impl Workload {
                 Step::Answer(number) => {
                     let Some(mut answer) = answers.remove(&number) else { continue };
                     match (&events[number].call, &mut answer) {
-                        (_, Answer::Submitted { run }) => known.runs.push(run.clone()),
+                        (_, CallResponse::Submitted { run }) => known.runs.push(run.clone()),
                         (
                             Call::ReadAlias { alias } | Call::SetAlias { alias, .. },
-                            Answer::Alias { revision, .. } | Answer::Moved { revision },
+                            CallResponse::Alias { revision, .. } | CallResponse::Moved { revision },
                         ) => {
                             known.revisions.insert(alias.clone(), revision.unwrap_or(0));
                             *revision = revision.filter(|_| self.tells_revisions);
                         }
                         _ => {}
                     }
-                    events[number].end = End::Answered { at_ns: now, answer };
+                    events[number].end = CallOutcome::Answered { at_ns: now, answer };
                 }
             }
         }

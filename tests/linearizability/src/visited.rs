@@ -12,12 +12,12 @@ const SLOT_BYTES: usize = size_of::<u128>() + 1;
 /// 10^9 share them has a chance of 10^-21. Once the memory is used up nothing new is remembered; the search
 /// may then look at things twice, but its answer stays right.
 #[derive(Debug)]
-pub(crate) struct Seen {
-    known: HashSet<u128, BuildHasherDefault<Folded>>,
+pub(crate) struct VisitedSet {
+    known: HashSet<u128, BuildHasherDefault<FingerprintHasher>>,
     limit: usize,
 }
 
-impl Seen {
+impl VisitedSet {
     pub(crate) fn new(memory_bytes: usize) -> Self {
         // While the set grows, the old slots and twice as many new ones exist; 7 of 8 slots are used.
         let slots = memory_bytes / (3 * SLOT_BYTES);
@@ -53,9 +53,9 @@ pub(crate) fn of_operation(number: usize) -> u128 {
 
 /// Fingerprints are random already.
 #[derive(Debug, Default)]
-pub(crate) struct Folded(u64);
+pub(crate) struct FingerprintHasher(u64);
 
-impl Hasher for Folded {
+impl Hasher for FingerprintHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn a_full_memory_forgets_nothing_and_learns_nothing() {
-        let mut seen = Seen::new(4096);
+        let mut seen = VisitedSet::new(4096);
         let fresh = (0..1000).filter(|number| seen.is_new(of_operation(*number))).count();
         assert_eq!(fresh, 1000);
         let kept = (0..1000).filter(|number| !seen.is_new(of_operation(*number))).count();
