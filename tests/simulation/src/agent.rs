@@ -11,17 +11,17 @@ use runyard_agent_core::{
 use runyard_proto::agent::{DesiredWorker, Report, SealRequest, WorkerSpec};
 use runyard_types::{Cause, NodeName, Outcome, WorkerKey};
 
-use crate::clock::Clock;
-use crate::gateway::Gateway;
-use crate::node::{End, Folder, HostDisk, Process};
-use crate::random::Random;
-use crate::told::outputs;
+use crate::clock::SimClock;
+use crate::gateway::SimGateway;
+use crate::node::{HostDisk, ProcessExit, SimProcess, SimWorkerDir};
+use crate::random::SimRng;
+use crate::reports::outputs;
 use crate::wire::{ToAgent, ToServer};
 
 /// Between TERM and KILL.
 const GRACE_MS: u64 = 10_000;
 /// After so many seconds more than its grace nothing is left of a worker that is to stop.
-const STOPPED_WITHIN: u64 = 3;
+const STOP_SLACK_SECS: u64 = 3;
 /// What runs this has ended in a moment, as a rule.
 const SHORT: &str = "true";
 /// Where replicas listen.
@@ -31,7 +31,7 @@ const SILENT_MAX: u32 = 8;
 
 /// Something that happens on the host itself after a while.
 #[derive(Debug, Clone)]
-pub(crate) enum Local {
+pub(crate) enum HostEvent {
     Input(CoreInput),
     Spawn(WorkerKey),
     /// Not lost with the agent.
@@ -49,8 +49,8 @@ pub(crate) enum Local {
 
 /// What an agent wants of the world.
 #[derive(Debug, Default)]
-pub(crate) struct Wishes {
-    pub(crate) later: Vec<(u64, Local)>,
+pub(crate) struct AgentOutput {
+    pub(crate) later: Vec<(u64, HostEvent)>,
     pub(crate) send: Vec<ToServer>,
     /// Workers whose process was started, and those that were asked to stop: for the witness.
     pub(crate) started: Vec<WorkerKey>,
@@ -63,10 +63,10 @@ pub(crate) struct Wishes {
 
 /// A host and its agent.
 #[derive(Debug)]
-pub(crate) struct Agent {
+pub(crate) struct SimAgent {
     pub(crate) name: NodeName,
     pub(crate) devices: u32,
-    clock: Clock,
+    clock: SimClock,
     /// The coordinator that it talks to, of these.
     pub(crate) server: usize,
     pub(crate) servers: Range<usize>,
@@ -76,15 +76,15 @@ pub(crate) struct Agent {
     is_redirected: bool,
     pub(crate) disk: HostDisk,
     /// All that ever ran here.
-    pub(crate) processes: BTreeMap<WorkerKey, Process>,
+    pub(crate) processes: BTreeMap<WorkerKey, SimProcess>,
     /// Counts the agent's lives: what a dead one had planned does not happen.
     pub(crate) life: u64,
-    pub(crate) gateway: Option<Gateway>,
-    memory: Option<Memory>,
+    pub(crate) gateway: Option<SimGateway>,
+    memory: Option<AgentVolatileState>,
 }
 
 #[derive(Debug)]
-struct Memory {
+struct AgentVolatileState {
     core: AgentCore,
     /// How far each log is known to be sealed.
     sealed: BTreeMap<WorkerKey, u64>,
@@ -101,9 +101,14 @@ struct Memory {
     lost: BTreeMap<WorkerKey, String>,
 }
 
-impl Agent {
+impl SimAgent {
     /// `servers`: the coordinators that there are.
-    pub(crate) fn new(name: NodeName, devices: u32, clock: Clock, servers: Range<usize>) -> Self {
+    pub(crate) fn new(
+        name: NodeName,
+        devices: u32,
+        clock: SimClock,
+        servers: Range<usize>,
+    ) -> Self {
         Self {
             name,
             devices,
@@ -125,10 +130,10 @@ impl Agent {
     }
 
     /// Starts the agent: finds what is here, and opens a session.
-    pub(crate) fn start(&mut self, random: &mut Random) -> Wishes {
-        let mut wishes = Wishes::default();
+    pub(crate) fn start(&mut self, random: &mut SimRng) -> AgentOutput {
+        let mut wishes = AgentOutput::default();
         self.life += 1;
-        self.memory = Some(Memory {
+        self.memory = Some(AgentVolatileState {
             core: AgentCore::new(self.disk.seen),
             sealed: BTreeMap::new(),
             closing: BTreeSet::new(),
@@ -166,7 +171,7 @@ impl Agent {
     pub(crate) fn power_cut(&mut self, now: u64) {
         self.crash();
         for process in self.processes.values_mut().filter(|process| process.alive) {
-            (process.alive, process.end, process.ended_at) = (false, End::PowerCut, now);
+            (process.alive, process.end, process.ended_at) = (false, ProcessExit::PowerCut, now);
         }
     }
 
@@ -179,7 +184,7 @@ impl Agent {
         }
     }
 
-    fn connect(&mut self, random: &mut Random, wishes: &mut Wishes) {
+    fn connect(&mut self, random: &mut SimRng, wishes: &mut AgentOutput) {
         self.disk.session += 1;
         self.input(CoreInput::Connected, random, wishes);
         wishes.send.push(ToServer::Hello(Box::new(self.hello())));
@@ -206,14 +211,19 @@ impl Agent {
         let Some(memory) = &mut self.memory else { return };
         let runs = |key: &WorkerKey| self.processes.get(key).is_some_and(|process| process.alive);
         for stop in set.tombstones.iter().filter(|stop| runs(&stop.key)) {
-            let seconds = stop.grace_ms.div_ceil(1_000) + STOPPED_WITHIN;
+            let seconds = stop.grace_ms.div_ceil(1_000) + STOP_SLACK_SECS;
             let left = memory.doomed.entry(stop.key.clone()).or_insert(seconds);
             *left = seconds.min(*left);
         }
     }
 
-    pub(crate) fn take(&mut self, from: usize, message: ToAgent, random: &mut Random) -> Wishes {
-        let mut wishes = Wishes::default();
+    pub(crate) fn take(
+        &mut self,
+        from: usize,
+        message: ToAgent,
+        random: &mut SimRng,
+    ) -> AgentOutput {
+        let mut wishes = AgentOutput::default();
         let Some(memory) = &mut self.memory else { return wishes };
         if from == self.server && !matches!(message, ToAgent::Elsewhere(_)) {
             self.silent = 0;
@@ -261,10 +271,10 @@ impl Agent {
         wishes
     }
 
-    pub(crate) fn local(&mut self, local: Local, now: u64, random: &mut Random) -> Wishes {
-        let mut wishes = Wishes::default();
+    pub(crate) fn local(&mut self, local: HostEvent, now: u64, random: &mut SimRng) -> AgentOutput {
+        let mut wishes = AgentOutput::default();
         match local {
-            Local::Input(input) => {
+            HostEvent::Input(input) => {
                 if let CoreInput::Published { key, outcome: Outcome::Succeeded } = &input
                     && let Some(folder) = self.disk.folders.get_mut(key)
                 {
@@ -272,18 +282,18 @@ impl Agent {
                 }
                 self.input(input, random, &mut wishes);
             }
-            Local::Spawn(key) => self.spawn(key, now, random, &mut wishes),
-            Local::Beat => wishes.send.extend(self.beat(now)),
-            Local::Hold(key, until) => self.hold(key, until, now, &mut wishes),
-            Local::Look(key) => self.look(&key, now, random, &mut wishes),
-            Local::End { key, stopped } => {
+            HostEvent::Spawn(key) => self.spawn(key, now, random, &mut wishes),
+            HostEvent::Beat => wishes.send.extend(self.beat(now)),
+            HostEvent::Hold(key, until) => self.hold(key, until, now, &mut wishes),
+            HostEvent::Look(key) => self.look(&key, now, random, &mut wishes),
+            HostEvent::End { key, stopped } => {
                 let Some(process) = self.processes.get_mut(&key).filter(|p| p.alive) else {
                     return wishes;
                 };
                 process.alive = false;
                 process.ended_at = now;
                 if stopped {
-                    process.end = End::Stopped;
+                    process.end = ProcessExit::Stopped;
                 }
                 self.input(CoreInput::Ended { key }, random, &mut wishes);
             }
@@ -297,17 +307,17 @@ impl Agent {
     }
 
     /// A shim is given a later deadline. One that has passed is not undone.
-    fn hold(&mut self, key: WorkerKey, until: u64, now: u64, wishes: &mut Wishes) {
+    fn hold(&mut self, key: WorkerKey, until: u64, now: u64, wishes: &mut AgentOutput) {
         let ticks = self.clock.ticks(now);
         let process = self.processes.get_mut(&key).filter(|process| process.alive);
         if let Some(process) = process.filter(|one| one.until.is_some_and(|at| at > ticks)) {
             process.until = Some(until);
-            wishes.later.push((self.clock.until(now, until), Local::Look(key)));
+            wishes.later.push((self.clock.until(now, until), HostEvent::Look(key)));
         }
     }
 
     /// A shim ends its stage if it is time, at once if the grace is over as well.
-    fn look(&mut self, key: &WorkerKey, now: u64, random: &mut Random, wishes: &mut Wishes) {
+    fn look(&mut self, key: &WorkerKey, now: u64, random: &mut SimRng, wishes: &mut AgentOutput) {
         let ticks = self.clock.ticks(now);
         let Some(process) = self.processes.get_mut(key).filter(|process| process.alive) else {
             return;
@@ -315,29 +325,29 @@ impl Agent {
         let Some(over) = process.until.filter(|at| *at <= ticks).map(|at| ticks - at) else {
             return;
         };
-        wishes.expired += u64::from(process.end != End::Lease);
-        process.end = End::Lease;
+        wishes.expired += u64::from(process.end != ProcessExit::Lease);
+        process.end = ProcessExit::Lease;
         let grace = random.below(GRACE_MS + 2_000).saturating_sub(over);
-        wishes.later.push((grace, Local::End { key: key.clone(), stopped: false }));
+        wishes.later.push((grace, HostEvent::End { key: key.clone(), stopped: false }));
     }
 
-    fn spawn(&mut self, key: WorkerKey, now: u64, random: &mut Random, wishes: &mut Wishes) {
+    fn spawn(&mut self, key: WorkerKey, now: u64, random: &mut SimRng, wishes: &mut AgentOutput) {
         let until = self.memory.as_ref().and_then(|memory| memory.until.get(&key)).copied();
         if until.is_some_and(|at| at <= self.clock.ticks(now)) {
             let outcome = failure(Cause::Error, "its lease was over before it began");
             return self.input(CoreInput::NotStarted { key, outcome }, random, wishes);
         }
         if let Some(at) = until {
-            wishes.later.push((self.clock.until(now, at), Local::Look(key.clone())));
+            wishes.later.push((self.clock.until(now, at), HostEvent::Look(key.clone())));
         }
-        let end = if random.chance(850) { End::Success } else { End::Failure };
+        let end = if random.chance(850) { ProcessExit::Success } else { ProcessExit::Failure };
         let bytes = random.below(4) * 1_000;
         let cut = self.processes.get(&key).is_some_and(|before| before.wiped);
         let spec = self.spec(&key);
         let is_short = spec.is_some_and(|spec| spec.command == SHORT);
         let serves = spec.is_some_and(|spec| spec.serve.is_some());
         let rule = spec.and_then(|spec| spec.checkpoints.as_ref());
-        let process = Process {
+        let process = SimProcess {
             alive: true,
             end,
             began_at: now,
@@ -359,20 +369,20 @@ impl Agent {
             _ => random.between(100, 300_000),
         };
         // Most replicas run until they are stopped.
-        if !serves || end == End::Failure {
-            wishes.later.push((after, Local::End { key: key.clone(), stopped: false }));
+        if !serves || end == ProcessExit::Failure {
+            wishes.later.push((after, HostEvent::End { key: key.clone(), stopped: false }));
         }
         self.input(CoreInput::Started { key }, random, wishes);
     }
 
-    fn input(&mut self, input: CoreInput, random: &mut Random, wishes: &mut Wishes) {
+    fn input(&mut self, input: CoreInput, random: &mut SimRng, wishes: &mut AgentOutput) {
         let Some(memory) = &mut self.memory else { return };
         for effect in memory.core.step(input) {
             self.carry_out(effect, random, wishes);
         }
     }
 
-    fn carry_out(&mut self, effect: CoreEffect, random: &mut Random, wishes: &mut Wishes) {
+    fn carry_out(&mut self, effect: CoreEffect, random: &mut SimRng, wishes: &mut AgentOutput) {
         let spec = match &effect {
             CoreEffect::Prepare(key) => self.spec(key),
             _ => None,
@@ -386,7 +396,7 @@ impl Agent {
         let Some(memory) = &mut self.memory else { return };
         let fails = random.chance(20);
         let mut soon = |from, to, input| {
-            wishes.later.push((random.between(from, to), Local::Input(input)));
+            wishes.later.push((random.between(from, to), HostEvent::Input(input)));
         };
         match effect {
             CoreEffect::Persist(position) => self.disk.seen = position,
@@ -395,7 +405,7 @@ impl Agent {
                 if let Some(before) = self.processes.get_mut(&key).filter(|one| !one.alive) {
                     before.wiped |= before.is_old;
                 }
-                self.disk.folders.insert(key.clone(), Folder::default());
+                self.disk.folders.insert(key.clone(), SimWorkerDir::default());
                 if is_rotten {
                     let reason = "its checkpoint can't be had".to_owned();
                     memory.lost.insert(key.clone(), reason.clone());
@@ -409,18 +419,18 @@ impl Agent {
                 let outcome = Outcome::Ended { cause: Cause::Error, reason: "given up".into() };
                 soon(10, 2_000, CoreInput::NotStarted { key, outcome });
             }
-            CoreEffect::Beat => wishes.later.push((1, Local::Beat)),
+            CoreEffect::Beat => wishes.later.push((1, HostEvent::Beat)),
             CoreEffect::Hold { key, until_ms } => {
                 memory.until.insert(key.clone(), until_ms);
-                wishes.later.push((random.between(1, 50), Local::Hold(key, until_ms)));
+                wishes.later.push((random.between(1, 50), HostEvent::Hold(key, until_ms)));
             }
             CoreEffect::Start(key) if fails => {
                 let outcome = Outcome::Ended { cause: Cause::Error, reason: "no memory".into() };
                 let input = CoreInput::NotStarted { key, outcome };
-                wishes.later.push((5, Local::Input(input)));
+                wishes.later.push((5, HostEvent::Input(input)));
             }
             CoreEffect::Start(key) => {
-                wishes.later.push((random.between(1, 50), Local::Spawn(key)));
+                wishes.later.push((random.between(1, 50), HostEvent::Spawn(key)));
             }
             // Here results are taken in a moment anyway.
             CoreEffect::Follow(_) | CoreEffect::Hurry(_) => {}
@@ -428,15 +438,17 @@ impl Agent {
             CoreEffect::Stop { key, grace_ms } => {
                 wishes.stopped.push(key.clone());
                 let after = random.between(1, grace_ms.max(1));
-                wishes.later.push((after, Local::End { key, stopped: true }));
+                wishes.later.push((after, HostEvent::End { key, stopped: true }));
             }
             CoreEffect::Publish { key, .. } => {
                 let outcome = match self.processes.get(&key).map(|process| process.end) {
-                    Some(End::Success) => Outcome::Succeeded,
-                    Some(End::Failure) => failure(Cause::Failure, "exit status 1"),
-                    Some(End::Stopped) => failure(Cause::Failure, "signal 15"),
-                    Some(End::Lease) => failure(Cause::Error, "its lease ran out"),
-                    Some(End::PowerCut) | None => failure(Cause::Error, "the host went down"),
+                    Some(ProcessExit::Success) => Outcome::Succeeded,
+                    Some(ProcessExit::Failure) => failure(Cause::Failure, "exit status 1"),
+                    Some(ProcessExit::Stopped) => failure(Cause::Failure, "signal 15"),
+                    Some(ProcessExit::Lease) => failure(Cause::Error, "its lease ran out"),
+                    Some(ProcessExit::PowerCut) | None => {
+                        failure(Cause::Error, "the host went down")
+                    }
                 };
                 soon(5, 500, CoreInput::Published { key, outcome });
             }
@@ -457,8 +469,8 @@ impl Agent {
 
     /// What an agent does once a second: it says all it knows, and seals what there is of logs. If its coordinator is
     /// silent, it tries the next.
-    pub(crate) fn tick(&mut self, now: u64, random: &mut Random) -> Wishes {
-        let mut wishes = Wishes::default();
+    pub(crate) fn tick(&mut self, now: u64, random: &mut SimRng) -> AgentOutput {
+        let mut wishes = AgentOutput::default();
         self.silent += 1;
         self.is_redirected = false;
         self.count_down(&mut wishes);
@@ -474,7 +486,7 @@ impl Agent {
         }
         let Some(memory) = &self.memory else { return wishes };
         let orphans = memory.orphans.iter().map(ToString::to_string).collect();
-        let revisions = self.gateway.as_ref().map(Gateway::reports).unwrap_or_default();
+        let revisions = self.gateway.as_ref().map(SimGateway::reports).unwrap_or_default();
         let report = Report { workers: self.reports(), revisions, orphans, ..Report::default() };
         wishes.send.push(ToServer::Report(self.disk.session, report));
         for (key, status) in memory.core.workers() {
@@ -503,7 +515,7 @@ impl Agent {
     }
 
     /// A second has passed for those that are to stop.
-    fn count_down(&mut self, wishes: &mut Wishes) {
+    fn count_down(&mut self, wishes: &mut AgentOutput) {
         let Some(memory) = &mut self.memory else { return };
         memory.doomed.retain(|key, seconds| {
             let runs = self.processes.get(key).is_some_and(|process| process.alive);

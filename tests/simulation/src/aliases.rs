@@ -4,15 +4,15 @@ use runyard_state::entity::{Alias, GateVerdict, Model};
 use runyard_state::{Command, DecideGate, SetAlias, State};
 use runyard_types::{Digest, TaskKey};
 
-use crate::deployments::{Rights, deployment, goes_back};
-use crate::random::Random;
+use crate::deployments::{ServingEligibility, deployment, goes_back};
+use crate::random::SimRng;
 
 /// Who moves it by hand.
 pub(crate) const PERSON: &str = "ops";
 
 /// What the alias names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Champion {
+struct ChampionAlias {
     root: Digest,
     is_protected: bool,
 }
@@ -23,9 +23,9 @@ fn alias(state: &State) -> Option<(&Model, &Alias)> {
     Some((model, model.aliases.values().next()?))
 }
 
-fn champion(state: &State) -> Option<Champion> {
+fn champion(state: &State) -> Option<ChampionAlias> {
     let (model, alias) = alias(state)?;
-    Some(Champion { root: model.version(alias.version)?.root, is_protected: alias.protected })
+    Some(ChampionAlias { root: model.version(alias.version)?.root, is_protected: alias.protected })
 }
 
 /// What it names, if a person has put it there.
@@ -35,7 +35,7 @@ pub(crate) fn put_by_hand(state: &State) -> Option<Digest> {
 }
 
 /// Somebody wants it at another version, or gone; with a reason, a blank one, or none.
-pub(crate) fn by_hand(state: &State, random: &mut Random) -> Option<Command> {
+pub(crate) fn by_hand(state: &State, random: &mut SimRng) -> Option<Command> {
     let (model, alias) = alias(state)?;
     let reason = random.pick(&[None, Some(" "), Some("it is urgent")]).copied()?;
     Some(Command::SetAlias(SetAlias {
@@ -59,7 +59,7 @@ pub(crate) fn check_moves(
     before: &State,
     taken: &[Command],
     after: &State,
-    rights: &Rights,
+    rights: &ServingEligibility,
 ) -> Result<(), String> {
     let mut due = champion(before);
     for command in taken {
@@ -83,14 +83,18 @@ pub(crate) fn check_moves(
 }
 
 /// A verdict counts against the champion that stands, and for the model that the gate's own run has trained.
-fn promoted(gate: &DecideGate, was: Option<Champion>, state: &State) -> Result<Champion, String> {
+fn promoted(
+    gate: &DecideGate,
+    was: Option<ChampionAlias>,
+    state: &State,
+) -> Result<ChampionAlias, String> {
     let key = &gate.task;
     if gate.champion != was.map(|was| was.root) {
         return Err(format!("{key} passed against {:?}, and {was:?} stands", gate.champion));
     }
     let root =
         trained(key, state).ok_or_else(|| format!("{key} passed, and its run has no model"))?;
-    Ok(Champion { root, is_protected: true })
+    Ok(ChampionAlias { root, is_protected: true })
 }
 
 /// The model that the run of a gate has trained.
@@ -100,16 +104,20 @@ pub(crate) fn trained(gate: &TaskKey, state: &State) -> Option<Digest> {
 }
 
 /// A rollback leaves it where it is, or takes it along to a model that has served.
-fn gone_back(was: Option<Champion>, state: &State, rights: &Rights) -> Option<Champion> {
+fn gone_back(
+    was: Option<ChampionAlias>,
+    state: &State,
+    rights: &ServingEligibility,
+) -> Option<ChampionAlias> {
     let served = champion(state).map(|is| is.root).filter(|root| rights.knows_served(*root));
-    was.map(|was| Champion { root: served.unwrap_or(was.root), ..was })
+    was.map(|was| ChampionAlias { root: served.unwrap_or(was.root), ..was })
 }
 
 fn overridden(
     set: &SetAlias,
-    was: Option<Champion>,
+    was: Option<ChampionAlias>,
     state: &State,
-) -> Result<Option<Champion>, String> {
+) -> Result<Option<ChampionAlias>, String> {
     let is_protected = was.is_some_and(|was| was.is_protected);
     if is_protected && set.override_reason.as_ref().is_none_or(|reason| reason.trim().is_empty()) {
         return Err(format!(
@@ -119,5 +127,5 @@ fn overridden(
     }
     let model = state.model(&set.project, &set.model);
     let version = set.version.and_then(|number| model?.version(number));
-    Ok(version.map(|version| Champion { root: version.root, is_protected }))
+    Ok(version.map(|version| ChampionAlias { root: version.root, is_protected }))
 }

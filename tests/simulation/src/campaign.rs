@@ -4,10 +4,10 @@ use std::num::NonZero;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use runyard_simulation::{Broken, Options, Summary, run, shorten};
+use runyard_simulation::{InvariantViolation, SimOptions, SimSummary, run, shorten};
 
 /// Between two lines about how far it is.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// Each summary is printed where there are fewer seeds.
 const LISTED_MAX: u64 = 1_000;
 
@@ -15,7 +15,7 @@ const LISTED_MAX: u64 = 1_000;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Campaign {
     /// The first seed, and what is played of each.
-    pub(crate) options: Options,
+    pub(crate) options: SimOptions,
     pub(crate) seeds: u64,
     pub(crate) time: Duration,
     /// Steps of all seeds together.
@@ -26,14 +26,14 @@ pub(crate) struct Campaign {
 
 /// What was played so far.
 #[derive(Debug)]
-struct Played {
+struct CampaignProgress {
     began: Instant,
     told: Instant,
     /// Seeds that were begun, and that held.
     begun: u64,
     held: u64,
-    total: Summary,
-    broken: Vec<Broken>,
+    total: SimSummary,
+    broken: Vec<InvariantViolation>,
 }
 
 /// As many as this machine has cores.
@@ -47,12 +47,12 @@ impl Campaign {
     pub(crate) fn play(self) -> bool {
         println!("from seed {} on", self.options.seed);
         let now = Instant::now();
-        let played = Mutex::new(Played {
+        let played = Mutex::new(CampaignProgress {
             began: now,
             told: now,
             begun: 0,
             held: 0,
-            total: Summary::default(),
+            total: SimSummary::default(),
             broken: Vec::new(),
         });
         std::thread::scope(|scope| {
@@ -76,11 +76,11 @@ impl Campaign {
 
     /// One of the threads: it takes the next seed as long as there is one.
     #[expect(clippy::print_stdout, reason = "this is a command line tool")]
-    fn work(&self, played: &Mutex<Played>) {
+    fn work(&self, played: &Mutex<CampaignProgress>) {
         let lock = || played.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             let Some(seed) = self.next(&mut lock()) else { return };
-            let result = run(Options { seed, ..self.options });
+            let result = run(SimOptions { seed, ..self.options });
             let mut played = lock();
             match result {
                 Ok(summary) => {
@@ -95,14 +95,14 @@ impl Campaign {
                     played.broken.push(broken);
                 }
             }
-            if played.told.elapsed() > TOLD_EVERY {
+            if played.told.elapsed() > PROGRESS_INTERVAL {
                 played.told = Instant::now();
                 println!("{}", played.so_far());
             }
         }
     }
 
-    fn next(&self, played: &mut Played) -> Option<u64> {
+    fn next(&self, played: &mut CampaignProgress) -> Option<u64> {
         let is_over = played.begun >= self.seeds
             || played.total.steps >= self.steps
             || played.began.elapsed() >= self.time;
@@ -112,9 +112,9 @@ impl Campaign {
     }
 }
 
-impl Played {
+impl CampaignProgress {
     fn so_far(&self) -> String {
-        let Summary { steps, faults, disturbed, simulated_ms, .. } = &self.total;
+        let SimSummary { steps, faults, disturbed, simulated_ms, .. } = &self.total;
         let seconds = self.began.elapsed().as_secs_f64();
         format!(
             "{} seeds held and {} failed: {steps} steps, {faults} faults, {disturbed} disturbed messages, {} simulated \

@@ -7,9 +7,9 @@ use runyard_types::{AttemptKey, TaskKey, TimestampMs};
 
 /// What attempts had saved when they ended: step and time of each checkpoint.
 #[derive(Debug, Default)]
-pub(crate) struct Ended(BTreeMap<AttemptKey, Vec<(String, TimestampMs)>>);
+pub(crate) struct FinalCheckpoints(BTreeMap<AttemptKey, Vec<(String, TimestampMs)>>);
 
-impl Ended {
+impl FinalCheckpoints {
     /// The attempt of that name has ended just now.
     pub(crate) fn note(&mut self, state: &State, task: &TaskKey, attempt: &str) {
         let attempts = state.tasks.get(task).into_iter().flat_map(|task| &task.attempts);

@@ -9,36 +9,36 @@ use runyard_types::{Digest, ProjectName, RunName, Uid};
 use crate::agent::next_of;
 use crate::clock::START_MS;
 use crate::pipelines;
-use crate::random::Random;
-use crate::wire::{Answer, Asked, Call, Said};
+use crate::random::SimRng;
+use crate::wire::{UserOperation, UserRequest, UserResponse, UserResult};
 
 /// Users who each wait for one answer at a time.
 const USERS: usize = 3;
 /// Who has no answer after this time asks again, elsewhere.
-const PATIENCE_MS: u64 = 6_000;
+const REQUEST_TIMEOUT_MS: u64 = 6_000;
 /// Whoever has tried for so long gives up: the key is too old by then.
-const GIVE_UP_MS: u64 = 900_000;
+const RETRY_DEADLINE_MS: u64 = 900_000;
 
 /// All users.
 #[derive(Debug, Default)]
-pub(crate) struct Client {
-    users: [User; USERS],
+pub(crate) struct SimClients {
+    users: [SimUser; USERS],
     calls: u64,
     /// What was acknowledged.
     pub(crate) acknowledged: BTreeMap<Uid, RunName>,
 }
 
 #[derive(Debug, Default)]
-struct User {
+struct SimUser {
     /// The coordinator that it asks.
     at: usize,
-    pending: Option<Pending>,
+    pending: Option<PendingSubmission>,
     /// The last change that it has asked for, with its key.
     change: Option<IdempotentCommand>,
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingSubmission {
     submission: SubmitRun,
     since: u64,
     asked_at: u64,
@@ -47,7 +47,7 @@ struct Pending {
 
 /// What users see of the world.
 #[derive(Debug, Clone)]
-pub(crate) struct Sight {
+pub(crate) struct ClientView {
     pub(crate) now: u64,
     pub(crate) peers: Range<usize>,
     /// The newest index that was applied anywhere.
@@ -58,58 +58,62 @@ pub(crate) struct Sight {
     pub(crate) new_work: bool,
 }
 
-impl Client {
+impl SimClients {
     /// A user does something: the call, and whom it goes to.
-    pub(crate) fn act(&mut self, sight: Sight, random: &mut Random) -> Option<(usize, Call)> {
-        let Sight { now, peers, failed, new_work, .. } = sight;
+    pub(crate) fn act(
+        &mut self,
+        sight: ClientView,
+        random: &mut SimRng,
+    ) -> Option<(usize, UserRequest)> {
+        let ClientView { now, peers, failed, new_work, .. } = sight;
         let who = random.below(USERS as u64) as usize;
         self.calls += 1;
         let number = self.calls;
         let user = &mut self.users[who];
-        if user.pending.as_ref().is_some_and(|pending| pending.since + GIVE_UP_MS < now) {
+        if user.pending.as_ref().is_some_and(|pending| pending.since + RETRY_DEADLINE_MS < now) {
             user.pending = None;
         }
         if let Some(pending) = &mut user.pending {
-            if now < pending.asked_at + PATIENCE_MS {
+            if now < pending.asked_at + REQUEST_TIMEOUT_MS {
                 return None;
             }
             if pending.asked_at > 0 {
                 user.at = next_of(&peers, user.at);
             }
             (pending.asked_at, pending.number) = (now, number);
-            let asked = Asked::Submit(Box::new(pending.submission.clone()));
-            return Some((user.at, Call { user: who, number, asked }));
+            let asked = UserOperation::Submit(Box::new(pending.submission.clone()));
+            return Some((user.at, UserRequest { user: who, number, asked }));
         }
         let asked = match random.below(12) {
             _ if !new_work => return None,
             0..=3 => {
                 let command = self.change(failed, random)?;
                 let once = IdempotentCommand { key: Digest::of(&number.to_le_bytes()), command };
-                Asked::Once(Box::new(self.users[who].change.insert(once).clone()))
+                UserOperation::Once(Box::new(self.users[who].change.insert(once).clone()))
             }
             // As if its answer were lost.
-            4 => Asked::Once(Box::new(self.users[who].change.clone()?)),
+            4 => UserOperation::Once(Box::new(self.users[who].change.clone()?)),
             _ => {
                 let submission = submission(now, random);
-                let asked = Asked::Submit(Box::new(submission.clone()));
-                let pending = Pending { submission, since: now, asked_at: now, number };
+                let asked = UserOperation::Submit(Box::new(submission.clone()));
+                let pending = PendingSubmission { submission, since: now, asked_at: now, number };
                 self.users[who].pending = Some(pending);
                 asked
             }
         };
-        Some((self.users[who].at, Call { user: who, number, asked }))
+        Some((self.users[who].at, UserRequest { user: who, number, asked }))
     }
 
     /// Somebody wants to see how things are, whoever answers.
-    pub(crate) fn read(&mut self, sight: &Sight, random: &mut Random) -> (usize, Call) {
+    pub(crate) fn read(&mut self, sight: &ClientView, random: &mut SimRng) -> (usize, UserRequest) {
         self.calls += 1;
-        let (number, asked) = (self.calls, Asked::Read { known: sight.known });
+        let (number, asked) = (self.calls, UserOperation::Read { known: sight.known });
         let at = sight.peers.start + random.below(sight.peers.len() as u64) as usize;
-        (at, Call { user: 0, number, asked })
+        (at, UserRequest { user: 0, number, asked })
     }
 
     /// Somebody cancels a run, or wants it again.
-    fn change(&self, failed: Option<RunName>, random: &mut Random) -> Option<Command> {
+    fn change(&self, failed: Option<RunName>, random: &mut SimRng) -> Option<Command> {
         let runs: Vec<&RunName> = self.acknowledged.values().rev().take(20).collect();
         let run = (*random.pick(&runs)?).clone();
         let (project, principal) = (ProjectName::default_project(), "ann".to_owned());
@@ -125,25 +129,25 @@ impl Client {
     }
 
     /// An answer arrived, perhaps long after its user asked again.
-    pub(crate) fn hear(&mut self, answer: Answer) {
-        let Answer { user, number, said } = answer;
+    pub(crate) fn hear(&mut self, answer: UserResponse) {
+        let UserResponse { user, number, said } = answer;
         let user = &mut self.users[user];
         let Some(pending) = user.pending.take_if(|pending| pending.number == number) else {
             return;
         };
         match said {
-            Said::Run(name) => {
+            UserResult::Run(name) => {
                 self.acknowledged.insert(pending.submission.idempotency.key, name);
             }
-            Said::Elsewhere(hint) => {
+            UserResult::Elsewhere(hint) => {
                 if let Some(peer) = hint {
                     user.at = peer.0 as usize - 1;
                 }
                 // Asked again at the next occasion.
-                user.pending = Some(Pending { asked_at: 0, ..pending });
+                user.pending = Some(PendingSubmission { asked_at: 0, ..pending });
             }
             // One that is too old after a long outage is refused: the user gives it up.
-            Said::Done | Said::Refused => {}
+            UserResult::Done | UserResult::Refused => {}
         }
     }
 
@@ -153,7 +157,7 @@ impl Client {
     }
 }
 
-fn submission(now: u64, random: &mut Random) -> SubmitRun {
+fn submission(now: u64, random: &mut SimRng) -> SubmitRun {
     let keys = random.below(1 << 60);
     let text = pipelines::ALL[random.below(pipelines::ALL.len() as u64) as usize];
     submission_of(text, "ann", now, keys)

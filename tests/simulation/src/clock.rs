@@ -1,6 +1,6 @@
 //! The clocks of a machine: one that only goes on, and one that people set.
 
-use crate::random::Random;
+use crate::random::SimRng;
 
 /// 2026-01-01: the simulation's time 0.
 pub(crate) const START_MS: u64 = 1_767_225_600_000;
@@ -8,15 +8,15 @@ pub(crate) const START_MS: u64 = 1_767_225_600_000;
 pub(crate) const RATE_OFF_MAX: u64 = 100;
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Clock {
+pub(crate) struct SimClock {
     /// Per mille of the true time.
     rate: u64,
     /// What the wall clock is ahead, in ms.
     ahead: i64,
 }
 
-impl Clock {
-    pub(crate) fn draw(random: &mut Random) -> Self {
+impl SimClock {
+    pub(crate) fn draw(random: &mut SimRng) -> Self {
         let off = *random.pick(&[0, 1, RATE_OFF_MAX]).unwrap_or(&0);
         Self { rate: random.between(1_000 - off, 1_000 + off), ahead: 0 }
     }
@@ -37,7 +37,7 @@ impl Clock {
     }
 
     /// Somebody sets it, not always well.
-    pub(crate) fn jump(&mut self, random: &mut Random) {
+    pub(crate) fn jump(&mut self, random: &mut SimRng) {
         let far = *random.pick(&[0, 2_000, 60_000, 3_600_000]).unwrap_or(&0);
         self.ahead = random.below(2 * far + 1) as i64 - far as i64;
     }

@@ -8,13 +8,13 @@ use runyard_state::entity::{Deployment, GateVerdict, Revision, RevisionSpec, Rev
 use runyard_state::{Command, Deploy, RevisionStep, Rollback, State};
 use runyard_types::{Digest, TaskKey};
 
+use crate::admin_actions::has_role;
 use crate::aliases;
-use crate::people::has_role;
-use crate::summary::Summary;
+use crate::summary::SimSummary;
 
 /// What gives a right to serve, as it was seen to happen.
 #[derive(Debug, Default)]
-pub(crate) struct Rights {
+pub(crate) struct ServingEligibility {
     /// Models that gates have passed.
     passed: BTreeSet<Digest>,
     /// All that has had the whole traffic, in the form in which it is started anew.
@@ -78,7 +78,7 @@ fn has_traffic(revision: &Revision) -> bool {
     matches!(revision.state, RevisionState::Canary | RevisionState::Serving)
 }
 
-impl Rights {
+impl ServingEligibility {
     /// Of a group that begins anew: what it has forgotten never was.
     pub(crate) fn of(state: &State) -> Self {
         let versions = state.models.values().flat_map(|model| &model.versions);
@@ -105,7 +105,7 @@ impl Rights {
         before: &State,
         taken: &[Command],
         after: &State,
-        summary: &mut Summary,
+        summary: &mut SimSummary,
     ) -> Result<(), String> {
         for command in taken {
             if let Command::DecideGate(gate) = command
@@ -147,7 +147,7 @@ impl Rights {
         &self,
         revision: &Revision,
         taken: &[Command],
-        summary: &mut Summary,
+        summary: &mut SimSummary,
     ) -> Result<(), String> {
         let Revision { number, spec, task, .. } = revision;
         let asks = |command: &Command| match command {

@@ -4,11 +4,11 @@ use runyard_consensus::StartError;
 use runyard_consensus::sim::DiskFault;
 use runyard_types::NodeName;
 
-use crate::kind::Kind;
-use crate::network::Place;
-use crate::server::Server;
+use crate::fault_kind::FaultKind;
+use crate::network::SimEndpoint;
+use crate::server::SimServer;
 use crate::wire::ToServer;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 
 /// A disk that stands still does so for up to this time.
 const STANDSTILL_MS: u64 = 200_000;
@@ -20,26 +20,26 @@ impl World {
         let host = self.random.below(names.len() as u64) as usize;
         let used = self.in_use();
         let peer = used.start + self.random.below(used.len() as u64) as usize;
-        let kind = Kind::draw(&mut self.random);
+        let kind = FaultKind::draw(&mut self.random);
         if self.options.without.has(kind) {
             return Ok(());
         }
         let struck = match kind {
-            Kind::Disk => self.disk_fault(peer),
-            Kind::Crash => self.server_down(peer),
-            Kind::Agent => self.agent_down(&names[host], false),
-            Kind::Power => self.agent_down(&names[host], true),
-            Kind::CutHost => self.cut(Place::host(host)),
-            Kind::CutPeer => self.cut(Place::peer(peer)),
-            Kind::Part => self.part(),
-            Kind::Pause => self.pause(peer, &names[host]),
-            Kind::Clock => self.set_clock(peer),
-            Kind::Full => self.fill_disk(peer),
-            Kind::Slow => self.slow_disk(peer),
-            Kind::Rot => self.rot(peer),
-            Kind::Outage => self.outage(),
-            Kind::Recover => self.recover(peer)?,
-            Kind::Restore => self.restore()?,
+            FaultKind::Disk => self.disk_fault(peer),
+            FaultKind::Crash => self.server_down(peer),
+            FaultKind::Agent => self.agent_down(&names[host], false),
+            FaultKind::Power => self.agent_down(&names[host], true),
+            FaultKind::CutHost => self.cut(SimEndpoint::host(host)),
+            FaultKind::CutPeer => self.cut(SimEndpoint::peer(peer)),
+            FaultKind::Part => self.part(),
+            FaultKind::Pause => self.pause(peer, &names[host]),
+            FaultKind::Clock => self.set_clock(peer),
+            FaultKind::Full => self.fill_disk(peer),
+            FaultKind::Slow => self.slow_disk(peer),
+            FaultKind::Rot => self.rot(peer),
+            FaultKind::Outage => self.outage(),
+            FaultKind::Recover => self.recover(peer)?,
+            FaultKind::Restore => self.restore()?,
         };
         self.summary.faults += u64::from(struck);
         Ok(())
@@ -71,7 +71,7 @@ impl World {
         let disk = &self.seats[peer].disk;
         disk.set_capacity(Some(disk.used() + self.random.below(300_000)));
         let until = self.random.between(1_000, 60_000);
-        self.after(until, Event::Room(peer));
+        self.after(until, SimEvent::Room(peer));
         true
     }
 
@@ -87,12 +87,12 @@ impl World {
             server.peer.set_slow(true);
         }
         let until = self.random.between(1_000, longest.max(20_000));
-        self.after(until, Event::Fast(peer));
+        self.after(until, SimEvent::Fast(peer));
         self.summary.slow += 1;
         true
     }
 
-    fn cut(&mut self, who: Place) -> bool {
+    fn cut(&mut self, who: SimEndpoint) -> bool {
         let long = if self.random.chance(300) { 400_000 } else { 15_000 };
         let until = self.soon(long);
         self.network.cut_off(until, who, &mut self.random);
@@ -140,7 +140,7 @@ impl World {
         seat.crash(&mut self.random);
         self.change_program(peer);
         let wait = self.random.between(100, 30_000);
-        self.after(wait, Event::PeerUp(peer));
+        self.after(wait, SimEvent::PeerUp(peer));
         true
     }
 
@@ -153,10 +153,10 @@ impl World {
         let is_raised = self.generation > 1 && seat.generation == self.generation;
         let is_old = is_raised && self.random.chance(300);
         let generation = self.generation - u64::from(is_old);
-        let server = match Server::start(seat, generation) {
+        let server = match SimServer::start(seat, generation) {
             Ok(server) => server,
             Err(StartError::OldGeneration { .. }) if is_old => {
-                self.after(1_000, Event::PeerUp(peer));
+                self.after(1_000, SimEvent::PeerUp(peer));
                 return Ok(());
             }
             Err(error @ (StartError::Corrupt { .. } | StartError::LostAcknowledged { .. })) => {
@@ -165,7 +165,7 @@ impl World {
             // An older program than the group's state needs.
             Err(StartError::Restore { .. }) if !seat.is_next => {
                 seat.is_next = true;
-                self.after(1_000, Event::PeerUp(peer));
+                self.after(1_000, SimEvent::PeerUp(peer));
                 return Ok(());
             }
             // A fault planned for the life before struck in the start of this one; the crash takes it away.
@@ -175,7 +175,7 @@ impl World {
                     crate::world::trace(self.now, &format!("{} did not start: {error}", seat.id));
                 }
                 seat.crash(&mut self.random);
-                self.after(1_000, Event::PeerUp(peer));
+                self.after(1_000, SimEvent::PeerUp(peer));
                 return Ok(());
             }
             Err(error) => return Err(format!("coordinator {} does not start: {error}", seat.id)),
@@ -190,13 +190,13 @@ impl World {
             ));
         }
         seat.generation = begun;
-        crate::laws::Laws::check_return(seat.id, &server.peer, &seat.seen)?;
+        crate::raft_invariants::RaftInvariants::check_return(seat.id, &server.peer, &seat.seen)?;
         server.journal.take();
         let (life, is_slow) = (seat.life, seat.slow_ms.is_some());
         seat.server.insert(server).peer.set_slow(is_slow);
         self.serve(peer, |server, turn| server.wake(turn))?;
         self.check_opens(peer)?;
-        self.after(100, Event::Reconcile(peer, life));
+        self.after(100, SimEvent::Reconcile(peer, life));
         Ok(())
     }
 
@@ -222,7 +222,7 @@ impl World {
         }
         let long = if self.random.chance(200) { 300_000 } else { 20_000 };
         let wait = self.random.between(100, long);
-        self.after(wait, Event::AgentUp(name.clone()));
+        self.after(wait, SimEvent::AgentUp(name.clone()));
         true
     }
 
@@ -237,11 +237,11 @@ impl World {
             seat.disk.set_capacity(None);
         }
         for peer in 0..self.seats.len() {
-            self.after(1, Event::Fast(peer));
+            self.after(1, SimEvent::Fast(peer));
         }
         let down = self.hosts.values().filter(|host| !host.is_up()).map(|host| host.name.clone());
         for name in down.collect::<Vec<_>>() {
-            self.after(1, Event::AgentUp(name));
+            self.after(1, SimEvent::AgentUp(name));
         }
     }
 }

@@ -3,10 +3,10 @@
 
 use runyard_proto::agent::{RevisionReport, Route};
 
-use crate::random::Random;
+use crate::random::SimRng;
 
 #[derive(Debug, Default)]
-pub(crate) struct Gateway {
+pub(crate) struct SimGateway {
     /// Lost with the agent.
     pub(crate) routes: Vec<Route>,
     /// The last revision that it has gone back from, as its disk has it; and the last that did not become ready.
@@ -14,9 +14,9 @@ pub(crate) struct Gateway {
     failed: u32,
 }
 
-impl Gateway {
+impl SimGateway {
     /// A second has passed. It goes back whether or not a coordinator hears of it.
-    pub(crate) fn tick(&mut self, random: &mut Random) {
+    pub(crate) fn tick(&mut self, random: &mut SimRng) {
         for route in &self.routes {
             for revision in route.revisions.iter().filter(|one| one.number > route.serving) {
                 match revision.weight_permille {

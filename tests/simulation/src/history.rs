@@ -6,15 +6,15 @@ use runyard_consensus::PeerId;
 use runyard_state::{ApplyResult, CommandError, CommandReply, EventKind, State};
 use runyard_types::{Digest, NodeName, ProjectName, RunName, Uid};
 
-use crate::agent::Agent;
-use crate::checkpoints::Ended;
+use crate::agent::SimAgent;
+use crate::checkpoints::FinalCheckpoints;
 use crate::clock::RATE_OFF_MAX;
-use crate::deployments::Rights;
-use crate::machine::{Record, first_state};
+use crate::deployments::ServingEligibility;
 use crate::replace::is_relief;
-use crate::secrets::Secrets;
-use crate::summary::Summary;
-use crate::{aliases, witness};
+use crate::secrets::SecretHistory;
+use crate::state_machine::{AppliedEntry, first_state};
+use crate::summary::SimSummary;
+use crate::{aliases, invariants};
 
 /// Of so many entries the state is kept, to compare those with who are behind.
 const STATES: usize = 500;
@@ -26,7 +26,7 @@ pub(crate) fn has_run(state: &State, uid: Uid, name: &RunName) -> bool {
 }
 
 #[derive(Debug)]
-pub(crate) struct History {
+pub(crate) struct AppliedHistory {
     /// The newest state that was applied anywhere, and its index.
     newest: (u64, State),
     /// Some of the states before.
@@ -39,24 +39,26 @@ pub(crate) struct History {
     /// Coordinators that the leader has let go since somebody last looked, and who has their places.
     pub(crate) relieved: Vec<(u64, Option<u64>)>,
     /// What attempts had saved when they ended.
-    pub(crate) ended: Ended,
+    pub(crate) ended: FinalCheckpoints,
     /// What changes that were made have been answered, by their keys.
     answers: BTreeMap<Digest, CommandReply>,
-    rights: Rights,
-    pub(crate) secrets: Secrets,
+    rights: ServingEligibility,
+    pub(crate) secrets: SecretHistory,
 }
 
-impl Default for History {
+impl Default for AppliedHistory {
     fn default() -> Self {
         let (states, applied, made) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let (given_up, relieved, ended) = (BTreeSet::new(), Vec::new(), Ended::default());
-        let (newest, rights, secrets) = ((0, first_state()), Rights::default(), Secrets::default());
+        let (given_up, relieved, ended) =
+            (BTreeSet::new(), Vec::new(), FinalCheckpoints::default());
+        let (newest, rights, secrets) =
+            ((0, first_state()), ServingEligibility::default(), SecretHistory::default());
         let answers = BTreeMap::new();
         Self { newest, states, applied, made, given_up, relieved, ended, answers, rights, secrets }
     }
 }
 
-impl History {
+impl AppliedHistory {
     pub(crate) fn index(&self) -> u64 {
         self.newest.0
     }
@@ -71,8 +73,9 @@ impl History {
         self.answers.retain(|key, _| state.has_answered(key));
         self.states.clear();
         self.applied.clear();
-        self.ended = Ended::default();
-        (self.rights, self.secrets) = (Rights::of(&state), Secrets::of(index, &state));
+        self.ended = FinalCheckpoints::default();
+        (self.rights, self.secrets) =
+            (ServingEligibility::of(&state), SecretHistory::of(index, &state));
         self.states.insert(index, state.clone());
         self.newest = (index, state);
     }
@@ -80,12 +83,12 @@ impl History {
     /// A peer has applied an entry: as the first one, or as the others did.
     pub(crate) fn add(
         &mut self,
-        record: Record,
+        record: AppliedEntry,
         now: u64,
-        hosts: &BTreeMap<NodeName, Agent>,
-        summary: &mut Summary,
+        hosts: &BTreeMap<NodeName, SimAgent>,
+        summary: &mut SimSummary,
     ) -> Result<(), String> {
-        let Record { index, applied, moves, keys, state } = record;
+        let AppliedEntry { index, applied, moves, keys, state } = record;
         if index <= self.newest.0 {
             return match self.applied.get(&index) {
                 Some(known) if *known == applied => Ok(()),
@@ -95,7 +98,7 @@ impl History {
                 None => Err(format!("entry {index} is applied here, and was none elsewhere")),
             };
         }
-        witness::check_succession(&self.newest.1, &state)?;
+        invariants::check_succession(&self.newest.1, &state)?;
         aliases::check_moves(&self.newest.1, &moves, &state, &self.rights)?;
         self.rights.check_moves(&self.newest.1, &moves, &state, summary)?;
         self.secrets.check_entry(index, (&self.newest.1, &state), &moves, &applied)?;
@@ -104,7 +107,7 @@ impl History {
         }
         for (one, key) in applied.iter().zip(keys) {
             key.map_or(Ok(()), |key| self.check_once(key, one, summary))?;
-            witness::check_touched(&state, hosts, one)?;
+            invariants::check_touched(&state, hosts, one)?;
             self.count(&state, one, summary)?;
         }
         if state.archives != self.newest.1.archives {
@@ -124,7 +127,7 @@ impl History {
         &mut self,
         key: Digest,
         one: &ApplyResult,
-        summary: &mut Summary,
+        summary: &mut SimSummary,
     ) -> Result<(), String> {
         let Some(first) = self.answers.get(&key) else {
             self.answers.extend(one.outcome.iter().map(|reply| (key, reply.clone())));
@@ -141,7 +144,7 @@ impl History {
         &mut self,
         state: &State,
         one: &ApplyResult,
-        summary: &mut Summary,
+        summary: &mut SimSummary,
     ) -> Result<(), String> {
         if let Err(CommandError::Precondition { what }) = &one.outcome {
             summary.never_served += u64::from(what.contains("has not served"));

@@ -17,11 +17,11 @@ use runyard_state::{Command, SealChannel, SealSegment, State};
 use runyard_types::{Digest, NodeName, ProjectName, WorkerKey};
 use tokio::sync::mpsc;
 
-use crate::server::{After, Server, Turn};
+use crate::server::{ProposalContinuation, SimServer, StepContext};
 use crate::wire::{ToAgent, ToServer};
 
 /// A set is sent again after this time, in case it was lost on the way: real sessions lose nothing without an end.
-const AGAIN_MS: u64 = 3_000;
+const RESEND_INTERVAL_MS: u64 = 3_000;
 /// What a hello does not name is taken for lost after so long in one session.
 const LOST_MS: u64 = 5_000;
 /// For so long the store can't tell of some trees.
@@ -29,7 +29,7 @@ const UNSURE_MS: u64 = 10_000;
 
 /// What only the leader knows, and only as long as it leads. Times are of its monotonic clock.
 #[derive(Debug)]
-pub(crate) struct Leader {
+pub(crate) struct SimLeader {
     pub(crate) term: u64,
     /// When the last entry was proposed.
     pub(crate) last_entry: u64,
@@ -37,7 +37,7 @@ pub(crate) struct Leader {
     since: u64,
     /// What `live` goes by: the time since then.
     age: Arc<AtomicU64>,
-    sessions: BTreeMap<NodeName, Session>,
+    sessions: BTreeMap<NodeName, SimSession>,
     /// The newest session of which each node's hello was heard.
     greeted: BTreeMap<NodeName, u64>,
     /// A segment with finished runs is being written.
@@ -45,7 +45,7 @@ pub(crate) struct Leader {
 }
 
 #[derive(Debug)]
-struct Session {
+struct SimSession {
     /// As the agent counts, and as the leader does.
     number: u64,
     id: u64,
@@ -59,7 +59,7 @@ struct Session {
     since: u64,
 }
 
-impl Leader {
+impl SimLeader {
     pub(crate) fn new(term: u64, now: u64) -> Self {
         let age = Arc::new(AtomicU64::new(0));
         let clock = Arc::clone(&age);
@@ -81,7 +81,7 @@ impl Leader {
     }
 }
 
-impl leader::LeaderContext for Leader {
+impl leader::LeaderContext for SimLeader {
     fn live(&self) -> &LeaderSoftState {
         &self.live
     }
@@ -103,11 +103,11 @@ impl leader::LeaderContext for Leader {
     }
 }
 
-impl Server {
+impl SimServer {
     /// Takes in a message of a node.
     pub(crate) fn hear(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         from: &NodeName,
         message: ToServer,
     ) -> Result<(), FatalError> {
@@ -146,7 +146,7 @@ impl Server {
 
     fn greet(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         node: &NodeName,
         hello: Hello,
     ) -> Result<(), FatalError> {
@@ -170,14 +170,14 @@ impl Server {
         if let Some(leader) = &mut self.leader {
             leader.greeted.insert(node.clone(), hello.session_counter);
         }
-        let after = After::Hello { node: node.clone(), hello: Box::new(hello) };
+        let after = ProposalContinuation::Hello { node: node.clone(), hello: Box::new(hello) };
         self.propose(turn, vec![Command::NodeHello(Box::new(command))], after)
     }
 
     /// The node's session is in the log: from now on it is this leader's.
     pub(crate) fn welcome(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         node: NodeName,
         hello: Hello,
     ) -> Result<(), FatalError> {
@@ -193,11 +193,11 @@ impl Server {
             WorkerKey::parse(&ProjectName::default_project(), &report.key).ok()
         };
         let has: BTreeSet<WorkerKey> = hello.workers.iter().filter_map(known).collect();
-        let session = Session {
+        let session = SimSession {
             number,
             id,
             pushed: PushState::default(),
-            again: now + AGAIN_MS,
+            again: now + RESEND_INTERVAL_MS,
             made_at: None,
             lost: leader::missing(&view.state, &node, &has),
             since: now,
@@ -211,7 +211,13 @@ impl Server {
     }
 
     /// A quorum still follows: the heartbeat counts, unless the node is lost or has another session.
-    pub(crate) fn confirm(&mut self, turn: &mut Turn<'_>, node: NodeName, number: u64, sent: u64) {
+    pub(crate) fn confirm(
+        &mut self,
+        turn: &mut StepContext<'_>,
+        node: NodeName,
+        number: u64,
+        sent: u64,
+    ) {
         let view = self.view();
         let Some(leader) = &self.leader else { return };
         let session = leader.sessions.get(&node).filter(|session| session.number == number);
@@ -225,7 +231,7 @@ impl Server {
 
     fn seal(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         node: &NodeName,
         life: u64,
         worker: WorkerKey,
@@ -245,7 +251,7 @@ impl Server {
                     manifest: (to > from).then(|| Digest::of(&to.to_le_bytes())),
                     complete: last,
                 };
-                let after = After::Seal { node: node.clone(), life, worker, last };
+                let after = ProposalContinuation::Seal { node: node.clone(), life, worker, last };
                 self.propose(turn, vec![Command::Seal(seal)], after)
             }
             Ok(ControlFlow::Break(to)) => {
@@ -265,7 +271,7 @@ impl Server {
     /// `last`: what was sealed is said to be the end. An earlier life of the worker may have had another.
     pub(crate) fn say_sealed(
         &self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         node: NodeName,
         life: u64,
         worker: WorkerKey,
@@ -279,7 +285,7 @@ impl Server {
 
     fn note(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         node: &NodeName,
         report: Report,
     ) -> Result<(), FatalError> {
@@ -296,7 +302,7 @@ impl Server {
 
     pub(crate) fn take_in(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         node: &NodeName,
         reports: Vec<WorkerReport>,
     ) -> Result<(), FatalError> {
@@ -304,29 +310,29 @@ impl Server {
         let Some(leader) = &self.leader else { return Ok(()) };
         let IngestedReports { commands, finished, .. } =
             leader::ingest_reports(leader, &view, node, reports);
-        self.propose(turn, commands, After::Report { node: node.clone(), finished })
+        self.propose(turn, commands, ProposalContinuation::Report { node: node.clone(), finished })
     }
 
     /// What a node has and nobody knows is put into the state where it is another than what is there.
     pub(crate) fn tell_orphans(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         node: &NodeName,
     ) -> Result<(), FatalError> {
         let view = self.view();
         let Some(leader) = &self.leader else { return Ok(()) };
         let news = leader::orphans_news(&leader.live, &view.state, node);
-        self.propose(turn, news.into_iter().collect(), After::Nothing)
+        self.propose(turn, news.into_iter().collect(), ProposalContinuation::Nothing)
     }
 
     /// Sends each node its set, if it is another than the last or that one is old.
-    pub(crate) fn push_sets(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn push_sets(&mut self, turn: &mut StepContext<'_>) {
         let (view, generation) = (self.view(), self.peer.identity().generation);
         let Some(leader) = &mut self.leader else { return };
         let (now, age) = (turn.now, leader.age.load(Ordering::Relaxed));
         for (name, session) in &mut leader.sessions {
             if now >= session.again {
-                session.again = now + AGAIN_MS;
+                session.again = now + RESEND_INTERVAL_MS;
                 (session.pushed, session.made_at) = (PushState::default(), None);
             }
             if session.made_at.replace(view.index) == Some(view.index) && serves(&view.state, name)
@@ -340,7 +346,7 @@ impl Server {
     }
 
     /// Ends the logs of workers of which their agents have nothing any more.
-    pub(crate) fn close_lost_logs(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    pub(crate) fn close_lost_logs(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let view = self.view();
         let Some(leader) = &mut self.leader else { return Ok(()) };
         let mut commands = Vec::new();
@@ -364,7 +370,7 @@ impl Server {
                 commands.push(Command::Seal(seal));
             }
         }
-        self.propose(turn, commands, After::Nothing)
+        self.propose(turn, commands, ProposalContinuation::Nothing)
     }
 }
 

@@ -5,43 +5,43 @@
 //!
 //! Invariant: nothing here reads a clock, a file or a random source but the seed's.
 
+mod admin_actions;
 mod agent;
 mod aliases;
-mod anew;
 mod checkpoints;
 mod client;
 mod clock;
-mod deeds;
+mod coordinator_host;
+mod corruption;
 mod deployments;
+mod effects;
+mod fault_kind;
 mod faults;
 mod gateway;
 mod history;
-mod kind;
-mod laws;
+mod invariants;
 mod leader;
-mod machine;
 mod network;
 mod node;
 mod operator;
-mod people;
 mod pipelines;
 pub mod planted;
+mod raft_invariants;
 mod random;
 mod reconcile;
+mod recovery;
 mod replace;
-mod rot;
-mod seat;
+mod reports;
 mod secrets;
 mod server;
-mod shorten;
+mod shrink;
+mod state_machine;
 mod summary;
-mod told;
 mod upgrade;
 mod wire;
-mod witness;
 mod world;
 
-pub use kind::{Kind, Kinds};
-pub use shorten::shorten;
-pub use summary::{Broken, Options, Summary};
+pub use fault_kind::{FaultKind, FaultKinds};
+pub use shrink::shorten;
+pub use summary::{InvariantViolation, SimOptions, SimSummary};
 pub use world::run;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use campaign::{Campaign, cores};
-use runyard_simulation::{Kinds, Options};
+use runyard_simulation::{FaultKinds, SimOptions};
 
 const USAGE: &str = "usage: runyard-simulation [--seed N | --new] [--steps M] [--without KIND,…] [--fault-ms MS] [--trace]
        how many seeds: --seeds COUNT, --seconds S, or --total STEPS; on all cores, or on --jobs J
@@ -49,7 +49,7 @@ fn planted(name: &str, campaign: &Campaign) -> ExitCode {
     for name in names {
         let began = Instant::now();
         let found = (first..).take_while(|_| began.elapsed() < time).find_map(|seed| {
-            let options = Options { seed, ..campaign.options };
+            let options = SimOptions { seed, ..campaign.options };
             if !plant(name) {
                 return None;
             }
@@ -79,7 +79,7 @@ fn new_seed() -> Option<u64> {
 
 fn arguments() -> Option<Arguments> {
     let mut campaign = Campaign {
-        options: Options { steps: 20_000, ..Options::default() },
+        options: SimOptions { steps: 20_000, ..SimOptions::default() },
         seeds: u64::MAX,
         time: Duration::MAX,
         steps: u64::MAX,
@@ -99,7 +99,9 @@ fn arguments() -> Option<Arguments> {
             "--seconds" => campaign.time = Duration::from_secs(number()?),
             "--total" => campaign.steps = number()?,
             "--jobs" => campaign.jobs = usize::try_from(number()?).ok()?.max(1),
-            "--without" => campaign.options.without = arguments.next()?.parse::<Kinds>().ok()?,
+            "--without" => {
+                campaign.options.without = arguments.next()?.parse::<FaultKinds>().ok()?
+            }
             "--trace" => campaign.options.trace = true,
             "--planted" => planted = Some(arguments.next()?),
             _ => return None,

@@ -1,12 +1,12 @@
 //! Who reaches whom, how late, and how often.
 
-use crate::random::Random;
+use crate::random::SimRng;
 
 /// Somebody on the network: coordinators first, then hosts, then the users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place(u64);
+pub(crate) struct SimEndpoint(u64);
 
-impl Place {
+impl SimEndpoint {
     /// Coordinators that left keep their places.
     pub(crate) const PEERS: usize = 48;
     pub(crate) const USERS: Self = Self(63);
@@ -26,7 +26,7 @@ impl Place {
 
 /// How bad things are; drawn once a history, so that some are long and calm and others wild.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Weather {
+pub(crate) struct NetworkConditions {
     /// Of a thousand messages, so many are lost, doubled, late.
     loss: u64,
     doubled: u64,
@@ -39,8 +39,8 @@ pub(crate) struct Weather {
 /// The shortest.
 pub(crate) const FAULT_MS_MIN: u64 = 500;
 
-impl Weather {
-    pub(crate) fn draw(random: &mut Random) -> Self {
+impl NetworkConditions {
+    pub(crate) fn draw(random: &mut SimRng) -> Self {
         let mut of = |all: &[u64]| random.pick(all).copied().unwrap_or(1);
         Self {
             loss: of(&[0, 20, 200]),
@@ -54,23 +54,23 @@ impl Weather {
 
 /// Nothing passes from some to others.
 #[derive(Debug, Clone, Copy)]
-struct Cut {
+struct Partition {
     until: u64,
     from: u64,
     to: u64,
 }
 
 #[derive(Debug)]
-pub(crate) struct Network {
-    pub(crate) weather: Weather,
-    cuts: Vec<Cut>,
+pub(crate) struct SimNetwork {
+    pub(crate) weather: NetworkConditions,
+    cuts: Vec<Partition>,
     calm: bool,
     /// Messages that were lost, doubled or late.
     pub(crate) disturbed: u64,
 }
 
-impl Network {
-    pub(crate) fn new(weather: Weather) -> Self {
+impl SimNetwork {
+    pub(crate) fn new(weather: NetworkConditions) -> Self {
         Self { weather, cuts: Vec::new(), calm: false, disturbed: 0 }
     }
 
@@ -78,15 +78,15 @@ impl Network {
     pub(crate) fn delays(
         &mut self,
         now: u64,
-        (from, to): (Place, Place),
-        random: &mut Random,
+        (from, to): (SimEndpoint, SimEndpoint),
+        random: &mut SimRng,
     ) -> [Option<u64>; 2] {
         if self.calm {
             return [Some(1), None];
         }
         self.cuts.retain(|cut| cut.until > now);
-        let Weather { loss, doubled, late, late_ms, .. } = self.weather;
-        let is_cut = |cut: &Cut| cut.from & from.bit() != 0 && cut.to & to.bit() != 0;
+        let NetworkConditions { loss, doubled, late, late_ms, .. } = self.weather;
+        let is_cut = |cut: &Partition| cut.from & from.bit() != 0 && cut.to & to.bit() != 0;
         if self.cuts.iter().any(is_cut) || random.chance(loss) {
             self.disturbed += 1;
             return [None, None];
@@ -99,27 +99,27 @@ impl Network {
     }
 
     /// Somebody is not reached, or does not reach others.
-    pub(crate) fn cut_off(&mut self, until: u64, who: Place, random: &mut Random) {
+    pub(crate) fn cut_off(&mut self, until: u64, who: SimEndpoint, random: &mut SimRng) {
         let both = random.chance(600);
         let (own, others) = (who.bit(), !who.bit());
         let out = random.chance(500);
         if both || out {
-            self.cuts.push(Cut { until, from: own, to: others });
+            self.cuts.push(Partition { until, from: own, to: others });
         }
         if both || !out {
-            self.cuts.push(Cut { until, from: others, to: own });
+            self.cuts.push(Partition { until, from: others, to: own });
         }
     }
 
     /// Two parts, which may both reach somebody between them; or one hears the other and is not heard.
-    pub(crate) fn part(&mut self, until: u64, random: &mut Random) {
+    pub(crate) fn part(&mut self, until: u64, random: &mut SimRng) {
         let some = random.below(u64::MAX);
         let between =
-            if random.chance(300) { Place::peer(random.below(5) as usize).bit() } else { 0 };
+            if random.chance(300) { SimEndpoint::peer(random.below(5) as usize).bit() } else { 0 };
         let (one, other) = (some & !between, !some & !between);
-        self.cuts.push(Cut { until, from: one, to: other });
+        self.cuts.push(Partition { until, from: one, to: other });
         if random.chance(700) {
-            self.cuts.push(Cut { until, from: other, to: one });
+            self.cuts.push(Partition { until, from: other, to: one });
         }
     }
 

@@ -12,21 +12,21 @@ use runyard_types::WorkerKey;
 pub(crate) struct HostDisk {
     pub(crate) seen: DesiredSetVersion,
     pub(crate) session: u64,
-    pub(crate) folders: BTreeMap<WorkerKey, Folder>,
+    pub(crate) folders: BTreeMap<WorkerKey, SimWorkerDir>,
 }
 
 /// A worker's folder.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Folder {
+pub(crate) struct SimWorkerDir {
     /// Its outputs were published: that is kept, so that it is not done twice.
     pub(crate) published: bool,
 }
 
 /// A stage's process, with the shim that belongs to it.
 #[derive(Debug, Clone)]
-pub(crate) struct Process {
+pub(crate) struct SimProcess {
     pub(crate) alive: bool,
-    pub(crate) end: End,
+    pub(crate) end: ProcessExit,
     pub(crate) began_at: u64,
     pub(crate) ended_at: u64,
     /// What it leaves, if it succeeds.
@@ -48,7 +48,7 @@ pub(crate) struct Process {
 
 /// How a process ended, or is going to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ProcessExit {
     Success,
     Failure,
     /// By a signal that a tombstone asked for.

@@ -12,22 +12,22 @@ use runyard_state::{
 use runyard_types::{DurationMs, Taint, TimestampMs};
 
 use crate::aliases;
-use crate::network::Place;
-use crate::random::Random;
-use crate::seat::Seat;
-use crate::server::{self, After};
-use crate::world::{Event, World, leads};
+use crate::coordinator_host::CoordinatorHost;
+use crate::network::SimEndpoint;
+use crate::random::SimRng;
+use crate::server::{self, ProposalContinuation};
+use crate::world::{SimEvent, World, leads};
 
 /// Up to so many are in a group at one time.
 const MEMBERS_MAX: usize = 6;
 /// Seats are never used again; so many fit on the network.
-pub(crate) const SEATS_MAX: usize = Place::PEERS;
+pub(crate) const SEATS_MAX: usize = SimEndpoint::PEERS;
 
 impl World {
     /// An operator looks after the group: what was begun is asked for until it is done.
     pub(crate) fn operate(&mut self) -> Result<(), String> {
         let wait = self.random.between(2_000, 40_000);
-        self.after(wait, Event::Operate);
+        self.after(wait, SimEvent::Operate);
         if self.goal.is_some_and(|goal| self.is_reached(goal)) {
             self.goal = None;
         }
@@ -54,7 +54,11 @@ impl World {
             }
             let remove = RemovePeer { peer: id.0, principal: "ops".to_owned() };
             self.serve(leader, |server, turn| {
-                server.propose(turn, vec![Command::RemovePeer(remove)], After::Nothing)
+                server.propose(
+                    turn,
+                    vec![Command::RemovePeer(remove)],
+                    ProposalContinuation::Nothing,
+                )
             })?;
             // The only one that votes leaves when another one does.
             if is_leader {
@@ -89,7 +93,9 @@ impl World {
         }
         // Older groups know some of it not.
         commands.retain(|command| self.history.state().admits(command).is_ok());
-        self.serve(leader, |server, turn| server.propose(turn, commands, After::Nothing))
+        self.serve(leader, |server, turn| {
+            server.propose(turn, commands, ProposalContinuation::Nothing)
+        })
     }
 
     /// Now and then somebody knows better than the gates.
@@ -99,7 +105,9 @@ impl World {
         let Some(command) = command.filter(|_| self.faults && self.random.chance(300)) else {
             return Ok(());
         };
-        self.serve(leader, |server, turn| server.propose(turn, vec![command], After::Nothing))
+        self.serve(leader, |server, turn| {
+            server.propose(turn, vec![command], ProposalContinuation::Nothing)
+        })
     }
 
     fn next_goal(&mut self) -> Result<Option<MembershipChange>, String> {
@@ -125,7 +133,7 @@ impl World {
         let id = PeerId(self.seats.len() as u64 + 1);
         let is_next = self.random.chance(700);
         let is_free = self.seats.len() < SEATS_MAX;
-        is_free.then(|| self.seats.push(Seat::new(id, is_next, &mut self.random)))?;
+        is_free.then(|| self.seats.push(CoordinatorHost::new(id, is_next, &mut self.random)))?;
         Some(id)
     }
 
@@ -160,7 +168,7 @@ impl World {
 }
 
 /// Now and then a node will be away for a while, or is kept for some work.
-fn plan(state: &State, random: &mut Random) -> Option<Command> {
+fn plan(state: &State, random: &mut SimRng) -> Option<Command> {
     let nodes: Vec<_> = state.nodes.keys().cloned().collect();
     let (node, principal) = (random.pick(&nodes)?.clone(), "ops".to_owned());
     if random.chance(150) {

@@ -1,6 +1,6 @@
 //! What the simulated users submit.
 
-use crate::random::Random;
+use crate::random::SimRng;
 
 /// `true` has ended in a moment as a rule, and `work` may last. Chains, gangs, matrices, retries, exclusive stages, a gate that promotes, and
 /// classes of which the higher take the places of the lower.
@@ -127,7 +127,7 @@ stages:
 
 /// What people submit who serve a model, of which there are so many `versions`, and keep secrets. Some name a version by its
 /// number, and some one that is not there.
-pub(crate) fn of_people(versions: u64, random: &mut Random) -> String {
+pub(crate) fn of_people(versions: u64, random: &mut SimRng) -> String {
     match random.below(10) {
         0..5 => JUDGED.to_owned(),
         5..7 => UNJUDGED.to_owned(),

@@ -5,9 +5,9 @@ use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 
 /// Draws that follow from the seed alone.
 #[derive(Debug, Clone)]
-pub(crate) struct Random(ChaCha8Rng);
+pub(crate) struct SimRng(ChaCha8Rng);
 
-impl Random {
+impl SimRng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(ChaCha8Rng::seed_from_u64(seed))
     }

@@ -13,15 +13,15 @@ use runyard_state::entity::{GateVerdict, Run, Task, TaskState};
 use runyard_state::{ArchiveRuns, Command, DecideGate, Deploy, Resolution, ResolveTasks, State};
 use runyard_types::{Cause, Digest, DurationMs, TaskKey};
 
-use crate::random::Random;
-use crate::server::{After, Server, Turn};
+use crate::random::SimRng;
+use crate::server::{ProposalContinuation, SimServer, StepContext};
 
 /// What stays in the state: as much as comes together in minutes.
 const KEPT: RetentionPolicy = RetentionPolicy { tasks: 20, tasks_batch: 10, events_batch: 300 };
 
-impl Server {
+impl SimServer {
     /// One round of the reconcilers.
-    pub(crate) fn reconcile(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    pub(crate) fn reconcile(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         self.announce(turn)?;
         if self.leader.is_none() {
             return Ok(());
@@ -32,10 +32,10 @@ impl Server {
         let items = resolutions(&view.state);
         if !items.is_empty() {
             let resolve = Command::ResolveTasks(ResolveTasks { items });
-            self.propose(turn, vec![resolve], After::Nothing)?;
+            self.propose(turn, vec![resolve], ProposalContinuation::Nothing)?;
         }
         let gates = gates(&view.state, turn.random);
-        self.propose(turn, gates, After::Nothing)?;
+        self.propose(turn, gates, ProposalContinuation::Nothing)?;
         self.deploy(turn)?;
         self.place(turn)?;
         self.close_lost_logs(turn)?;
@@ -45,12 +45,12 @@ impl Server {
     }
 
     /// Nodes that fell silent, gangs that are late, nodes that are drained, and reports that came to nothing.
-    fn monitor(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    fn monitor(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let commands = leader::monitor(&leader.live, &view.state, now);
         let untold = leader::unapplied_reports(&leader.live, &view.state);
-        self.propose(turn, commands, After::Nothing)?;
+        self.propose(turn, commands, ProposalContinuation::Nothing)?;
         for (node, worker) in untold {
             let report = self.leader.as_ref().and_then(|leader| leader.live.worker(&worker));
             self.take_in(turn, node, report.into_iter().collect())?;
@@ -62,7 +62,7 @@ impl Server {
     }
 
     /// New revisions, their way to all traffic, and their way back.
-    fn deploy(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    fn deploy(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let (commands, _) = leader::deploy(&leader.live, &view.state, now, &|_, _, path| {
@@ -72,23 +72,23 @@ impl Server {
             if let Command::Deploy(deploy) = &command {
                 turn.out.deploys.push((Arc::clone(&view), Deploy::clone(deploy)));
             }
-            self.propose(turn, vec![command], After::Nothing)?;
+            self.propose(turn, vec![command], ProposalContinuation::Nothing)?;
         }
         Ok(())
     }
 
-    fn place(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    fn place(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let (entries, _) = leader::place(&leader.live, &view.state, now);
         for commands in entries {
-            self.propose(turn, commands, After::Nothing)?;
+            self.propose(turn, commands, ProposalContinuation::Nothing)?;
         }
         Ok(())
     }
 
     /// Finished runs go to the archive. Its segment takes a while to write, and meanwhile somebody may want one of them again.
-    fn begin_segment(&mut self, turn: &mut Turn<'_>) {
+    fn begin_segment(&mut self, turn: &mut StepContext<'_>) {
         let view = self.view();
         let Some(leader) = self.leader.as_mut().filter(|leader| !leader.is_archiving) else {
             return;
@@ -103,13 +103,13 @@ impl Server {
     /// The segment is written.
     pub(crate) fn archive(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         written: ArchiveRuns,
     ) -> Result<(), FatalError> {
         if let Some(leader) = &mut self.leader {
             leader.is_archiving = false;
         }
-        self.propose(turn, vec![Command::ArchiveRuns(written)], After::Nothing)
+        self.propose(turn, vec![Command::ArchiveRuns(written)], ProposalContinuation::Nothing)
     }
 }
 
@@ -144,7 +144,7 @@ fn resolution(
     Ok(Resolution::Queue { content_key: None, inputs, env, reason: String::new() })
 }
 
-fn gates(state: &State, random: &mut Random) -> Vec<Command> {
+fn gates(state: &State, random: &mut SimRng) -> Vec<Command> {
     let mut commands = Vec::new();
     for key in state.active.iter() {
         let Some(StageKind::Gate(gate)) = state.kind_of(key) else { continue };

@@ -8,7 +8,7 @@ use runyard_state::{Command, CreateToken, JoinPeer, ReplacePeer, RevokeToken};
 use runyard_types::Digest;
 
 use crate::operator::SEATS_MAX;
-use crate::server::{After, Server, Turn};
+use crate::server::{ProposalContinuation, SimServer, StepContext};
 use crate::world::{World, leads};
 
 /// In whose name the leader lets the old one go.
@@ -18,7 +18,7 @@ const STRANGERS: u64 = 1 << 20;
 
 /// A replacement that is under way.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Replacing {
+pub(crate) struct PeerReplacement {
     pub(crate) old: PeerId,
     /// When it began: one coordinator may be replaced several times, and no token comes twice.
     begun_ms: u64,
@@ -30,7 +30,7 @@ pub(crate) struct Replacing {
     asked: u64,
 }
 
-impl Replacing {
+impl PeerReplacement {
     fn token(&self, asked: u64) -> String {
         format!("replace-{}-{}-{asked}", self.old, self.begun_ms)
     }
@@ -43,7 +43,7 @@ fn secret(token: &str) -> Digest {
 impl World {
     /// An operator goes on with a replacement, or begins one now and then.
     pub(crate) fn replace(&mut self) -> Result<(), String> {
-        let Some(Replacing { old, new, has_entered, .. }) = self.replacing else {
+        let Some(PeerReplacement { old, new, has_entered, .. }) = self.replacing else {
             self.replacing = self.begin_replacing();
             return Ok(());
         };
@@ -76,7 +76,7 @@ impl World {
     }
 
     /// Mostly of one whose disk is damaged, if there is any.
-    fn begin_replacing(&mut self) -> Option<Replacing> {
+    fn begin_replacing(&mut self) -> Option<PeerReplacement> {
         let members = self.seats.iter().filter(|seat| !seat.is_gone && self.laws.has(seat.id));
         let members: Vec<(PeerId, bool)> = members.map(|seat| (seat.id, seat.is_lost)).collect();
         let lost = members.iter().find(|(_, is_lost)| *is_lost);
@@ -90,7 +90,7 @@ impl World {
             && state.peers.get(&old.0).is_some_and(|peer| !peer.removed)
             && state.admits(&Command::ReplacePeer(wish)).is_ok();
         let replacing =
-            Replacing { old, begun_ms: self.now, new: None, has_entered: false, asked: 0 };
+            PeerReplacement { old, begun_ms: self.now, new: None, has_entered: false, asked: 0 };
         (is_due && is_possible).then_some(replacing)
     }
 
@@ -135,12 +135,16 @@ impl World {
 
     fn ask_leader(&mut self, commands: Vec<Command>) -> Result<(), String> {
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
-        self.serve(leader, |server, turn| server.propose(turn, commands, After::Nothing))
+        self.serve(leader, |server, turn| {
+            server.propose(turn, commands, ProposalContinuation::Nothing)
+        })
     }
 
     /// Whoever was to come and has not is not waited for.
     fn end_replacing(&mut self) {
-        if let Some(Replacing { new: Some(new), has_entered: false, .. }) = self.replacing.take() {
+        if let Some(PeerReplacement { new: Some(new), has_entered: false, .. }) =
+            self.replacing.take()
+        {
             self.seats[new.0 as usize - 1].is_gone = true;
         }
     }
@@ -156,15 +160,15 @@ impl World {
     }
 }
 
-impl Server {
+impl SimServer {
     /// Whose place another one has taken leaves; and where only one votes that is to leave, another one may.
-    pub(crate) fn relieve(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    pub(crate) fn relieve(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let members = self.peer.status().members;
         let relieved = replaced_peers(self.state(), &members).into_iter();
         let relieved = relieved.map(|(_, remove)| Command::RemovePeer(remove)).collect();
         let allows_two = allows_two(self.state(), &members);
         self.step(turn, RaftInput::AllowTwo(allows_two))?;
-        self.propose(turn, relieved, After::Nothing)
+        self.propose(turn, relieved, ProposalContinuation::Nothing)
     }
 }
 
@@ -187,8 +191,13 @@ mod tests {
 
     #[test]
     fn a_second_replacement_of_one_coordinator_has_tokens_of_its_own() {
-        let first =
-            Replacing { old: PeerId(1), begun_ms: 5, new: None, has_entered: false, asked: 0 };
-        assert_ne!(first.token(1), Replacing { begun_ms: 9, ..first }.token(1));
+        let first = PeerReplacement {
+            old: PeerId(1),
+            begun_ms: 5,
+            new: None,
+            has_entered: false,
+            asked: 0,
+        };
+        assert_ne!(first.token(1), PeerReplacement { begun_ms: 9, ..first }.token(1));
     }
 }

@@ -13,14 +13,14 @@ use runyard_state::entity::{Role, WorkerPhase};
 use runyard_state::{ApplyResult, Command, State};
 use runyard_types::{NodeName, Parent, ProjectName, WorkerKey, encode};
 
-use crate::people::has_role;
-use crate::summary::Summary;
+use crate::admin_actions::has_role;
+use crate::summary::SimSummary;
 
 /// Each value begins and ends with it. Whoever looks for it need look at one byte in so many only.
 const MARK: &str = "~~~~~~~~";
 
 /// Values by the names of their secrets.
-type Values = BTreeMap<String, Vec<u8>>;
+type SecretValues = BTreeMap<String, Vec<u8>>;
 
 /// The group's sealing key. It is never replaced here.
 fn key() -> EncryptionKey {
@@ -67,7 +67,7 @@ pub(crate) fn check_disk(disk: &SimDisk) -> Result<(), String> {
 
 /// An admin's call, with the nonce that the system's generator would give.
 #[derive(Debug, Clone)]
-pub(crate) struct Setting {
+pub(crate) struct SetSecretCall {
     pub(crate) name: SecretName,
     pub(crate) admin: String,
     /// The value has a byte that no variable can hold.
@@ -75,7 +75,7 @@ pub(crate) struct Setting {
     pub(crate) nonce: Nonce,
 }
 
-impl Setting {
+impl SetSecretCall {
     /// What a leader with this state proposes; `None` if it refuses.
     pub(crate) fn command(self, state: &State) -> Option<Command> {
         let mut value = value_of(&self.admin);
@@ -90,14 +90,14 @@ impl Setting {
 
 /// What a leader has answered a node that asked for the secrets of a worker.
 #[derive(Debug)]
-pub(crate) struct Given {
+pub(crate) struct SecretsDelivery {
     view: Arc<StateView>,
     node: NodeName,
     worker: WorkerKey,
-    answer: Result<Values, String>,
+    answer: Result<SecretValues, String>,
 }
 
-impl Given {
+impl SecretsDelivery {
     pub(crate) fn new(view: Arc<StateView>, node: NodeName, worker: WorkerKey) -> Self {
         let answer = match leader::secrets_for(&view.state, &node, &worker, || Ok(key().into())) {
             Ok(secrets) => {
@@ -141,9 +141,9 @@ pub(crate) fn may_change(command: &Command) -> bool {
 
 /// What admins have set, by the index from which it holds.
 #[derive(Debug, Default)]
-pub(crate) struct Secrets(BTreeMap<u64, Values>);
+pub(crate) struct SecretHistory(BTreeMap<u64, SecretValues>);
 
-impl Secrets {
+impl SecretHistory {
     /// Of a group that begins anew at that index.
     pub(crate) fn of(index: u64, state: &State) -> Self {
         let all = state.secrets.iter();
@@ -151,7 +151,7 @@ impl Secrets {
         Self([(index, values.collect())].into())
     }
 
-    fn at(&self, index: u64) -> Values {
+    fn at(&self, index: u64) -> SecretValues {
         self.0.range(..=index).next_back().map(|(_, values)| values.clone()).unwrap_or_default()
     }
 
@@ -186,7 +186,7 @@ impl Secrets {
 
     /// Whoever has the state after that entry, and the key, has what was set last, and nothing that was removed.
     pub(crate) fn check_opens(&self, index: u64, state: &State) -> Result<(), String> {
-        let mut opened = Values::new();
+        let mut opened = SecretValues::new();
         for ((project, name), secret) in state.secrets.iter() {
             let value = runyard_encryption::open_secret(&key(), project, name, &secret.sealed);
             let value =
@@ -200,10 +200,14 @@ impl Secrets {
     }
 
     /// A node was given what its worker is to have, and nothing else.
-    pub(crate) fn check_given(&self, given: &Given, summary: &mut Summary) -> Result<(), String> {
-        let Given { view, node, worker, answer } = given;
+    pub(crate) fn check_given(
+        &self,
+        given: &SecretsDelivery,
+        summary: &mut SimSummary,
+    ) -> Result<(), String> {
+        let SecretsDelivery { view, node, worker, answer } = given;
         let mut values = self.at(view.index);
-        let due: Option<Values> = given.names().and_then(|names| {
+        let due: Option<SecretValues> = given.names().and_then(|names| {
             names.into_iter().map(|name| values.remove_entry(name.as_str())).collect()
         });
         match answer {
@@ -221,7 +225,7 @@ impl Secrets {
     }
 }
 
-fn told(values: &Values) -> String {
+fn told(values: &SecretValues) -> String {
     let all = values.iter().map(|(name, value)| format!("{name}={}", value.escape_ascii()));
     format!("[{}]", all.collect::<Vec<_>>().join(", "))
 }

@@ -18,39 +18,39 @@ use runyard_state::{
 };
 use runyard_types::{AttemptKey, DurationMs, NodeName, TimestampMs, WorkerKey, encode};
 
-use crate::clock::Clock;
-use crate::leader::Leader;
-use crate::machine::{self, Journal, Machine};
-use crate::random::Random;
-use crate::seat::Seat;
-use crate::secrets::{self, Given};
-use crate::wire::{Answer, Asked, Call, Said, ToAgent, ToPeer};
+use crate::clock::SimClock;
+use crate::coordinator_host::CoordinatorHost;
+use crate::leader::SimLeader;
+use crate::random::SimRng;
+use crate::secrets::{self, SecretsDelivery};
+use crate::state_machine::{self, ApplyJournal, SimStateMachine};
+use crate::wire::{ToAgent, ToPeer, UserOperation, UserRequest, UserResponse, UserResult};
 
 const GROUP: ClusterId = ClusterId(1);
 const SEGMENT_BYTES: u64 = 256 << 10;
 
 /// A coordinator's turn to do something, and what comes of it for others.
 #[derive(Debug)]
-pub(crate) struct Turn<'a> {
+pub(crate) struct StepContext<'a> {
     /// Monotonic, on this machine.
     pub(crate) now: u64,
     pub(crate) wall: u64,
-    pub(crate) random: &'a mut Random,
-    pub(crate) out: Out,
+    pub(crate) random: &'a mut SimRng,
+    pub(crate) out: ServerOutput,
 }
 
-impl<'a> Turn<'a> {
-    pub(crate) fn new(now: u64, clock: Clock, random: &'a mut Random) -> Self {
-        Self { now: clock.ticks(now), wall: clock.wall(now), random, out: Out::default() }
+impl<'a> StepContext<'a> {
+    pub(crate) fn new(now: u64, clock: SimClock, random: &'a mut SimRng) -> Self {
+        Self { now: clock.ticks(now), wall: clock.wall(now), random, out: ServerOutput::default() }
     }
 }
 
 /// For the world outside.
 #[derive(Debug, Default)]
-pub(crate) struct Out {
+pub(crate) struct ServerOutput {
     pub(crate) peers: Vec<OutboundMessage>,
     pub(crate) agents: Vec<(NodeName, ToAgent)>,
-    pub(crate) users: Vec<Answer>,
+    pub(crate) users: Vec<UserResponse>,
     /// A snapshot to fetch from another peer.
     pub(crate) fetch: Option<(PeerId, SnapshotMeta)>,
     /// Reads that were served: the index that was known when they were asked, and the one they were served at.
@@ -66,12 +66,12 @@ pub(crate) struct Out {
     /// Revisions that it has asked for, each with what it saw then.
     pub(crate) deploys: Vec<(Arc<StateView>, Deploy)>,
     /// What nodes were answered that asked for secrets.
-    pub(crate) given: Vec<Given>,
+    pub(crate) given: Vec<SecretsDelivery>,
 }
 
 /// What goes on when a proposal has its reply.
 #[derive(Debug)]
-pub(crate) enum After {
+pub(crate) enum ProposalContinuation {
     Nothing,
     Hello { node: NodeName, hello: Box<Hello> },
     Report { node: NodeName, finished: Vec<AttemptKey> },
@@ -80,7 +80,7 @@ pub(crate) enum After {
 }
 
 #[derive(Debug)]
-enum Question {
+enum ReadContinuation {
     /// Whether all of earlier terms is applied here, so that this peer may begin to lead.
     Lead {
         term: u64,
@@ -105,17 +105,17 @@ enum Question {
 
 /// A coordinator that runs. All but the peer's directory is lost with it.
 #[derive(Debug)]
-pub(crate) struct Server {
-    pub(crate) peer: LockstepPeer<Machine>,
-    pub(crate) journal: Journal,
+pub(crate) struct SimServer {
+    pub(crate) peer: LockstepPeer<SimStateMachine>,
+    pub(crate) journal: ApplyJournal,
     /// The newest state version that its program knows.
     knows: u32,
     last_id: u64,
-    after: BTreeMap<u64, After>,
-    questions: BTreeMap<u64, Question>,
+    after: BTreeMap<u64, ProposalContinuation>,
+    questions: BTreeMap<u64, ReadContinuation>,
     /// The term in which it last asked whether it may begin.
     asked: u64,
-    pub(crate) leader: Option<Leader>,
+    pub(crate) leader: Option<SimLeader>,
     view: Arc<StateView>,
     /// Since when something waits for its disk.
     writes_since: Option<u64>,
@@ -160,17 +160,19 @@ pub(crate) fn restore(
         &dir(),
         disk,
         &founding,
-        &machine::serialise(generation, state),
+        &state_machine::serialise(generation, state),
     )
 }
 
 /// What a peer has whose group is lost.
-pub(crate) fn salvage(seat: &Seat) -> Result<RecoveredPeer<Machine>, StartError> {
-    let machine = Machine::new(Journal::default(), seat.knows());
+pub(crate) fn salvage(
+    seat: &CoordinatorHost,
+) -> Result<RecoveredPeer<SimStateMachine>, StartError> {
+    let machine = SimStateMachine::new(ApplyJournal::default(), seat.knows());
     runyard_consensus::salvage(config(seat, None), Arc::new(seat.disk.clone()), machine)
 }
 
-fn config(seat: &Seat, generation: Option<u64>) -> RaftConfig {
+fn config(seat: &CoordinatorHost, generation: Option<u64>) -> RaftConfig {
     RaftConfig {
         segment_bytes: SEGMENT_BYTES,
         snapshot_every_entries: seat.snapshot_every,
@@ -180,12 +182,12 @@ fn config(seat: &Seat, generation: Option<u64>) -> RaftConfig {
     }
 }
 
-impl Server {
+impl SimServer {
     /// `generation`: as its configuration says.
-    pub(crate) fn start(seat: &Seat, generation: u64) -> Result<Self, StartError> {
+    pub(crate) fn start(seat: &CoordinatorHost, generation: u64) -> Result<Self, StartError> {
         let config = config(seat, Some(generation));
-        let journal = Journal::default();
-        let machine = Machine::new(journal.clone(), seat.knows());
+        let journal = ApplyJournal::default();
+        let machine = SimStateMachine::new(journal.clone(), seat.knows());
         let peer = LockstepPeer::start(config, Arc::new(seat.disk.clone()), machine)?;
         Ok(Self {
             peer,
@@ -226,7 +228,11 @@ impl Server {
     }
 
     /// Takes in a message from whomever.
-    pub(crate) fn take(&mut self, turn: &mut Turn<'_>, message: ToPeer) -> Result<(), FatalError> {
+    pub(crate) fn take(
+        &mut self,
+        turn: &mut StepContext<'_>,
+        message: ToPeer,
+    ) -> Result<(), FatalError> {
         match message {
             ToPeer::Raft(bytes) => self.step(turn, RaftInput::Message(bytes)),
             ToPeer::Agent(node, message) if self.leader.is_some() => {
@@ -238,39 +244,41 @@ impl Server {
             }
             ToPeer::User(call) => self.answer(turn, call),
             ToPeer::Announcement(peer) => {
-                self.propose(turn, vec![Command::SetPeer(peer)], After::Nothing)
+                self.propose(turn, vec![Command::SetPeer(peer)], ProposalContinuation::Nothing)
             }
         }
     }
 
-    fn answer(&mut self, turn: &mut Turn<'_>, call: Call) -> Result<(), FatalError> {
-        let Call { user, number, asked } = call;
+    fn answer(&mut self, turn: &mut StepContext<'_>, call: UserRequest) -> Result<(), FatalError> {
+        let UserRequest { user, number, asked } = call;
         let command = match asked {
-            Asked::Read { known } => {
+            UserOperation::Read { known } => {
                 self.last_id += 1;
-                self.questions.insert(self.last_id, Question::User { user, number, known });
+                self.questions.insert(self.last_id, ReadContinuation::User { user, number, known });
                 return self.step(turn, RaftInput::Read { id: self.last_id });
             }
-            Asked::Submit(submission) => Some(Command::SubmitRun(submission)),
-            Asked::Change(command) => Some(*command),
-            Asked::Once(once) if self.state().remembers_answers() => Some(Command::Once(once)),
-            Asked::Once(once) => Some(once.command),
-            Asked::SetSecret(setting) => setting.command(self.state()),
+            UserOperation::Submit(submission) => Some(Command::SubmitRun(submission)),
+            UserOperation::Change(command) => Some(*command),
+            UserOperation::Once(once) if self.state().remembers_answers() => {
+                Some(Command::Once(once))
+            }
+            UserOperation::Once(once) => Some(once.command),
+            UserOperation::SetSecret(setting) => setting.command(self.state()),
         };
         if self.leader.is_none() {
-            let said = Said::Elsewhere(self.peer.status().leader);
-            turn.out.users.push(Answer { user, number, said });
+            let said = UserResult::Elsewhere(self.peer.status().leader);
+            turn.out.users.push(UserResponse { user, number, said });
             return Ok(());
         }
         let Some(command) = command.filter(|command| self.state().admits(command).is_ok()) else {
-            turn.out.users.push(Answer { user, number, said: Said::Refused });
+            turn.out.users.push(UserResponse { user, number, said: UserResult::Refused });
             return Ok(());
         };
-        self.propose(turn, vec![command], After::User { user, number })
+        self.propose(turn, vec![command], ProposalContinuation::User { user, number })
     }
 
     /// The group is to know where this coordinator is, and which program it runs.
-    pub(crate) fn announce(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    pub(crate) fn announce(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let own = self.peer.identity().peer;
         let known = self.state().peers.get(&own.0);
         if known.is_some_and(|known| known.removed || known.state_version == self.knows) {
@@ -284,7 +292,7 @@ impl Server {
             state_version: self.knows,
         };
         if self.leader.is_some() {
-            return self.propose(turn, vec![Command::SetPeer(peer)], After::Nothing);
+            return self.propose(turn, vec![Command::SetPeer(peer)], ProposalContinuation::Nothing);
         }
         turn.out.announcement = self.peer.status().leader.map(|leader| (leader, peer));
         Ok(())
@@ -293,25 +301,25 @@ impl Server {
     /// A heartbeat is answered when a quorum still follows this peer.
     pub(crate) fn ask_for(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         node: NodeName,
         session: u64,
         sent: u64,
     ) -> Result<(), FatalError> {
         self.last_id += 1;
-        self.questions.insert(self.last_id, Question::Beat { node, session, sent });
+        self.questions.insert(self.last_id, ReadContinuation::Beat { node, session, sent });
         self.step(turn, RaftInput::Read { id: self.last_id })
     }
 
     /// Whose an attempt is now, only a leader knows that still is one.
     pub(crate) fn ask_for_secrets(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         node: NodeName,
         worker: WorkerKey,
     ) -> Result<(), FatalError> {
         self.last_id += 1;
-        self.questions.insert(self.last_id, Question::Secrets { node, worker });
+        self.questions.insert(self.last_id, ReadContinuation::Secrets { node, worker });
         self.step(turn, RaftInput::Read { id: self.last_id })
     }
 
@@ -324,9 +332,9 @@ impl Server {
     /// Proposes one entry, if this peer leads. What follows from its reply follows whenever that comes.
     pub(crate) fn propose(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         commands: Vec<Command>,
-        after: After,
+        after: ProposalContinuation,
     ) -> Result<(), FatalError> {
         let min_version = self.state().version;
         let Some(leader) = self.leader.as_mut().filter(|_| !commands.is_empty()) else {
@@ -344,7 +352,7 @@ impl Server {
     /// Asks for another membership. Whether it comes to pass is seen in the log.
     pub(crate) fn change(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         change: MembershipChange,
     ) -> Result<(), FatalError> {
         self.last_id += 1;
@@ -352,13 +360,17 @@ impl Server {
     }
 
     /// Gives the product's peer something to do, and carries out what follows from it.
-    pub(crate) fn step(&mut self, turn: &mut Turn<'_>, input: RaftInput) -> Result<(), FatalError> {
+    pub(crate) fn step(
+        &mut self,
+        turn: &mut StepContext<'_>,
+        input: RaftInput,
+    ) -> Result<(), FatalError> {
         let effects = self.peer.step([input])?;
         self.carry_out(turn, effects)
     }
 
     /// Time has passed. A leader whose disk takes too long is not to lead.
-    pub(crate) fn tick(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    pub(crate) fn tick(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         self.step(turn, RaftInput::Tick)?;
         if !self.is_held_up(turn.now, SLOW_DISK.as_millis() as u64) {
             return Ok(());
@@ -373,14 +385,14 @@ impl Server {
     }
 
     /// Its disk has come to what waits.
-    pub(crate) fn write(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    pub(crate) fn write(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let effects = self.peer.write()?;
         self.writes_since = None;
         self.carry_out(turn, effects)
     }
 
     /// Right after the start. Whoever is alone leads at once.
-    pub(crate) fn wake(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    pub(crate) fn wake(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let effects = self.peer.step([])?;
         self.carry_out(turn, effects)
     }
@@ -388,7 +400,7 @@ impl Server {
     /// A snapshot arrived that this peer had asked for.
     pub(crate) fn receive(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         mark: &SnapshotMeta,
         bytes: &[u8],
     ) -> Result<(), FatalError> {
@@ -398,7 +410,7 @@ impl Server {
 
     fn carry_out(
         &mut self,
-        turn: &mut Turn<'_>,
+        turn: &mut StepContext<'_>,
         effects: StepEffects<Vec<ApplyResult>>,
     ) -> Result<(), FatalError> {
         match self.peer.is_writing() {
@@ -418,25 +430,27 @@ impl Server {
         for (id, read) in effects.reads {
             let Some(question) = self.questions.remove(&id) else { continue };
             match (question, read) {
-                (Question::User { user, number, known }, Ok(_)) => {
+                (ReadContinuation::User { user, number, known }, Ok(_)) => {
                     turn.out.reads.push((known, self.index()));
-                    turn.out.users.push(Answer { user, number, said: Said::Done });
+                    turn.out.users.push(UserResponse { user, number, said: UserResult::Done });
                 }
-                (Question::Lead { term }, Ok(_)) => {
+                (ReadContinuation::Lead { term }, Ok(_)) => {
                     let status = self.peer.status();
                     if status.role == RaftRole::Leader && status.term == term {
-                        self.leader = Some(Leader::new(term, turn.now));
+                        self.leader = Some(SimLeader::new(term, turn.now));
                     }
                 }
-                (Question::Beat { node, session, sent }, Ok(_)) => {
+                (ReadContinuation::Beat { node, session, sent }, Ok(_)) => {
                     self.confirm(turn, node, session, sent);
                 }
-                (Question::Secrets { node, worker }, Ok(_)) => {
-                    turn.out.given.push(Given::new(self.view(), node, worker));
+                (ReadContinuation::Secrets { node, worker }, Ok(_)) => {
+                    turn.out.given.push(SecretsDelivery::new(self.view(), node, worker));
                 }
-                (Question::Lead { .. }, Err(_)) => self.asked = 0,
+                (ReadContinuation::Lead { .. }, Err(_)) => self.asked = 0,
                 (
-                    Question::User { .. } | Question::Beat { .. } | Question::Secrets { .. },
+                    ReadContinuation::User { .. }
+                    | ReadContinuation::Beat { .. }
+                    | ReadContinuation::Secrets { .. },
                     Err(_),
                 ) => {}
             }
@@ -445,7 +459,7 @@ impl Server {
     }
 
     /// Whoever is elected asks first whether he knows all that was done; whoever is deposed forgets what he did.
-    fn lead_or_follow(&mut self, turn: &mut Turn<'_>) -> Result<(), FatalError> {
+    fn lead_or_follow(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let status = self.peer.status();
         self.leader.take_if(|leader| status.role != RaftRole::Leader || leader.term != status.term);
         if status.role != RaftRole::Leader || self.leader.is_some() || self.asked == status.term {
@@ -453,43 +467,43 @@ impl Server {
         }
         self.asked = status.term;
         self.last_id += 1;
-        self.questions.insert(self.last_id, Question::Lead { term: status.term });
+        self.questions.insert(self.last_id, ReadContinuation::Lead { term: status.term });
         self.step(turn, RaftInput::Read { id: self.last_id })
     }
 
     fn go_on(
         &mut self,
-        turn: &mut Turn<'_>,
-        after: After,
+        turn: &mut StepContext<'_>,
+        after: ProposalContinuation,
         applied: &[ApplyResult],
     ) -> Result<(), FatalError> {
         match after {
-            After::Nothing => Ok(()),
-            After::Hello { node, hello } => {
+            ProposalContinuation::Nothing => Ok(()),
+            ProposalContinuation::Hello { node, hello } => {
                 let is_welcome = applied.iter().all(|one| one.outcome.is_ok());
                 if is_welcome { self.welcome(turn, node, *hello) } else { Ok(()) }
             }
-            After::Report { node, finished } => {
+            ProposalContinuation::Report { node, finished } => {
                 let view = self.view();
                 let mut commands = Vec::new();
                 if let Some(leader) = &self.leader {
                     let released = |key| releases(&leader.live, &view.state, key);
                     commands.extend(finished.iter().flat_map(released));
                 }
-                self.propose(turn, commands, After::Nothing)?;
+                self.propose(turn, commands, ProposalContinuation::Nothing)?;
                 self.tell_orphans(turn, &node)
             }
-            After::Seal { node, life, worker, last } => {
+            ProposalContinuation::Seal { node, life, worker, last } => {
                 self.say_sealed(turn, node, life, worker, last);
                 Ok(())
             }
-            After::User { user, number } => {
+            ProposalContinuation::User { user, number } => {
                 let said = match applied.first().map(|one| &one.outcome) {
-                    Some(Ok(CommandReply::Run { name, .. })) => Said::Run(name.clone()),
-                    Some(Ok(_)) => Said::Done,
-                    Some(Err(_)) | None => Said::Refused,
+                    Some(Ok(CommandReply::Run { name, .. })) => UserResult::Run(name.clone()),
+                    Some(Ok(_)) => UserResult::Done,
+                    Some(Err(_)) | None => UserResult::Refused,
                 };
-                turn.out.users.push(Answer { user, number, said });
+                turn.out.users.push(UserResponse { user, number, said });
                 Ok(())
             }
         }
@@ -497,10 +511,12 @@ impl Server {
 }
 
 /// A proposal without a reply. Nobody knows whether it will be carried out; whoever wants it asks again.
-fn refused(turn: &mut Turn<'_>, after: &After, error: ProposeError) {
-    if let (After::User { user, number }, ProposeError::NotLeader { hint }) = (after, &error) {
-        let (user, number, said) = (*user, *number, Said::Elsewhere(*hint));
-        turn.out.users.push(Answer { user, number, said });
+fn refused(turn: &mut StepContext<'_>, after: &ProposalContinuation, error: ProposeError) {
+    if let (ProposalContinuation::User { user, number }, ProposeError::NotLeader { hint }) =
+        (after, &error)
+    {
+        let (user, number, said) = (*user, *number, UserResult::Elsewhere(*hint));
+        turn.out.users.push(UserResponse { user, number, said });
     }
     turn.out.refused.push(error);
 }

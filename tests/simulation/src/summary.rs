@@ -1,15 +1,15 @@
 //! Which history is played, what it held, and what did not hold in it.
 
-use crate::kind::Kinds;
+use crate::fault_kind::FaultKinds;
 
 /// Which history, and how much of it.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Options {
+pub struct SimOptions {
     pub seed: u64,
     /// Events with faults; then the world is healed and must come to rest.
     pub steps: u64,
     /// Faults that do not strike: another history, but for those that never would have.
-    pub without: Kinds,
+    pub without: FaultKinds,
     /// The longest time between two faults in ms, in place of the one that the seed draws.
     pub fault_ms: Option<u64>,
     /// Print each event.
@@ -18,7 +18,7 @@ pub struct Options {
 
 /// What a history held.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct SimSummary {
     /// Events in all, those of the healed world included.
     pub steps: u64,
     pub simulated_ms: u64,
@@ -120,7 +120,7 @@ pub struct Summary {
     pub state: String,
 }
 
-impl Summary {
+impl SimSummary {
     /// Counts another history's events with these.
     pub fn add(&mut self, other: &Self) {
         self.steps += other.steps;
@@ -181,17 +181,17 @@ impl Summary {
 
 /// A history in which something did not hold.
 #[derive(Debug, Clone)]
-pub struct Broken {
+pub struct InvariantViolation {
     /// Those that replay it: where the faults end decides the history as well.
-    pub options: Options,
+    pub options: SimOptions,
     pub step: u64,
     pub at_ms: u64,
     pub what: String,
 }
 
-impl std::fmt::Display for Broken {
+impl std::fmt::Display for InvariantViolation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { options: Options { seed, steps, without, fault_ms, .. }, step, at_ms, what } =
+        let Self { options: SimOptions { seed, steps, without, fault_ms, .. }, step, at_ms, what } =
             self;
         write!(f, "seed {seed}, step {step}, {at_ms} ms: {what}\nreplay: ")?;
         write!(
@@ -208,4 +208,4 @@ impl std::fmt::Display for Broken {
     }
 }
 
-impl std::error::Error for Broken {}
+impl std::error::Error for InvariantViolation {}

@@ -3,7 +3,7 @@
 use runyard_consensus::FatalError;
 use runyard_state::{Command, STATE_VERSION, SetVersion};
 
-use crate::server::After;
+use crate::server::ProposalContinuation;
 use crate::world::{World, leads};
 
 impl World {
@@ -31,7 +31,7 @@ impl World {
         }
         let raise = SetVersion { version: STATE_VERSION, principal: "ops".to_owned() };
         self.serve(leader, |server, turn| {
-            server.propose(turn, vec![Command::SetVersion(raise)], After::Nothing)
+            server.propose(turn, vec![Command::SetVersion(raise)], ProposalContinuation::Nothing)
         })
     }
 

@@ -5,7 +5,7 @@ use runyard_proto::agent::{DesiredSet, Hello, Report, SealRequest};
 use runyard_state::{Command, IdempotentCommand, SetPeer, SubmitRun};
 use runyard_types::{NodeName, RunName, WorkerKey};
 
-use crate::secrets::Setting;
+use crate::secrets::SetSecretCall;
 
 /// To a coordinator.
 #[derive(Debug, Clone)]
@@ -13,7 +13,7 @@ pub(crate) enum ToPeer {
     /// From another one.
     Raft(Vec<u8>),
     Agent(NodeName, ToServer),
-    User(Call),
+    User(UserRequest),
     /// Another coordinator tells where it is.
     Announcement(SetPeer),
 }
@@ -64,20 +64,20 @@ pub(crate) enum ToAgent {
 
 /// A user's question, by a number that its answer repeats.
 #[derive(Debug, Clone)]
-pub(crate) struct Call {
+pub(crate) struct UserRequest {
     pub(crate) user: usize,
     pub(crate) number: u64,
-    pub(crate) asked: Asked,
+    pub(crate) asked: UserOperation,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Asked {
+pub(crate) enum UserOperation {
     Submit(Box<SubmitRun>),
     /// Something that may as well come to nothing.
     Change(Box<Command>),
     /// The same with a key, by which it may come again.
     Once(Box<IdempotentCommand>),
-    SetSecret(Setting),
+    SetSecret(SetSecretCall),
     /// The newest state. `known`: the newest index that was applied anywhere when this was asked.
     Read {
         known: u64,
@@ -86,14 +86,14 @@ pub(crate) enum Asked {
 
 /// To a user.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
+pub(crate) struct UserResponse {
     pub(crate) user: usize,
     pub(crate) number: u64,
-    pub(crate) said: Said,
+    pub(crate) said: UserResult,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Said {
+pub(crate) enum UserResult {
     Run(RunName),
     Done,
     Refused,

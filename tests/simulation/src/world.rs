@@ -8,21 +8,21 @@ use runyard_state::entity::{Run, RunState, TokenKind};
 use runyard_state::{ArchiveRuns, Command, CreateToken, JoinNode, SetVersion, State};
 use runyard_types::{Digest, NodeName, WorkerKey};
 
-use crate::agent::{Agent, Local};
-use crate::client::{Client, Sight};
-use crate::clock::Clock;
-use crate::gateway::Gateway;
-use crate::history::History;
-use crate::kind::{Kind, Kinds};
-use crate::laws::Laws;
-use crate::network::{FAULT_MS_MIN, Network, Place, Weather};
-use crate::random::Random;
-use crate::replace::{Replacing, check_strangers};
-use crate::seat::Seat;
-use crate::server::{self, After, Server};
-use crate::summary::{Broken, Options, Summary};
-use crate::wire::{Answer, ToAgent, ToPeer};
-use crate::{people, secrets, witness};
+use crate::agent::{HostEvent, SimAgent};
+use crate::client::{ClientView, SimClients};
+use crate::clock::SimClock;
+use crate::coordinator_host::CoordinatorHost;
+use crate::fault_kind::{FaultKind, FaultKinds};
+use crate::gateway::SimGateway;
+use crate::history::AppliedHistory;
+use crate::network::{FAULT_MS_MIN, NetworkConditions, SimEndpoint, SimNetwork};
+use crate::raft_invariants::RaftInvariants;
+use crate::random::SimRng;
+use crate::replace::{PeerReplacement, check_strangers};
+use crate::server::{self, ProposalContinuation, SimServer};
+use crate::summary::{InvariantViolation, SimOptions, SimSummary};
+use crate::wire::{ToAgent, ToPeer, UserResponse};
+use crate::{admin_actions, invariants, secrets};
 
 /// Hosts and their devices.
 const HOSTS: [(&str, u32); 5] = [("n1", 2), ("n2", 2), ("n3", 2), ("n4", 1), ("n5", 0)];
@@ -38,13 +38,13 @@ const FULL_CHECK: u64 = 1_000;
 const DISK_CHECK: u64 = 5_000;
 
 #[derive(Debug, Clone)]
-pub(crate) enum Event {
+pub(crate) enum SimEvent {
     ToPeer(usize, ToPeer),
     /// From that coordinator.
     ToAgent(usize, NodeName, ToAgent),
-    ToUser(Answer),
+    ToUser(UserResponse),
     /// On the host, in the agent's life of that number.
-    Local(NodeName, u64, Local),
+    Local(NodeName, u64, HostEvent),
     /// Of a coordinator's consensus and of its reconcilers, in its life of that number.
     Tick(usize, u64),
     Reconcile(usize, u64),
@@ -81,16 +81,16 @@ pub(crate) enum Event {
 
 #[derive(Debug)]
 pub(crate) struct World {
-    pub(crate) options: Options,
+    pub(crate) options: SimOptions,
     pub(crate) now: u64,
     step: u64,
     order: u64,
-    pub(crate) queue: BTreeMap<(u64, u64), Event>,
-    pub(crate) random: Random,
+    pub(crate) queue: BTreeMap<(u64, u64), SimEvent>,
+    pub(crate) random: SimRng,
     /// That of people who serve models and keep secrets, if there are any.
-    pub(crate) people: Option<Random>,
-    pub(crate) network: Network,
-    pub(crate) seats: Vec<Seat>,
+    pub(crate) people: Option<SimRng>,
+    pub(crate) network: SimNetwork,
+    pub(crate) seats: Vec<CoordinatorHost>,
     /// Of the group; raised by each recovery.
     pub(crate) generation: u64,
     /// The generation in which the group last began anew, 0 if it never did.
@@ -101,25 +101,25 @@ pub(crate) struct World {
     pub(crate) backup: Option<State>,
     /// Between two ticks of consensus.
     pub(crate) tick_ms: u64,
-    pub(crate) laws: Laws,
+    pub(crate) laws: RaftInvariants,
     /// A change of the group that is under way.
     pub(crate) goal: Option<MembershipChange>,
-    pub(crate) replacing: Option<Replacing>,
-    pub(crate) history: History,
-    pub(crate) hosts: BTreeMap<NodeName, Agent>,
+    pub(crate) replacing: Option<PeerReplacement>,
+    pub(crate) history: AppliedHistory,
+    pub(crate) hosts: BTreeMap<NodeName, SimAgent>,
     /// Hosts that stand still, until when.
     pub(crate) paused: BTreeMap<NodeName, u64>,
-    pub(crate) client: Client,
+    pub(crate) client: SimClients,
     pub(crate) started: BTreeMap<WorkerKey, u64>,
     pub(crate) faults: bool,
-    pub(crate) summary: Summary,
+    pub(crate) summary: SimSummary,
 }
 
 /// Plays one history.
 ///
 /// # Errors
 /// The first thing that did not hold, with the seed that replays it.
-pub fn run(options: Options) -> Result<Summary, Broken> {
+pub fn run(options: SimOptions) -> Result<SimSummary, InvariantViolation> {
     let mut world = World::new(options);
     // What the product asserts is checked here as well.
     let played = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.play()));
@@ -131,28 +131,31 @@ pub fn run(options: Options) -> Result<Summary, Broken> {
             Err(panic) => format!("panic: {}", panic.downcast_ref::<&str>().unwrap_or(&"?")),
         },
     };
-    Err(Broken { options, step: world.step, at_ms: world.now, what })
+    Err(InvariantViolation { options, step: world.step, at_ms: world.now, what })
 }
 
 impl World {
-    fn new(options: Options) -> Self {
-        let mut random = Random::new(options.seed);
-        let mut weather = Weather::draw(&mut random);
+    fn new(options: SimOptions) -> Self {
+        let mut random = SimRng::new(options.seed);
+        let mut weather = NetworkConditions::draw(&mut random);
         weather.fault_ms = options.fault_ms.unwrap_or(weather.fault_ms).max(FAULT_MS_MIN);
-        let network = Network::new(weather);
+        let network = SimNetwork::new(weather);
         let peers = *random.pick(&[1, 3, 3, 3, 5]).unwrap_or(&3);
         // Some histories see an upgrade, and others only the newest program.
         let is_next = random.chance(600);
-        let seats: Vec<Seat> =
-            (1..=peers).map(|id| Seat::new(PeerId(id), is_next, &mut random)).collect();
+        let seats: Vec<CoordinatorHost> =
+            (1..=peers).map(|id| CoordinatorHost::new(PeerId(id), is_next, &mut random)).collect();
         let hosts = HOSTS.iter().map(|(name, devices)| {
             let name = NodeName::new(name).expect("our own names are valid");
-            (name.clone(), Agent::new(name, *devices, Clock::draw(&mut random), 0..seats.len()))
+            (
+                name.clone(),
+                SimAgent::new(name, *devices, SimClock::draw(&mut random), 0..seats.len()),
+            )
         });
-        let mut hosts: BTreeMap<NodeName, Agent> = hosts.collect();
-        let people = people::draw(options.seed);
+        let mut hosts: BTreeMap<NodeName, SimAgent> = hosts.collect();
+        let people = admin_actions::draw(options.seed);
         for host in hosts.values_mut().filter(|_| people.is_some()) {
-            host.gateway = GATEWAYS.contains(&host.name.as_str()).then(Gateway::default);
+            host.gateway = GATEWAYS.contains(&host.name.as_str()).then(SimGateway::default);
         }
         let tick_ms = *random.pick(&[50, 250, 500, 500, 500]).unwrap_or(&500);
         Self {
@@ -170,16 +173,16 @@ impl World {
             anew: 0,
             backup: None,
             tick_ms,
-            laws: Laws::default(),
+            laws: RaftInvariants::default(),
             goal: None,
             replacing: None,
-            history: History::default(),
+            history: AppliedHistory::default(),
             hosts,
             paused: BTreeMap::new(),
-            client: Client::default(),
+            client: SimClients::default(),
             started: BTreeMap::new(),
             faults: true,
-            summary: Summary { peers, ..Summary::default() },
+            summary: SimSummary { peers, ..SimSummary::default() },
         }
     }
 
@@ -196,14 +199,14 @@ impl World {
         }
         self.join_hosts()?;
         for name in self.hosts.keys().cloned().collect::<Vec<_>>() {
-            self.after(1, Event::AgentUp(name.clone()));
-            self.after(500, Event::AgentTick(name));
+            self.after(1, SimEvent::AgentUp(name.clone()));
+            self.after(500, SimEvent::AgentTick(name));
         }
-        self.after(200, Event::Client);
-        self.after(5_000, Event::Fault);
-        self.after(10_000, Event::Operate);
+        self.after(200, SimEvent::Client);
+        self.after(5_000, SimEvent::Fault);
+        self.after(10_000, SimEvent::Operate);
         if self.people.is_some() {
-            self.after(100, Event::People);
+            self.after(100, SimEvent::People);
         }
         while self.step < self.options.steps {
             self.next()?;
@@ -215,7 +218,7 @@ impl World {
             if self.step.is_multiple_of(50) {
                 let Some(unrest) = self.unrest() else { break };
                 if self.now > healed + BOUND_MS {
-                    let stand = |seat: &Seat| Some(seat.server.as_ref()?.peer.status());
+                    let stand = |seat: &CoordinatorHost| Some(seat.server.as_ref()?.peer.status());
                     let peers: Vec<_> = self.seats.iter().filter_map(stand).collect();
                     return Err(format!(
                         "no rest {BOUND_MS} ms after the last fault: {unrest}; the coordinators: {peers:?}"
@@ -250,7 +253,7 @@ impl World {
             return Some(format!("a coordinator waits for its successor: {replacing:?}"));
         }
         for seat in self.seats.iter().filter(|seat| !seat.is_gone) {
-            let at = seat.server.as_ref().map(Server::index);
+            let at = seat.server.as_ref().map(SimServer::index);
             if at != Some(self.history.index()) {
                 return Some(format!(
                     "coordinator {} is at {at:?}, not {}",
@@ -259,7 +262,7 @@ impl World {
                 ));
             }
         }
-        witness::unrest(self.history.state(), &self.hosts)
+        invariants::unrest(self.history.state(), &self.hosts)
     }
 
     fn join_hosts(&mut self) -> Result<(), String> {
@@ -286,7 +289,9 @@ impl World {
         while self.history.state().nodes.is_empty() {
             if let Some(peer) = self.seats.iter().position(leads) {
                 let commands = commands.clone();
-                self.serve(peer, |server, turn| server.propose(turn, commands, After::Nothing))?;
+                self.serve(peer, |server, turn| {
+                    server.propose(turn, commands, ProposalContinuation::Nothing)
+                })?;
             }
             for _ in 0..20 * self.seats.len().pow(2) {
                 self.next()?;
@@ -295,34 +300,34 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn after(&mut self, ms: u64, event: Event) {
+    pub(crate) fn after(&mut self, ms: u64, event: SimEvent) {
         self.order += 1;
         self.queue.insert((self.now + ms, self.order), event);
     }
 
     /// Who stands still gets everything later, in the same order.
-    fn paused_until(&self, event: &Event) -> u64 {
+    fn paused_until(&self, event: &SimEvent) -> u64 {
         match event {
-            Event::ToPeer(peer, _)
-            | Event::Tick(peer, _)
-            | Event::Tell(peer, _)
-            | Event::Reconcile(peer, _)
-            | Event::Fetched { to: peer, .. }
-            | Event::Sent { from: peer, .. }
-            | Event::Written(peer, _)
-            | Event::Archive(peer, ..) => self.seats[*peer].paused_until,
-            Event::ToAgent(_, name, _) | Event::AgentTick(name) | Event::Local(name, ..) => {
-                self.paused.get(name).copied().unwrap_or(0)
-            }
-            Event::ToUser(_)
-            | Event::Fast(_)
-            | Event::Room(_)
-            | Event::PeerUp(_)
-            | Event::AgentUp(_)
-            | Event::Client
-            | Event::People
-            | Event::Operate
-            | Event::Fault => 0,
+            SimEvent::ToPeer(peer, _)
+            | SimEvent::Tick(peer, _)
+            | SimEvent::Tell(peer, _)
+            | SimEvent::Reconcile(peer, _)
+            | SimEvent::Fetched { to: peer, .. }
+            | SimEvent::Sent { from: peer, .. }
+            | SimEvent::Written(peer, _)
+            | SimEvent::Archive(peer, ..) => self.seats[*peer].paused_until,
+            SimEvent::ToAgent(_, name, _)
+            | SimEvent::AgentTick(name)
+            | SimEvent::Local(name, ..) => self.paused.get(name).copied().unwrap_or(0),
+            SimEvent::ToUser(_)
+            | SimEvent::Fast(_)
+            | SimEvent::Room(_)
+            | SimEvent::PeerUp(_)
+            | SimEvent::AgentUp(_)
+            | SimEvent::Client
+            | SimEvent::People
+            | SimEvent::Operate
+            | SimEvent::Fault => 0,
         }
     }
 
@@ -350,85 +355,87 @@ impl World {
         Ok(())
     }
 
-    fn happen(&mut self, event: Event) -> Result<(), String> {
+    fn happen(&mut self, event: SimEvent) -> Result<(), String> {
         match event {
-            Event::ToPeer(to, message) => self.serve(to, |server, turn| server.take(turn, message)),
-            Event::ToAgent(from, to, message) => {
+            SimEvent::ToPeer(to, message) => {
+                self.serve(to, |server, turn| server.take(turn, message))
+            }
+            SimEvent::ToAgent(from, to, message) => {
                 self.host(&to, |host, _, random| host.take(from, message, random))
             }
-            Event::ToUser(answer) => {
+            SimEvent::ToUser(answer) => {
                 self.client.hear(answer);
                 Ok(())
             }
-            Event::Local(name, life, local) => {
-                let is_shims = matches!(local, Local::End { .. } | Local::Look(_));
+            SimEvent::Local(name, life, local) => {
+                let is_shims = matches!(local, HostEvent::End { .. } | HostEvent::Look(_));
                 let lasts = is_shims || self.hosts[&name].life == life;
                 match lasts {
                     true => self.host(&name, |host, now, random| host.local(local, now, random)),
                     false => Ok(()),
                 }
             }
-            Event::Tick(peer, life) => self.tick(peer, life),
-            Event::Reconcile(peer, life) if self.is_life(peer, life) => {
+            SimEvent::Tick(peer, life) => self.tick(peer, life),
+            SimEvent::Reconcile(peer, life) if self.is_life(peer, life) => {
                 let wait = self.random.between(5, 600);
-                self.after(wait, Event::Reconcile(peer, life));
-                self.serve(peer, Server::reconcile)
+                self.after(wait, SimEvent::Reconcile(peer, life));
+                self.serve(peer, SimServer::reconcile)
             }
-            Event::Tell(peer, life) if self.is_life(peer, life) => {
+            SimEvent::Tell(peer, life) if self.is_life(peer, life) => {
                 self.seats[peer].is_telling = false;
                 self.serve(peer, |server, turn| server.step(turn, RaftInput::Tell))
             }
-            Event::Fetched { to, life, from, mark } if self.is_life(to, life) => {
+            SimEvent::Fetched { to, life, from, mark } if self.is_life(to, life) => {
                 self.fetched(to, from, &mark)
             }
-            Event::Sent { from, life, to, arrived } if self.is_life(from, life) => {
+            SimEvent::Sent { from, life, to, arrived } if self.is_life(from, life) => {
                 let sent = RaftInput::SnapshotSent { to, arrived };
                 self.serve(from, |server, turn| server.step(turn, sent))
             }
-            Event::Archive(peer, life, written) if self.is_life(peer, life) => {
+            SimEvent::Archive(peer, life, written) if self.is_life(peer, life) => {
                 self.serve(peer, |server, turn| server.archive(turn, written))
             }
-            Event::Written(peer, life) if self.is_life(peer, life) => {
+            SimEvent::Written(peer, life) if self.is_life(peer, life) => {
                 self.seats[peer].is_writing = false;
-                self.serve(peer, Server::write)
+                self.serve(peer, SimServer::write)
             }
-            Event::Reconcile(..)
-            | Event::Tell(..)
-            | Event::Fetched { .. }
-            | Event::Sent { .. }
-            | Event::Written(..)
-            | Event::Archive(..) => Ok(()),
-            Event::Fast(peer) => {
+            SimEvent::Reconcile(..)
+            | SimEvent::Tell(..)
+            | SimEvent::Fetched { .. }
+            | SimEvent::Sent { .. }
+            | SimEvent::Written(..)
+            | SimEvent::Archive(..) => Ok(()),
+            SimEvent::Fast(peer) => {
                 self.seats[peer].slow_ms = None;
                 self.serve(peer, |server, turn| {
                     server.peer.set_slow(false);
                     server.write(turn)
                 })
             }
-            Event::Room(peer) => {
+            SimEvent::Room(peer) => {
                 self.seats[peer].disk.set_capacity(None);
                 Ok(())
             }
-            Event::PeerUp(peer) => self.server_up(peer),
-            Event::AgentTick(name) => {
-                self.after(1_000, Event::AgentTick(name.clone()));
+            SimEvent::PeerUp(peer) => self.server_up(peer),
+            SimEvent::AgentTick(name) => {
+                self.after(1_000, SimEvent::AgentTick(name.clone()));
                 self.let_go_of_orphans(&name)?;
                 self.host(&name, |host, now, random| host.tick(now, random))
             }
-            Event::AgentUp(name) if !self.hosts[&name].is_up() => {
+            SimEvent::AgentUp(name) if !self.hosts[&name].is_up() => {
                 self.host(&name, |host, _, random| host.start(random))
             }
-            Event::AgentUp(_) => Ok(()),
-            Event::Client => {
+            SimEvent::AgentUp(_) => Ok(()),
+            SimEvent::Client => {
                 self.use_it();
                 Ok(())
             }
-            Event::People => self.let_people_act(),
-            Event::Operate => self.operate(),
-            Event::Fault => {
+            SimEvent::People => self.let_people_act(),
+            SimEvent::Operate => self.operate(),
+            SimEvent::Fault => {
                 if self.faults {
                     let wait = self.random.between(FAULT_MS_MIN, self.network.weather.fault_ms);
-                    self.after(wait, Event::Fault);
+                    self.after(wait, SimEvent::Fault);
                     self.strike()?;
                 }
                 Ok(())
@@ -449,17 +456,17 @@ impl World {
             seat.ticks = false;
             return Ok(());
         }
-        self.after(self.tick_ms, Event::Tick(peer, life));
-        self.serve(peer, Server::tick)?;
+        self.after(self.tick_ms, SimEvent::Tick(peer, life));
+        self.serve(peer, SimServer::tick)?;
         self.check_disk(peer)
     }
 
     /// Where nothing strikes but slow disks, and of one coordinator at a time, that one does not lead for long.
     fn check_disk(&self, peer: usize) -> Result<(), String> {
-        let (seat, only) = (&self.seats[peer], Kinds::all_but(Kind::Slow));
+        let (seat, only) = (&self.seats[peer], FaultKinds::all_but(FaultKind::Slow));
         let can_move = self.options.without == only && self.laws.voters() > 2;
         let now = seat.clock.ticks(self.now);
-        let is_stuck = |server: &Server| server.is_held_up(now, HELD_UP_MAX_MS);
+        let is_stuck = |server: &SimServer| server.is_held_up(now, HELD_UP_MAX_MS);
         match &seat.server {
             Some(server) if can_move && leads(seat) && is_stuck(server) => {
                 Err(format!("{} leads, and has waited for its disk for long", seat.id))
@@ -470,11 +477,11 @@ impl World {
 
     fn use_it(&mut self) {
         let wait = self.random.between(50, 2_000);
-        self.after(wait, Event::Client);
+        self.after(wait, SimEvent::Client);
         let runs = || self.history.state().runs.values();
         let live = runs().filter(|run| !run.state.is_final()).count();
         let has_failed = |run: &&Arc<Run>| run.state.is_final() && run.state != RunState::Succeeded;
-        let sight = Sight {
+        let sight = ClientView {
             now: self.now,
             peers: self.in_use(),
             known: self.history.index(),
@@ -484,7 +491,11 @@ impl World {
         let read = self.random.chance(400).then(|| self.client.read(&sight, &mut self.random));
         let act = self.client.act(sight, &mut self.random);
         for (to, call) in read.into_iter().chain(act) {
-            self.send(Place::USERS, Place::peer(to), Event::ToPeer(to, ToPeer::User(call)));
+            self.send(
+                SimEndpoint::USERS,
+                SimEndpoint::peer(to),
+                SimEvent::ToPeer(to, ToPeer::User(call)),
+            );
         }
     }
 
@@ -505,14 +516,14 @@ impl World {
         }
         check_strangers(self.history.state())?;
         let (state, ended) = (self.history.state(), &self.history.ended);
-        witness::check_all(state, &self.hosts, &self.client.acknowledged, ended)
+        invariants::check_all(state, &self.hosts, &self.client.acknowledged, ended)
     }
 }
 
 /// Runs that may be live at one time.
 const LIVE_MAX: usize = 8;
 
-pub(crate) fn leads(seat: &Seat) -> bool {
+pub(crate) fn leads(seat: &CoordinatorHost) -> bool {
     seat.server.as_ref().is_some_and(|server| server.leader.is_some())
 }
 

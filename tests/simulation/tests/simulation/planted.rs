@@ -1,7 +1,7 @@
 //! Bugs that are planted are found, each by a seed that holds without it.
 
 use runyard_simulation::planted::{NAMES, plant, weed};
-use runyard_simulation::{Options, run};
+use runyard_simulation::{SimOptions, run};
 
 /// Most are found by one of the first ten.
 const SEEDS_MAX: u64 = 100;
@@ -11,7 +11,7 @@ const RARE: [&str; 4] = ["stale-read", "double-placement", "suffix-kept", "ungat
 /// A bug is planted for the thread that plays.
 fn is_found(name: &str) -> bool {
     (0..SEEDS_MAX).any(|seed| {
-        let options = Options { seed, steps: 15_000, ..Options::default() };
+        let options = SimOptions { seed, steps: 15_000, ..SimOptions::default() };
         assert!(plant(name), "{name} can be planted");
         let broken = run(options).is_err();
         weed();

@@ -1,6 +1,6 @@
 //! Histories of fixed seeds; `cargo run --profile simulation -p runyard-simulation -- --seconds 600` looks further.
 
-use runyard_simulation::{Kind, Kinds, Options, Summary, run};
+use runyard_simulation::{FaultKind, FaultKinds, SimOptions, SimSummary, run};
 
 const STEPS: u64 = 15_000;
 /// Histories that are played whatever is met in them.
@@ -13,7 +13,7 @@ fn scale() -> u64 {
 }
 
 /// What the histories must have held between them, or they prove little.
-fn met(total: &Summary) -> [(&'static str, u64); 41] {
+fn met(total: &SimSummary) -> [(&'static str, u64); 41] {
     [
         ("coordinators crashed", total.coordinator_crashes),
         ("elections", total.elections),
@@ -61,14 +61,14 @@ fn met(total: &Summary) -> [(&'static str, u64); 41] {
 
 #[test]
 fn invariants_hold_under_faults_for_one_seed() {
-    if let Err(broken) = run(Options { seed: 0, steps: STEPS, ..Options::default() }) {
+    if let Err(broken) = run(SimOptions { seed: 0, steps: STEPS, ..SimOptions::default() }) {
         panic!("{broken}");
     }
 }
 
 #[test]
 fn one_short_history_replays_identically() {
-    let options = Options { seed: 4_711, steps: 3_000, ..Options::default() };
+    let options = SimOptions { seed: 4_711, steps: 3_000, ..SimOptions::default() };
     assert_eq!(run(options).expect("nothing breaks"), run(options).expect("nothing breaks"));
 }
 
@@ -76,12 +76,12 @@ fn one_short_history_replays_identically() {
 #[test]
 #[ignore = "long: 30 to 300 seeds"]
 fn what_must_hold_holds_under_faults_and_rest_follows() {
-    let mut total = Summary::default();
+    let mut total = SimSummary::default();
     for seed in 0..SEEDS_MAX * scale() {
         if seed >= SEEDS * scale() && met(&total).iter().all(|(_, times)| *times > 0) {
             return;
         }
-        match run(Options { seed, steps: STEPS, ..Options::default() }) {
+        match run(SimOptions { seed, steps: STEPS, ..SimOptions::default() }) {
             Ok(summary) => total.add(&summary),
             Err(broken) => panic!("{broken}"),
         }
@@ -94,9 +94,9 @@ fn what_must_hold_holds_under_faults_and_rest_follows() {
 #[test]
 #[ignore = "long: searches seeds until a leader has a slow disk"]
 fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
-    let without = Kinds::all_but(Kind::Slow);
+    let without = FaultKinds::all_but(FaultKind::Slow);
     for seed in 0..SEEDS_MAX {
-        let options = Options { seed, steps: 4_000, without, fault_ms: Some(500), trace: false };
+        let options = SimOptions { seed, steps: 4_000, without, fault_ms: Some(500), trace: false };
         match run(options) {
             Ok(summary) if summary.handed_over > 0 => return,
             Ok(_) => {}
@@ -111,7 +111,7 @@ fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
 fn a_seed_replays_to_the_last_byte() {
     // Up to the first history in which secrets are sealed.
     for seed in 4_711..4_711 + SEEDS_MAX {
-        let options = Options { seed, steps: 3_000, ..Options::default() };
+        let options = SimOptions { seed, steps: 3_000, ..SimOptions::default() };
         let first = run(options).expect("nothing breaks");
         let again = run(options).expect("nothing breaks");
         assert_eq!(first, again);

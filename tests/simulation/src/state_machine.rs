@@ -11,7 +11,7 @@ use crate::{aliases, deployments, secrets};
 
 /// An entry as a peer applied it.
 #[derive(Debug, Clone)]
-pub(crate) struct Record {
+pub(crate) struct AppliedEntry {
     pub(crate) index: u64,
     pub(crate) applied: Vec<ApplyResult>,
     /// Those of its commands that may change an alias, a deployment or a secret, and were not refused.
@@ -22,7 +22,7 @@ pub(crate) struct Record {
     pub(crate) state: State,
 }
 
-impl Record {
+impl AppliedEntry {
     /// Prints what came of the entry.
     pub(crate) fn tell(&self, now: u64) {
         for one in &self.applied {
@@ -37,32 +37,32 @@ impl Record {
 
 /// What was applied since somebody last looked.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Journal(Arc<Mutex<Vec<Record>>>);
+pub(crate) struct ApplyJournal(Arc<Mutex<Vec<AppliedEntry>>>);
 
-impl Journal {
-    pub(crate) fn take(&self) -> Vec<Record> {
+impl ApplyJournal {
+    pub(crate) fn take(&self) -> Vec<AppliedEntry> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn add(&self, record: Record) {
+    fn add(&self, record: AppliedEntry) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(record);
     }
 }
 
 /// Applies entries to the product's state.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct SimStateMachine {
     pub(crate) state: State,
     pub(crate) index: u64,
-    journal: Journal,
+    journal: ApplyJournal,
     /// The newest state version that its program knows.
     knows: u32,
     /// The entry that was admitted and comes next.
     next: Option<Entry>,
 }
 
-impl Machine {
-    pub(crate) fn new(journal: Journal, knows: u32) -> Self {
+impl SimStateMachine {
+    pub(crate) fn new(journal: ApplyJournal, knows: u32) -> Self {
         Self { state: first_state(), index: 0, journal, knows, next: None }
     }
 }
@@ -85,7 +85,7 @@ pub(crate) fn serialise(index: u64, state: &State) -> Vec<u8> {
     bytes
 }
 
-impl StateMachine for Machine {
+impl StateMachine for SimStateMachine {
     type Reply = Vec<ApplyResult>;
 
     fn admit(&mut self, _index: u64, data: &[u8]) -> Result<(), CannotApply> {
@@ -122,7 +122,7 @@ impl StateMachine for Machine {
         };
         let applied: Vec<ApplyResult> = entry.commands.into_iter().map(apply).collect();
         let state = self.state.clone();
-        self.journal.add(Record { index, applied: applied.clone(), moves, keys, state });
+        self.journal.add(AppliedEntry { index, applied: applied.clone(), moves, keys, state });
         applied
     }
 

@@ -6,20 +6,20 @@ use runyard_consensus::PeerId;
 use runyard_consensus::sim::{CrashMode, SimDisk};
 use runyard_state::STATE_VERSION;
 
-use crate::clock::Clock;
-use crate::laws::Seen;
-use crate::random::Random;
-use crate::server::Server;
+use crate::clock::SimClock;
+use crate::raft_invariants::ObservedLog;
+use crate::random::SimRng;
+use crate::server::SimServer;
 
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct CoordinatorHost {
     pub(crate) id: PeerId,
     pub(crate) disk: SimDisk,
-    pub(crate) clock: Clock,
+    pub(crate) clock: SimClock,
     /// Entries between two snapshots.
     pub(crate) snapshot_every: u64,
     /// `None` while it is down.
-    pub(crate) server: Option<Server>,
+    pub(crate) server: Option<SimServer>,
     /// Counts its lives: what a dead one had planned does not happen.
     pub(crate) life: u64,
     /// Its clock ticks for consensus, as it does where there are others.
@@ -44,16 +44,16 @@ pub(crate) struct Seat {
     pub(crate) is_lost: bool,
     /// In which it last began.
     pub(crate) generation: u64,
-    pub(crate) seen: Seen,
+    pub(crate) seen: ObservedLog,
 }
 
-impl Seat {
+impl CoordinatorHost {
     /// `is_next`: whether its program is the newest.
-    pub(crate) fn new(id: PeerId, is_next: bool, random: &mut Random) -> Self {
+    pub(crate) fn new(id: PeerId, is_next: bool, random: &mut SimRng) -> Self {
         Self {
             id,
             disk: SimDisk::new(),
-            clock: Clock::draw(random),
+            clock: SimClock::draw(random),
             snapshot_every: *random.pick(&[10, 50, 400]).unwrap_or(&50),
             server: None,
             life: 0,
@@ -68,7 +68,7 @@ impl Seat {
             rot: None,
             is_lost: false,
             generation: 1,
-            seen: Seen::default(),
+            seen: ObservedLog::default(),
         }
     }
 
@@ -83,7 +83,7 @@ impl Seat {
     }
 
     /// What its disk still has after the process ended, and perhaps the power with it.
-    pub(crate) fn crash(&mut self, random: &mut Random) {
+    pub(crate) fn crash(&mut self, random: &mut SimRng) {
         let plan = match random.below(4) {
             0 => CrashMode::KeepNothing,
             1 => CrashMode::KeepAll,

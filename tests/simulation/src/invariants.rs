@@ -6,11 +6,11 @@ use runyard_state::entity::{Attempt, Liveness, Task, TaskState, WorkerPhase};
 use runyard_state::{ApplyResult, EventKind, State, check_invariants};
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, ProjectName, RunName, Uid, WorkerKey};
 
-use crate::agent::Agent;
-use crate::checkpoints::Ended;
-use crate::node::{End, Process};
+use crate::agent::SimAgent;
+use crate::checkpoints::FinalCheckpoints;
+use crate::node::{ProcessExit, SimProcess};
 
-type Hosts = BTreeMap<NodeName, Agent>;
+type Hosts = BTreeMap<NodeName, SimAgent>;
 
 /// Whether the state has the worker on that node, and takes it for alive.
 pub(crate) fn is_known(state: &State, node: &NodeName, key: &WorkerKey) -> bool {
@@ -33,7 +33,7 @@ fn alive<'a>(
 ) -> impl Iterator<Item = &'a WorkerKey> {
     let processes = hosts[node].processes.iter().filter(|(_, process)| process.alive);
     let counts =
-        |(key, process): &(&WorkerKey, &Process)| !process.is_old || is_known(state, node, key);
+        |(key, process): &(&WorkerKey, &SimProcess)| !process.is_old || is_known(state, node, key);
     processes.filter(counts).map(|(key, _)| key)
 }
 
@@ -265,7 +265,7 @@ fn check_worker(
         return Err(format!("{key} is released, and its process lives"));
     }
     if outcome == Some(&Outcome::Succeeded)
-        && process.is_none_or(|process| process.alive || process.end != End::Success)
+        && process.is_none_or(|process| process.alive || process.end != ProcessExit::Success)
     {
         return Err(format!("{key} succeeded, and its process did not: {process:?}"));
     }
@@ -286,7 +286,7 @@ pub(crate) fn check_all(
     state: &State,
     hosts: &Hosts,
     acknowledged: &BTreeMap<Uid, RunName>,
-    ended: &Ended,
+    ended: &FinalCheckpoints,
 ) -> Result<(), String> {
     if let Some(violation) = check_invariants(state).into_iter().next() {
         return Err(violation.0);

@@ -13,12 +13,12 @@ use runyard_types::{Digest, ProjectName, WorkerKey};
 
 use crate::client::submission_of;
 use crate::deployments::deployment;
-use crate::network::Place;
-use crate::random::Random;
-use crate::secrets::Setting;
-use crate::server::After;
-use crate::wire::{Asked, Call, ToPeer, ToServer};
-use crate::world::{Event, World, leads};
+use crate::network::SimEndpoint;
+use crate::random::SimRng;
+use crate::secrets::SetSecretCall;
+use crate::server::ProposalContinuation;
+use crate::wire::{ToPeer, ToServer, UserOperation, UserRequest};
+use crate::world::{SimEvent, World, leads};
 use crate::{aliases, pipelines};
 
 const ADMIN: &str = "ops";
@@ -30,8 +30,8 @@ const FICKLE: &str = "bob";
 const LIVE_MAX: usize = 3;
 
 /// Their source of chance, if the history of that seed has them.
-pub(crate) fn draw(seed: u64) -> Option<Random> {
-    let mut random = Random::new(!seed);
+pub(crate) fn draw(seed: u64) -> Option<SimRng> {
+    let mut random = SimRng::new(!seed);
     random.chance(250).then_some(random)
 }
 
@@ -52,16 +52,21 @@ impl World {
         };
         let (pries, is_new) = (pry(state, random).filter(|_| self.faults), state.users.is_empty());
         let host = random.below(self.hosts.len() as u64) as usize;
-        self.after(wait, Event::People);
+        self.after(wait, SimEvent::People);
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
         if is_new {
-            return self
-                .serve(leader, |server, turn| server.propose(turn, users(), After::Nothing));
+            return self.serve(leader, |server, turn| {
+                server.propose(turn, users(), ProposalContinuation::Nothing)
+            });
         }
         if let Some(asked) = asked {
             // No call of theirs is asked again, so none needs a number.
-            let call = ToPeer::User(Call { user: 0, number: 0, asked });
-            self.send(Place::USERS, Place::peer(leader), Event::ToPeer(leader, call));
+            let call = ToPeer::User(UserRequest { user: 0, number: 0, asked });
+            self.send(
+                SimEndpoint::USERS,
+                SimEndpoint::peer(leader),
+                SimEvent::ToPeer(leader, call),
+            );
         }
         if let Some((worker, host)) = pries.zip(self.hosts.keys().nth(host).cloned()) {
             self.say(&host, leader, ToServer::Secrets(worker));
@@ -92,11 +97,11 @@ fn set_user(name: &str, role: Role, disabled: bool) -> Command {
     })
 }
 
-fn change(command: Command) -> Asked {
-    Asked::Change(Box::new(command))
+fn change(command: Command) -> UserOperation {
+    UserOperation::Change(Box::new(command))
 }
 
-fn wish(state: &State, now: u64, random: &mut Random) -> Option<Asked> {
+fn wish(state: &State, now: u64, random: &mut SimRng) -> Option<UserOperation> {
     let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
     let name = SecretName::new(random.pick(&["KEY", "TOKEN"])?).ok()?;
     let own = state.runs.values().filter(|run| run.principal == FICKLE && !run.state.is_final());
@@ -106,7 +111,7 @@ fn wish(state: &State, now: u64, random: &mut Random) -> Option<Asked> {
             let versions = state.models.values().next().map_or(0, |model| model.versions.len());
             let text = pipelines::of_people(versions as u64, random);
             let submission = submission_of(&text, FICKLE, now, random.below(1 << 60));
-            return Some(Asked::Submit(Box::new(submission)));
+            return Some(UserOperation::Submit(Box::new(submission)));
         }
         45..48 => {
             let run = (*random.pick(&live)?).clone();
@@ -121,7 +126,12 @@ fn wish(state: &State, now: u64, random: &mut Random) -> Option<Asked> {
         86..97 => {
             let nonce = std::array::from_fn(|_| random.below(256) as u8);
             let (admin, is_malformed) = (format!("admin-{now}"), random.chance(100));
-            return Some(Asked::SetSecret(Setting { name, admin, is_malformed, nonce }));
+            return Some(UserOperation::SetSecret(SetSecretCall {
+                name,
+                admin,
+                is_malformed,
+                nonce,
+            }));
         }
         97..99 => Command::RemoveSecret(RemoveSecret { project, name, principal }),
         99 if random.chance(300) => removal(state)?,
@@ -131,7 +141,7 @@ fn wish(state: &State, now: u64, random: &mut Random) -> Option<Asked> {
 }
 
 /// To the one before, or to any of the last revisions, whatever became of it.
-fn rollback(state: &State, random: &mut Random) -> Option<Command> {
+fn rollback(state: &State, random: &mut SimRng) -> Option<Command> {
     let known = deployment(state)?;
     let last: Vec<u32> = known.revisions.iter().rev().take(6).map(|one| one.number).collect();
     Some(Command::Rollback(Rollback {
@@ -163,7 +173,7 @@ fn tidy(state: &State) -> Option<Command> {
 }
 
 /// A worker for whose secrets some node asks, whoever has it and whatever became of its attempt.
-fn pry(state: &State, random: &mut Random) -> Option<WorkerKey> {
+fn pry(state: &State, random: &mut SimRng) -> Option<WorkerKey> {
     let workers: Vec<&WorkerKey> = state.nodes.values().flat_map(|node| &node.workers).collect();
     let mut worker = (*random.pick(&workers)?).clone();
     worker.attempt.number -= u32::from(worker.attempt.number > 1 && random.chance(300));

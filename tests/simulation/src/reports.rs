@@ -5,15 +5,15 @@ use runyard_proto::agent::{Exit, Hello, Inventory, SavedCheckpoint, WorkerReport
 use runyard_proto::v1::{Device, Output};
 use runyard_types::{Digest, WorkerKey};
 
-use crate::agent::Agent;
+use crate::agent::SimAgent;
 use crate::clock::START_MS;
-use crate::node::Process;
-use crate::random::Random;
+use crate::node::SimProcess;
+use crate::random::SimRng;
 
 /// Whoever saves a checkpoint names it by the time, in steps of so many ms: the workers of a gang mean the same.
 const STEP_MS: u64 = 5_000;
 
-impl Agent {
+impl SimAgent {
     pub(crate) fn hello(&self) -> Hello {
         let device = |index| Device {
             index,
@@ -81,9 +81,9 @@ impl Agent {
     }
 }
 
-impl Process {
+impl SimProcess {
     /// Now and then one that runs saves a checkpoint.
-    pub(crate) fn save(&mut self, key: &WorkerKey, now: u64, random: &mut Random) {
+    pub(crate) fn save(&mut self, key: &WorkerKey, now: u64, random: &mut SimRng) {
         if !self.alive || self.keeps == 0 || !random.chance(200) {
             return;
         }

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::random::Random;
+use crate::random::SimRng;
 
 /// What can strike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum FaultKind {
     /// An operation of a coordinator's disk fails, or the power goes at it.
     Disk,
     /// A coordinator's process ends.
@@ -41,26 +41,26 @@ pub enum Kind {
 }
 
 /// Each with its name, and how often it strikes in a thousand times.
-const ALL: [(Kind, &str, u64); 15] = [
-    (Kind::Disk, "disk", 220),
-    (Kind::Crash, "crash", 100),
-    (Kind::Agent, "agent", 150),
-    (Kind::Power, "power", 100),
-    (Kind::CutHost, "cut-host", 100),
-    (Kind::CutPeer, "cut-peer", 100),
-    (Kind::Part, "part", 50),
-    (Kind::Pause, "pause", 50),
-    (Kind::Clock, "clock", 40),
-    (Kind::Full, "full", 25),
-    (Kind::Slow, "slow", 60),
-    (Kind::Rot, "rot", 45),
-    (Kind::Outage, "outage", 7),
-    (Kind::Recover, "recover", 9),
-    (Kind::Restore, "restore", 4),
+const ALL: [(FaultKind, &str, u64); 15] = [
+    (FaultKind::Disk, "disk", 220),
+    (FaultKind::Crash, "crash", 100),
+    (FaultKind::Agent, "agent", 150),
+    (FaultKind::Power, "power", 100),
+    (FaultKind::CutHost, "cut-host", 100),
+    (FaultKind::CutPeer, "cut-peer", 100),
+    (FaultKind::Part, "part", 50),
+    (FaultKind::Pause, "pause", 50),
+    (FaultKind::Clock, "clock", 40),
+    (FaultKind::Full, "full", 25),
+    (FaultKind::Slow, "slow", 60),
+    (FaultKind::Rot, "rot", 45),
+    (FaultKind::Outage, "outage", 7),
+    (FaultKind::Recover, "recover", 9),
+    (FaultKind::Restore, "restore", 4),
 ];
 
-impl Kind {
-    pub(crate) fn draw(random: &mut Random) -> Self {
+impl FaultKind {
+    pub(crate) fn draw(random: &mut SimRng) -> Self {
         let mut drawn = random.below(ALL.iter().map(|(_, _, weight)| weight).sum());
         for (kind, _, weight) in ALL {
             if drawn < weight {
@@ -83,22 +83,22 @@ impl Kind {
 
 /// Some kinds of faults.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Kinds(u32);
+pub struct FaultKinds(u32);
 
-impl Kinds {
+impl FaultKinds {
     /// These and one more.
     #[must_use]
-    pub fn and(self, kind: Kind) -> Self {
+    pub fn and(self, kind: FaultKind) -> Self {
         Self(self.0 | kind.bit())
     }
 
     /// All but one.
-    pub fn all_but(kind: Kind) -> Self {
-        Kind::all().filter(|other| *other != kind).fold(Self::default(), Self::and)
+    pub fn all_but(kind: FaultKind) -> Self {
+        FaultKind::all().filter(|other| *other != kind).fold(Self::default(), Self::and)
     }
 
     /// Whether it is one of them.
-    pub fn has(self, kind: Kind) -> bool {
+    pub fn has(self, kind: FaultKind) -> bool {
         self.0 & kind.bit() != 0
     }
 
@@ -108,14 +108,14 @@ impl Kinds {
     }
 }
 
-impl fmt::Display for Kinds {
+impl fmt::Display for FaultKinds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = ALL.iter().filter(|(kind, _, _)| self.has(*kind)).map(|(_, name, _)| *name);
         f.write_str(&names.collect::<Vec<_>>().join(","))
     }
 }
 
-impl FromStr for Kinds {
+impl FromStr for FaultKinds {
     type Err = String;
 
     /// Reads names with commas between them.

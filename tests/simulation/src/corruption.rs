@@ -3,8 +3,8 @@
 
 use runyard_consensus::{MembershipChange, StartError};
 
+use crate::coordinator_host::CoordinatorHost;
 use crate::operator::SEATS_MAX;
-use crate::seat::Seat;
 use crate::world::World;
 
 /// Without one of them, the others still agree.
@@ -14,9 +14,9 @@ impl World {
     /// A bit flips somewhere on the disk of a coordinator; `false` if there is nobody who could take its place, or another
     /// one has to be replaced already.
     pub(crate) fn rot(&mut self, peer: usize) -> bool {
-        let is_member = |seat: &&Seat| !seat.is_gone && self.laws.has(seat.id);
-        let members: Vec<&Seat> = self.seats.iter().filter(is_member).collect();
-        let is_well = |seat: &&Seat| {
+        let is_member = |seat: &&CoordinatorHost| !seat.is_gone && self.laws.has(seat.id);
+        let members: Vec<&CoordinatorHost> = self.seats.iter().filter(is_member).collect();
+        let is_well = |seat: &&CoordinatorHost| {
             !seat.is_lost && seat.rot.as_ref().is_none_or(|file| seat.disk.bytes(file).is_err())
         };
         // Who is about to leave is no help.
@@ -75,7 +75,8 @@ impl World {
     /// A coordinator that has to be taken out, for it will not come back.
     pub(crate) fn lost_member(&self) -> Option<MembershipChange> {
         let is_replaced = |id| self.replacing.is_some_and(|replacing| replacing.old == id);
-        let is_due = |seat: &&Seat| seat.is_lost && !seat.is_gone && !is_replaced(seat.id);
+        let is_due =
+            |seat: &&CoordinatorHost| seat.is_lost && !seat.is_gone && !is_replaced(seat.id);
         let lost = self.seats.iter().find(is_due)?;
         Some(MembershipChange::Remove(lost.id))
     }

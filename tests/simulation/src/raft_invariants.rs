@@ -5,11 +5,11 @@ use std::ops::Bound;
 
 use runyard_consensus::{CoreStatus, LockstepPeer, Members, PeerId, RaftRole};
 
-use crate::machine::Machine;
+use crate::state_machine::SimStateMachine;
 
 /// What is known of the group's logs.
 #[derive(Debug, Default)]
-pub(crate) struct Laws {
+pub(crate) struct RaftInvariants {
     /// By term.
     leaders: BTreeMap<u64, PeerId>,
     /// Of each entry, by index and term, the term of the one before.
@@ -24,7 +24,7 @@ pub(crate) struct Laws {
 
 /// What was seen of one peer's log in this life of it.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedLog {
     terms: BTreeMap<u64, u64>,
     commit: u64,
     /// Term and index of the last entry that it said to be durable, and its durable term. These outlive it.
@@ -32,7 +32,7 @@ pub(crate) struct Seen {
     pub(crate) term: u64,
 }
 
-impl Seen {
+impl ObservedLog {
     /// The peer ended; what it said to be durable must be there when it comes back.
     pub(crate) fn end_life(&mut self) {
         self.terms.clear();
@@ -40,13 +40,13 @@ impl Seen {
     }
 }
 
-impl Laws {
+impl RaftInvariants {
     /// Election safety, log matching, leader completeness, and that nothing committed is ever replaced.
     pub(crate) fn check(
         &mut self,
         id: PeerId,
-        peer: &LockstepPeer<Machine>,
-        seen: &mut Seen,
+        peer: &LockstepPeer<SimStateMachine>,
+        seen: &mut ObservedLog,
     ) -> Result<(), String> {
         let status = peer.status();
         self.take_in(id, peer, &status, seen)?;
@@ -76,8 +76,8 @@ impl Laws {
     /// Whoever comes back has all that it said to be durable, unless a later leader replaced it.
     pub(crate) fn check_return(
         id: PeerId,
-        peer: &LockstepPeer<Machine>,
-        seen: &Seen,
+        peer: &LockstepPeer<SimStateMachine>,
+        seen: &ObservedLog,
     ) -> Result<(), String> {
         let status = peer.status();
         let end = (peer.term_of(status.last_index).unwrap_or(seen.durable.0), status.last_index);
@@ -94,9 +94,9 @@ impl Laws {
     fn take_in(
         &mut self,
         id: PeerId,
-        peer: &LockstepPeer<Machine>,
+        peer: &LockstepPeer<SimStateMachine>,
         status: &CoreStatus,
-        seen: &mut Seen,
+        seen: &mut ObservedLog,
     ) -> Result<(), String> {
         let mut index = status.last_index;
         while seen.terms.last_key_value().is_some_and(|(last, _)| *last > index) {
@@ -128,7 +128,7 @@ impl Laws {
     fn check_leader(
         &mut self,
         id: PeerId,
-        peer: &LockstepPeer<Machine>,
+        peer: &LockstepPeer<SimStateMachine>,
         status: &CoreStatus,
     ) -> Result<(), String> {
         match self.leaders.insert(status.term, id) {

@@ -8,14 +8,14 @@ use runyard_state::entity::WorkerPhase;
 use runyard_state::{Command, State, StopOrphan};
 use runyard_types::{NodeName, WorkerKey, encode};
 
-use crate::agent::Local;
+use crate::agent::HostEvent;
 use crate::clock::START_MS;
+use crate::coordinator_host::CoordinatorHost;
 use crate::history::has_run;
 use crate::operator::SEATS_MAX;
-use crate::seat::Seat;
-use crate::secrets::{self, Secrets};
-use crate::server::{self, After};
-use crate::world::{Event, World, leads};
+use crate::secrets::{self, SecretHistory};
+use crate::server::{self, ProposalContinuation};
+use crate::world::{SimEvent, World, leads};
 
 impl World {
     /// The coordinators that may still be there: those of before a new beginning are not.
@@ -106,7 +106,7 @@ impl World {
         }
         let Some(mut state) = self.backup.clone() else { return Ok(false) };
         let id = PeerId(self.seats.len() as u64 + 1);
-        let seat = Seat::new(id, true, &mut self.random);
+        let seat = CoordinatorHost::new(id, true, &mut self.random);
         let generation = self.next_generation(0);
         renew(&mut state, None)?;
         server::restore(&seat.disk, id, generation, &state)
@@ -114,7 +114,7 @@ impl World {
         self.seats.push(seat);
         self.summary.secrets_restored += state.secrets.size() as u64;
         self.rebootstrap(generation, id, state);
-        self.after(1_000, Event::PeerUp(self.seats.len() - 1));
+        self.after(1_000, SimEvent::PeerUp(self.seats.len() - 1));
         self.summary.restored += 1;
         Ok(true)
     }
@@ -137,7 +137,7 @@ impl World {
         self.founders = vec![id];
         self.tell_hosts();
         // Connections end with their coordinators: nothing of what was said arrives in the new group.
-        self.queue.retain(|_, event| !matches!(event, Event::ToPeer(..) | Event::ToUser(_)));
+        self.queue.retain(|_, event| !matches!(event, SimEvent::ToPeer(..) | SimEvent::ToUser(_)));
         self.started.retain(|key, _| {
             state.worker(key).is_some_and(|(_, worker)| worker.phase >= WorkerPhase::Running)
         });
@@ -164,7 +164,9 @@ impl World {
                 commands.push(Command::StopOrphan(StopOrphan { node, worker, reason, principal }));
             }
         }
-        self.serve(leader, |server, turn| server.propose(turn, commands, After::Nothing))
+        self.serve(leader, |server, turn| {
+            server.propose(turn, commands, ProposalContinuation::Nothing)
+        })
     }
 
     /// Agents keep the log of a worker that nobody knows for a day. At the end of a history that day is over.
@@ -178,7 +180,7 @@ impl World {
             |key: &&WorkerKey| state.worker(key).is_none_or(|(_, worker)| worker.node != *name);
         let forgotten: Vec<WorkerKey> = folders.filter(is_forgotten).cloned().collect();
         for key in forgotten {
-            let expired = Local::Input(CoreInput::Expired { key });
+            let expired = HostEvent::Input(CoreInput::Expired { key });
             self.host(name, |host, now, random| host.local(expired, now, random))?;
         }
         Ok(())
@@ -187,7 +189,7 @@ impl World {
 
 /// Makes it the first state of a group of one, with the secrets that it had.
 fn renew(state: &mut State, own: Option<PeerId>) -> Result<(), String> {
-    let secrets = Secrets::of(0, state);
+    let secrets = SecretHistory::of(0, state);
     state.rebootstrap(own.map(|own| own.0));
     secrets.check_opens(0, state)
 }

@@ -6,16 +6,16 @@ use runyard_state::State;
 use runyard_state::entity::Attempt;
 use runyard_types::NodeName;
 
-use crate::agent::{Agent, Wishes};
-use crate::network::Place;
-use crate::random::Random;
-use crate::server::{Out, Server, Turn};
+use crate::agent::{AgentOutput, SimAgent};
+use crate::network::SimEndpoint;
+use crate::random::SimRng;
+use crate::server::{ServerOutput, SimServer, StepContext};
 use crate::wire::{ToAgent, ToPeer, ToServer};
-use crate::world::{Event, World, trace};
-use crate::{deployments, secrets, witness};
+use crate::world::{SimEvent, World, trace};
+use crate::{deployments, invariants, secrets};
 
 /// How long the product's leader waits for another change before it tells the others that the last one is committed.
-const TELL_MS: u64 = 5;
+const COMMIT_NOTIFY_DELAY_MS: u64 = 5;
 
 impl World {
     /// A snapshot's file is here, if its source has it still and can be reached.
@@ -26,7 +26,7 @@ impl World {
         mark: &SnapshotMeta,
     ) -> Result<(), String> {
         let at = from.0 as usize - 1;
-        let way = (Place::peer(at), Place::peer(to));
+        let way = (SimEndpoint::peer(at), SimEndpoint::peer(to));
         let is_open = self.network.delays(self.now, way, &mut self.random)[0].is_some();
         let source = self.seats[at].server.as_ref().filter(|_| is_open);
         let is_reached = source.is_some();
@@ -54,7 +54,7 @@ impl World {
     }
 
     /// What a coordinator has decided of deployments and secrets, and that it sends no secret's value to anybody else.
-    fn check_out(&mut self, out: &Out) -> Result<(), String> {
+    fn check_out(&mut self, out: &ServerOutput) -> Result<(), String> {
         for (view, deploy) in &out.deploys {
             deployments::check_asked(&view.state, deploy)?;
         }
@@ -78,11 +78,11 @@ impl World {
     pub(crate) fn serve(
         &mut self,
         peer: usize,
-        what: impl FnOnce(&mut Server, &mut Turn<'_>) -> Result<(), FatalError>,
+        what: impl FnOnce(&mut SimServer, &mut StepContext<'_>) -> Result<(), FatalError>,
     ) -> Result<(), String> {
         let seat = &mut self.seats[peer];
         let Some(server) = &mut seat.server else { return Ok(()) };
-        let mut turn = Turn::new(self.now, seat.clock, &mut self.random);
+        let mut turn = StepContext::new(self.now, seat.clock, &mut self.random);
         if let Some(leader) = &server.leader {
             leader.set_clock(turn.now);
         }
@@ -110,20 +110,20 @@ impl World {
         let tells = server.peer.has_to_tell() && !seat.is_telling;
         seat.is_telling |= tells;
         if ticks && !std::mem::replace(&mut seat.ticks, ticks) {
-            self.after(self.tick_ms, Event::Tick(peer, life));
+            self.after(self.tick_ms, SimEvent::Tick(peer, life));
         }
         if tells {
-            self.after(TELL_MS, Event::Tell(peer, life));
+            self.after(COMMIT_NOTIFY_DELAY_MS, SimEvent::Tell(peer, life));
         }
         if let Some(longest) = longest {
             let wait = self.random.between(1, longest);
-            self.after(wait, Event::Written(peer, life));
+            self.after(wait, SimEvent::Written(peer, life));
         }
         self.carry_out(peer, out)
     }
 
-    fn carry_out(&mut self, peer: usize, out: Out) -> Result<(), String> {
-        let (own, life) = (Place::peer(peer), self.seats[peer].life);
+    fn carry_out(&mut self, peer: usize, out: ServerOutput) -> Result<(), String> {
+        let (own, life) = (SimEndpoint::peer(peer), self.seats[peer].life);
         if self.options.trace && !out.refused.is_empty() {
             trace(self.now, &(self.seats[peer].id, &out.refused));
         }
@@ -142,30 +142,34 @@ impl World {
         for envelope in out.peers {
             if envelope.names_snapshot {
                 let (wait, arrived) = (self.random.between(10, 5_000), self.random.chance(900));
-                self.after(wait, Event::Sent { from: peer, life, to: envelope.to, arrived });
+                self.after(wait, SimEvent::Sent { from: peer, life, to: envelope.to, arrived });
             }
             let to = envelope.to.0 as usize - 1;
-            self.send(own, Place::peer(to), Event::ToPeer(to, ToPeer::Raft(envelope.bytes)));
+            self.send(
+                own,
+                SimEndpoint::peer(to),
+                SimEvent::ToPeer(to, ToPeer::Raft(envelope.bytes)),
+            );
         }
         if let Some((leader, announced)) = out.announcement {
             let to = leader.0 as usize - 1;
-            let message = Event::ToPeer(to, ToPeer::Announcement(announced));
-            self.send(own, Place::peer(to), message);
+            let message = SimEvent::ToPeer(to, ToPeer::Announcement(announced));
+            self.send(own, SimEndpoint::peer(to), message);
         }
         for (name, message) in out.agents {
             let at = self.hosts.keys().position(|known| *known == name).unwrap_or(0);
-            self.send(own, Place::host(at), Event::ToAgent(peer, name, message));
+            self.send(own, SimEndpoint::host(at), SimEvent::ToAgent(peer, name, message));
         }
         for answer in out.users {
-            self.send(own, Place::USERS, Event::ToUser(answer));
+            self.send(own, SimEndpoint::USERS, SimEvent::ToUser(answer));
         }
         if let Some((from, mark)) = out.fetch {
             let wait = self.random.between(5, 3_000);
-            self.after(wait, Event::Fetched { to: peer, life, from, mark });
+            self.after(wait, SimEvent::Fetched { to: peer, life, from, mark });
         }
         if let Some(written) = out.segment {
             let wait = self.random.between(10, 20_000);
-            self.after(wait, Event::Archive(peer, life, written));
+            self.after(wait, SimEvent::Archive(peer, life, written));
         }
         Ok(())
     }
@@ -173,7 +177,7 @@ impl World {
     pub(crate) fn host(
         &mut self,
         name: &NodeName,
-        what: impl FnOnce(&mut Agent, u64, &mut Random) -> Wishes,
+        what: impl FnOnce(&mut SimAgent, u64, &mut SimRng) -> AgentOutput,
     ) -> Result<(), String> {
         let Some(host) = self.hosts.get_mut(name) else { return Ok(()) };
         let wishes = what(host, self.now, &mut self.random);
@@ -181,7 +185,8 @@ impl World {
         let state: &State = self.history.state();
         for key in wishes.started {
             // As the group said before it began anew.
-            let is_unknown = seen.generation < self.anew || !witness::is_known(state, name, &key);
+            let is_unknown =
+                seen.generation < self.anew || !invariants::is_known(state, name, &key);
             if self.anew > 0
                 && is_unknown
                 && let Some(process) =
@@ -190,10 +195,10 @@ impl World {
                 process.is_old = true;
                 continue;
             }
-            witness::check_started(state, &self.hosts, &self.started, name, &key)?;
+            invariants::check_started(state, &self.hosts, &self.started, name, &key)?;
             let stands =
                 |host: &NodeName| self.paused.get(host).is_some_and(|until| *until > self.now);
-            witness::check_alone(state, &self.hosts, stands, name, &key)?;
+            invariants::check_alone(state, &self.hosts, stands, name, &key)?;
             let behind = |(attempt, _): (&Attempt, _)| attempt.after.is_some();
             self.summary.chained += u64::from(state.worker(&key).is_some_and(behind));
             self.started.insert(key, self.now);
@@ -205,10 +210,10 @@ impl World {
             ));
         }
         for key in &wishes.stopped {
-            witness::check_stopped(state, &self.history.given_up, name, key)?;
+            invariants::check_stopped(state, &self.history.given_up, name, key)?;
         }
         for (ms, local) in wishes.later {
-            self.after(ms, Event::Local(name.clone(), life, local));
+            self.after(ms, SimEvent::Local(name.clone(), life, local));
         }
         for message in wishes.send {
             self.say(name, server, message);
@@ -220,10 +225,14 @@ impl World {
     pub(crate) fn say(&mut self, name: &NodeName, server: usize, message: ToServer) {
         let at = self.hosts.keys().position(|known| known == name).unwrap_or(0);
         let message = ToPeer::Agent(name.clone(), message);
-        self.send(Place::host(at), Place::peer(server), Event::ToPeer(server, message));
+        self.send(
+            SimEndpoint::host(at),
+            SimEndpoint::peer(server),
+            SimEvent::ToPeer(server, message),
+        );
     }
 
-    pub(crate) fn send(&mut self, from: Place, to: Place, event: Event) {
+    pub(crate) fn send(&mut self, from: SimEndpoint, to: SimEndpoint, event: SimEvent) {
         let delays = self.network.delays(self.now, (from, to), &mut self.random);
         let [first, again] = delays;
         if let Some(ms) = again {
