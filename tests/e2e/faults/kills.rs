@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_soak::{Containers, Plan, TOGETHER, Until, run};
+use runyard_soak::{PodmanConfig, SoakPlan, StopCondition, TOGETHER, run};
 
 use runyard_harness::{exclusive_host, skip_without};
 
@@ -36,8 +36,8 @@ fn kill_attempts(kills: u64) {
         let text = |text: &std::ffi::OsStr| text.to_str().expect("text").to_owned();
         let env: BTreeMap<String, String> =
             told.get_envs().filter_map(|(key, value)| Some((text(key), text(value?)))).collect();
-        Containers { image: IMAGE.to_owned(), env }
+        PodmanConfig { image: IMAGE.to_owned(), env }
     });
-    let until = Until::Killed(kills);
-    run(&Plan { program: BINARY.into(), containers, until, together: TOGETHER });
+    let until = StopCondition::Killed(kills);
+    run(&SoakPlan { program: BINARY.into(), containers, until, together: TOGETHER });
 }

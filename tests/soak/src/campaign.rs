@@ -6,20 +6,20 @@ use std::time::{Duration, Instant};
 use runyard_harness::{SeededRng, wait_for};
 use serde_json::Value;
 
-use crate::faults::{Faults, strike};
-use crate::site::Site;
-use crate::work::{Death, Work, attempts, tasks};
-use crate::{Plan, Until, left};
+use crate::cluster::SoakCluster;
+use crate::faults::{FaultInjector, strike};
+use crate::workload::{SoakWorkload, Termination, attempts, tasks};
+use crate::{SoakPlan, StopCondition, leaks};
 
 /// Attempts that are killed in a run, as a rule.
 const KILLS_OF_RUN: u64 = 30;
 /// Kills between two looks at what is left, and the time between them.
 const KILLS_BETWEEN: u64 = 1_000;
-const REST_EVERY: Duration = Duration::from_secs(600);
+const QUIESCE_INTERVAL: Duration = Duration::from_secs(600);
 /// How often the list of runs is asked for.
-const LIST_EVERY: Duration = Duration::from_millis(500);
+const LIST_INTERVAL: Duration = Duration::from_millis(500);
 /// Once nothing fails any more, all runs end within this.
-const OVER: Duration = Duration::from_secs(300);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
 /// The backup by which the state is looked at, in the group's folder.
 const STATE_COPY: &str = "state.backup";
 
@@ -27,39 +27,39 @@ const STATE_COPY: &str = "state.backup";
 ///
 /// # Panics
 /// When a run ends otherwise than it must, or something is left on the host; the group's folder is kept then.
-pub fn run(plan: &Plan) {
+pub fn run(plan: &SoakPlan) {
     let mut campaign = Campaign {
-        site: Site::start(plan),
+        site: SoakCluster::start(plan),
         dice: SeededRng::new(),
         is_soak: plan.until.is_soak(),
         together: plan.together.get(),
-        faults: Faults::new(!plan.until.is_soak()),
+        faults: FaultInjector::new(!plan.until.is_soak()),
         lives: Vec::new(),
         killed: 0,
         ends: BTreeMap::new(),
     };
     let begun = Instant::now();
     let is_over = |campaign: &Campaign| match plan.until {
-        Until::Killed(count) => campaign.killed >= count,
-        Until::Passed(time) => begun.elapsed() >= time,
+        StopCondition::Killed(count) => campaign.killed >= count,
+        StopCondition::Passed(time) => begun.elapsed() >= time,
     };
     // Those that are under way may be enough.
     let is_covered = |campaign: &Campaign| match plan.until {
-        Until::Killed(count) => {
+        StopCondition::Killed(count) => {
             campaign.killed + campaign.lives.len() as u64 * KILLS_OF_RUN >= count
         }
-        Until::Passed(_) => false,
+        StopCondition::Passed(_) => false,
     };
     while !is_over(&campaign) {
         let (rested, killed) = (Instant::now(), campaign.killed);
         campaign.play(is_covered, |now| {
             let is_tired = match plan.until {
-                Until::Killed(_) => now.killed - killed >= KILLS_BETWEEN,
-                Until::Passed(_) => rested.elapsed() >= REST_EVERY,
+                StopCondition::Killed(_) => now.killed - killed >= KILLS_BETWEEN,
+                StopCondition::Passed(_) => rested.elapsed() >= QUIESCE_INTERVAL,
             };
             is_tired || is_over(now)
         });
-        left::wait_nothing(&campaign.site);
+        leaks::wait_nothing(&campaign.site);
         campaign.check_group();
         campaign.check_state();
         println!(
@@ -69,16 +69,16 @@ pub fn run(plan: &Plan) {
         );
     }
     campaign.tell();
-    left::stop(campaign.site);
+    leaks::stop(campaign.site);
 }
 
 struct Campaign {
-    site: Site,
+    site: SoakCluster,
     dice: SeededRng,
     is_soak: bool,
     together: usize,
-    faults: Faults,
-    lives: Vec<Life>,
+    faults: FaultInjector,
+    lives: Vec<ActiveRun>,
     /// Attempts that had begun and were ended by force.
     killed: u64,
     /// How attempts ended, in words without their numbers, and how many did.
@@ -86,9 +86,9 @@ struct Campaign {
 }
 
 /// A run that is not over.
-struct Life {
+struct ActiveRun {
     run: String,
-    work: Work,
+    work: SoakWorkload,
     /// When it is struck next.
     next: Instant,
 }
@@ -99,14 +99,14 @@ impl Campaign {
         let mut listed = Instant::now();
         while !is_enough(self) {
             if self.lives.len() < self.together && !is_covered(self) {
-                let work = Work::any(&mut self.dice, !self.is_soak);
+                let work = SoakWorkload::any(&mut self.dice, !self.is_soak);
                 let run = work.submit(&self.site, &mut self.dice);
                 let next = self.soon(0, 2_500);
-                self.lives.push(Life { run, work, next });
+                self.lives.push(ActiveRun { run, work, next });
             }
             self.strike();
             self.faults.pass(&mut self.site, &mut self.dice);
-            if listed.elapsed() >= LIST_EVERY {
+            if listed.elapsed() >= LIST_INTERVAL {
                 // While coordinators die, nobody may answer.
                 let _ = self.bury();
                 listed = Instant::now();
@@ -114,7 +114,7 @@ impl Campaign {
             std::thread::sleep(Duration::from_millis(10));
         }
         self.faults.heal(&mut self.site);
-        wait_for("all runs to end", OVER, || {
+        wait_for("all runs to end", FINISH_TIMEOUT, || {
             self.strike();
             self.bury()?;
             let left: Vec<&str> = self.lives.iter().map(|life| life.run.as_str()).collect();
@@ -129,11 +129,11 @@ impl Campaign {
     /// Strikes those whose time has come.
     fn strike(&mut self) {
         for at in 0..self.lives.len() {
-            let Work::Unkind(death) = self.lives[at].work else { continue };
+            let SoakWorkload::Unkind(death) = self.lives[at].work else { continue };
             if Instant::now() >= self.lives[at].next {
                 strike(&self.site, &self.lives[at].run, death, &mut self.dice);
                 self.lives[at].next =
-                    self.soon(300, if death == Death::Cancelled { 5_000 } else { 1_500 });
+                    self.soon(300, if death == Termination::Cancelled { 5_000 } else { 1_500 });
             }
         }
     }
@@ -146,7 +146,7 @@ impl Campaign {
         }
         let listed = said.json();
         let items = listed["items"].as_array().cloned().unwrap_or_default();
-        let is_live = |life: &Life| items.iter().any(|run| run["name"] == life.run.as_str());
+        let is_live = |life: &ActiveRun| items.iter().any(|run| run["name"] == life.run.as_str());
         for at in (0..self.lives.len()).rev() {
             if is_live(&self.lives[at]) {
                 continue;
@@ -186,7 +186,7 @@ impl Campaign {
     /// All coordinators are in step, and none has found its state another than the others'.
     fn check_group(&self) {
         self.site.group.wait_in_step();
-        wait_for("all coordinators to be well", OVER, || {
+        wait_for("all coordinators to be well", FINISH_TIMEOUT, || {
             let said =
                 self.site.group.cli(self.site.group.root(), &["cluster", "status", "-o", "json"]);
             if said.code != Some(0) {
@@ -206,7 +206,7 @@ impl Campaign {
     /// The state's own invariants hold, and all that it names is in the blob store: `backup verify` looks at both.
     fn check_state(&self) {
         let (group, root) = (&self.site.group, self.site.group.root());
-        wait_for("a copy of the state", OVER, || {
+        wait_for("a copy of the state", FINISH_TIMEOUT, || {
             let said = group.cli(root, &["backup", "save", STATE_COPY]);
             if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }
         });

@@ -10,19 +10,19 @@ use runyard_harness::{SeededRng, wait_for};
 use runyard_runtime::WorkerDir;
 use serde_json::Value;
 
-use crate::site::{GPUS, Site};
-use crate::work::Death;
+use crate::cluster::{GPUS, SoakCluster};
+use crate::workload::Termination;
 
 /// What befalls a host is seen within seconds, unless it has too much to do.
-const SEEN: Duration = Duration::from_secs(120);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Errors that take a GPU out of use until it is reset.
 const XIDS: [u64; 7] = [46, 48, 62, 74, 79, 95, 119];
 /// Between two times that the driver tells of one: whoever has just begun to listen knows of none before.
-const TOLD_EVERY: Duration = Duration::from_secs(2);
+const XID_REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Kills what a run has on the hosts now, by its kind of death, each worker or not.
-pub(crate) fn strike(site: &Site, run: &str, death: Death, dice: &mut SeededRng) {
-    if death == Death::Cancelled {
+pub(crate) fn strike(site: &SoakCluster, run: &str, death: Termination, dice: &mut SeededRng) {
+    if death == Termination::Cancelled {
         // It may be over by itself.
         let _ = site.group.cli(site.group.root(), &["cancel", run]);
         return;
@@ -32,15 +32,15 @@ pub(crate) fn strike(site: &Site, run: &str, death: Death, dice: &mut SeededRng)
             continue;
         }
         match death {
-            Death::ShimKilled => kill_shim(&worker),
-            Death::ProcessKilled => kill_process(&worker, dice),
-            Death::Cancelled | Death::Overdue => {}
+            Termination::ShimKilled => kill_shim(&worker),
+            Termination::ProcessKilled => kill_process(&worker, dice),
+            Termination::Cancelled | Termination::Overdue => {}
         }
     }
 }
 
 /// The workers on all hosts whose names begin so.
-fn workers(site: &Site, prefix: &str) -> Vec<WorkerDir> {
+fn workers(site: &SoakCluster, prefix: &str) -> Vec<WorkerDir> {
     let all = site.hosts.iter().flat_map(|host| {
         // They come and go, and a folder that has gone while it was looked at is none.
         WorkerDir::scan(&site.workers(&host.name)).unwrap_or_default()
@@ -69,7 +69,7 @@ fn signal(pid: u32) {
 }
 
 /// What befalls the group, one after the other, each for a while.
-pub(crate) struct Faults {
+pub(crate) struct FaultInjector {
     /// Only agents die.
     only_agents: bool,
     next: Instant,
@@ -111,13 +111,13 @@ impl Fault {
     }
 }
 
-impl Faults {
+impl FaultInjector {
     pub(crate) fn new(only_agents: bool) -> Self {
         Self { only_agents, next: Instant::now(), now: None, count: BTreeMap::new() }
     }
 
     /// Begins or ends one, if it is time.
-    pub(crate) fn pass(&mut self, site: &mut Site, dice: &mut SeededRng) {
+    pub(crate) fn pass(&mut self, site: &mut SoakCluster, dice: &mut SeededRng) {
         if Instant::now() < self.next {
             return;
         }
@@ -139,13 +139,13 @@ impl Faults {
     }
 
     /// Ends the one that is there.
-    pub(crate) fn heal(&mut self, site: &mut Site) {
+    pub(crate) fn heal(&mut self, site: &mut SoakCluster) {
         if let Some(fault) = self.now.take() {
             heal(site, fault);
         }
     }
 
-    fn any(&self, site: &Site, dice: &mut SeededRng) -> Fault {
+    fn any(&self, site: &SoakCluster, dice: &mut SeededRng) -> Fault {
         let host = dice.between(0, site.hosts.len() as u64) as usize;
         match dice.between(0, if self.only_agents { 1 } else { 12 }) {
             0 | 1 => Fault::Agent(host),
@@ -160,13 +160,13 @@ impl Faults {
     }
 }
 
-fn begin(site: &mut Site, fault: Fault, dice: &mut SeededRng) {
+fn begin(site: &mut SoakCluster, fault: Fault, dice: &mut SeededRng) {
     match fault {
         Fault::Agent(host) => site.group.kill(&site.hosts[host].name),
         Fault::Restart(host) => {
             let name = &site.hosts[host].name;
             site.group.signal(name, Signal::SIGTERM);
-            site.group.wait_end(name, SEEN);
+            site.group.wait_end(name, DETECTION_TIMEOUT);
         }
         Fault::Upgrade(host) => {
             let home = site.group.home(&site.hosts[host].name).display().to_string();
@@ -184,7 +184,7 @@ fn begin(site: &mut Site, fault: Fault, dice: &mut SeededRng) {
             let number = XIDS[dice.between(0, XIDS.len() as u64) as usize];
             let mut told: Option<Instant> = None;
             wait_health(site, host, false, |scene| {
-                if told.is_none_or(|at| at.elapsed() >= TOLD_EVERY) {
+                if told.is_none_or(|at| at.elapsed() >= XID_REPEAT_INTERVAL) {
                     scene.xids.push(XidEvent { uuid: uuid.clone(), number });
                     told = Some(Instant::now());
                 }
@@ -202,13 +202,13 @@ fn begin(site: &mut Site, fault: Fault, dice: &mut SeededRng) {
 
 /// Waits until the group sees a host well, or not so; before each look its driver and devices change.
 fn wait_health(
-    site: &mut Site,
+    site: &mut SoakCluster,
     host: usize,
     is_well: bool,
     mut change: impl FnMut(&mut DriverScenario),
 ) {
     let name = site.hosts[host].name.clone();
-    wait_for(&format!("the health of {name}"), SEEN, || {
+    wait_for(&format!("the health of {name}"), DETECTION_TIMEOUT, || {
         site.hosts[host].play(&mut change);
         let said = site.group.cli(site.group.root(), &["nodes", "get", &name, "-o", "json"]);
         let is_so = said.code == Some(0) && (said.json()["health"] == "ok") == is_well;
@@ -217,9 +217,9 @@ fn wait_health(
 }
 
 /// Waits until the agent that was started on a host has a session.
-fn wait_back(site: &Site, name: &str) {
+fn wait_back(site: &SoakCluster, name: &str) {
     let file = site.group.home(name).join("running.json");
-    wait_for(&format!("the agent of {name} to be back"), SEEN, || {
+    wait_for(&format!("the agent of {name} to be back"), DETECTION_TIMEOUT, || {
         let text = fs_err::read(&file).map_err(|error| error.to_string())?;
         // The one before may have said something, too.
         let said: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
@@ -228,7 +228,7 @@ fn wait_back(site: &Site, name: &str) {
     });
 }
 
-fn heal(site: &mut Site, fault: Fault) {
+fn heal(site: &mut SoakCluster, fault: Fault) {
     match fault {
         Fault::Agent(host) | Fault::Restart(host) => {
             let name = site.hosts[host].name.clone();

@@ -5,10 +5,10 @@
 //! end is known when it is submitted.
 
 mod campaign;
+mod cluster;
 mod faults;
-mod left;
-mod site;
-mod work;
+mod leaks;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -19,13 +19,13 @@ pub use campaign::run;
 
 /// What is played.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct SoakPlan {
     /// The program that is tested.
     pub program: PathBuf,
     /// By what stages run in containers; `None`: none does.
-    pub containers: Option<Containers>,
+    pub containers: Option<PodmanConfig>,
     /// How long it goes on.
-    pub until: Until,
+    pub until: StopCondition,
     /// Runs at a time; see [`TOGETHER`].
     pub together: NonZeroUsize,
 }
@@ -35,7 +35,7 @@ pub const TOGETHER: NonZeroUsize = NonZeroUsize::new(12).expect("it is not zero"
 
 /// How long a campaign goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Until {
+pub enum StopCondition {
     /// So many attempts were killed. There is nothing but kills, of workers and agents.
     Killed(u64),
     /// So much time has passed, in which coordinators, agents, devices and their driver fail as well, and programs are
@@ -43,7 +43,7 @@ pub enum Until {
     Passed(Duration),
 }
 
-impl Until {
+impl StopCondition {
     /// All that can fail does, not only what is killed.
     fn is_soak(self) -> bool {
         matches!(self, Self::Passed(_))
@@ -52,7 +52,7 @@ impl Until {
 
 /// A podman for stages.
 #[derive(Debug, Clone)]
-pub struct Containers {
+pub struct PodmanConfig {
     /// An image with a shell.
     pub image: String,
     /// Variables by which podman finds its settings.

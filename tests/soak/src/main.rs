@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
-use runyard_soak::{Containers, Plan, TOGETHER, Until, run};
+use runyard_soak::{PodmanConfig, SoakPlan, StopCondition, TOGETHER, run};
 
 /// Lets a group of real processes work while everything fails, and shows that nothing is lost and nothing is left
 #[derive(Debug, Parser)]
@@ -32,11 +32,11 @@ struct Args {
 fn main() -> std::io::Result<()> {
     let args = Args::parse();
     let until = match args.kills {
-        Some(count) => Until::Killed(count),
-        None => Until::Passed(Duration::from_secs(args.minutes * 60)),
+        Some(count) => StopCondition::Killed(count),
+        None => StopCondition::Passed(Duration::from_secs(args.minutes * 60)),
     };
-    let containers = args.image.map(|image| Containers { image, env: BTreeMap::new() });
-    run(&Plan {
+    let containers = args.image.map(|image| PodmanConfig { image, env: BTreeMap::new() });
+    run(&SoakPlan {
         program: args.runyard.canonicalize()?,
         containers,
         until,

@@ -6,7 +6,7 @@ use runyard_fake_driver::{DriverScenario, FakeGpu, SCENE_VARIABLE, library};
 use runyard_harness::{HaCluster, HaClusterOptions};
 use tempfile::TempDir;
 
-use crate::{Plan, left};
+use crate::{SoakPlan, leaks};
 
 /// Hosts, each with an agent.
 const HOSTS: u32 = 2;
@@ -18,14 +18,14 @@ const PEERS: u32 = 3;
 const PORTS: u16 = 200;
 
 /// A group at work.
-pub(crate) struct Site {
+pub(crate) struct SoakCluster {
     pub(crate) group: HaCluster,
     /// In the names of all runs and of what they leave.
     pub(crate) word: String,
-    pub(crate) hosts: Vec<Host>,
+    pub(crate) hosts: Vec<SoakHost>,
     /// The program that was given. Agents and coordinators are a copy where upgrades replace it.
     pub(crate) given: PathBuf,
-    pub(crate) containers: Option<crate::Containers>,
+    pub(crate) containers: Option<crate::PodmanConfig>,
     /// For stages that listen.
     pub(crate) ports: Vec<u16>,
     /// What the group has no place for.
@@ -33,13 +33,13 @@ pub(crate) struct Site {
 }
 
 /// A node, and what its driver tells.
-pub(crate) struct Host {
+pub(crate) struct SoakHost {
     pub(crate) name: String,
     pub(crate) scene: DriverScenario,
     file: PathBuf,
 }
 
-impl Host {
+impl SoakHost {
     /// Changes driver and devices.
     pub(crate) fn play(&mut self, change: impl FnOnce(&mut DriverScenario)) {
         change(&mut self.scene);
@@ -47,9 +47,9 @@ impl Host {
     }
 }
 
-impl Site {
+impl SoakCluster {
     /// Starts it, and waits until all is ready.
-    pub(crate) fn start(plan: &Plan) -> Self {
+    pub(crate) fn start(plan: &SoakPlan) -> Self {
         let own = tempfile::Builder::new().prefix("runyard-test-").tempdir().expect("a folder");
         let text = |path: PathBuf| path.to_str().expect("text").to_owned();
         let program = own.path().join("runyard");
@@ -77,7 +77,7 @@ impl Site {
             let gpu = |index| FakeGpu { by_file: true, ..FakeGpu::new(100 * number + index) };
             let name = format!("node-{number}");
             let file = own.path().join(format!("{name}.json"));
-            let mut host = Host { name, scene: DriverScenario::of((0..GPUS).map(gpu)), file };
+            let mut host = SoakHost { name, scene: DriverScenario::of((0..GPUS).map(gpu)), file };
             for gpu in &host.scene.gpus {
                 fs_err::write(held.join(&gpu.uuid), "").expect("written");
             }
@@ -85,7 +85,7 @@ impl Site {
             group.begin_agent(&host.name);
             host
         });
-        let hosts: Vec<Host> = hosts.collect();
+        let hosts: Vec<SoakHost> = hosts.collect();
         group.wait_nodes(hosts.len());
         // Of equal length, so that none is a part of another.
         let word = format!("soak{:07}", std::process::id());
@@ -102,6 +102,6 @@ impl Site {
 /// Ports that nobody has, out of those that the kernel gives to nobody. Campaigns beside this one have others.
 fn free_ports() -> Vec<u16> {
     let first = 20_000 + (std::process::id() % 50) as u16 * PORTS;
-    let is_free = |port: &u16| left::ports(&[*port]).is_empty();
+    let is_free = |port: &u16| leaks::ports(&[*port]).is_empty();
     (first..first + PORTS).filter(is_free).collect()
 }

@@ -10,17 +10,17 @@ use nix::sys::signal::Signal;
 use runyard_harness::wait_for;
 use serde_json::Value;
 
-use crate::site::Site;
+use crate::cluster::SoakCluster;
 
 /// What was killed is gone much sooner, unless it is never gone. A log may have to wait for a leader.
-const GONE: Duration = Duration::from_secs(300);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Waits until nothing is left of all runs, which are over.
 ///
 /// # Panics
 /// When something stays; it is in the message.
-pub(crate) fn wait_nothing(site: &Site) {
-    wait_for("nothing to be left of the work", GONE, || {
+pub(crate) fn wait_nothing(site: &SoakCluster) {
+    wait_for("nothing to be left of the work", CLEANUP_TIMEOUT, || {
         let mut left = processes(site);
         left.extend(mounts(site));
         left.extend(cgroups(&site.word));
@@ -37,22 +37,22 @@ pub(crate) fn wait_nothing(site: &Site) {
 ///
 /// # Panics
 /// When one stays; it is in the message.
-pub(crate) fn stop(mut site: Site) {
+pub(crate) fn stop(mut site: SoakCluster) {
     let root = site.group.root().display().to_string();
     let agents = site.hosts.iter().map(|host| format!("{root}/home/{}", host.name));
     let agents: Vec<String> = agents.collect();
-    let all = Processes::now();
-    let of_agents = |one: &Process| agents.iter().any(|home| one.line.contains(home));
+    let all = ProcessTable::now();
+    let of_agents = |one: &ProcessEntry| agents.iter().any(|home| one.line.contains(home));
     let family = all.families(of_agents);
     assert!(family.len() > site.hosts.len(), "each agent has at least a zygote");
     for host in &site.hosts {
         site.group.signal(&host.name, Signal::SIGTERM);
     }
     for host in &site.hosts {
-        site.group.wait_end(&host.name, GONE);
+        site.group.wait_end(&host.name, CLEANUP_TIMEOUT);
     }
-    wait_for("the agents' own processes to end", GONE, || {
-        let now = Processes::now();
+    wait_for("the agents' own processes to end", CLEANUP_TIMEOUT, || {
+        let now = ProcessTable::now();
         let left = now
             .0
             .iter()
@@ -63,9 +63,9 @@ pub(crate) fn stop(mut site: Site) {
 }
 
 /// All processes of the host, as `ps` tells them.
-struct Processes(BTreeMap<u32, Process>);
+struct ProcessTable(BTreeMap<u32, ProcessEntry>);
 
-struct Process {
+struct ProcessEntry {
     parent: u32,
     state: String,
     /// When it began: with its number, what it is known by.
@@ -74,16 +74,16 @@ struct Process {
     line: String,
 }
 
-impl Processes {
+impl ProcessTable {
     fn now() -> Self {
         let fields = "pid=,ppid=,stat=,lstart=,command=";
         let said = Command::new("ps").args(["axeww", "-o", fields]).output().expect("procps");
         let text = String::from_utf8_lossy(&said.stdout).into_owned();
-        Self(text.lines().filter_map(Process::read).collect())
+        Self(text.lines().filter_map(ProcessEntry::read).collect())
     }
 
     /// Those who are so, and all that they have started, by number with their beginning.
-    fn families(&self, heads: impl Fn(&Process) -> bool) -> BTreeMap<u32, String> {
+    fn families(&self, heads: impl Fn(&ProcessEntry) -> bool) -> BTreeMap<u32, String> {
         let mut all: BTreeSet<u32> =
             self.0.iter().filter(|(_, one)| heads(one)).map(|(pid, _)| *pid).collect();
         loop {
@@ -97,7 +97,7 @@ impl Processes {
     }
 }
 
-impl Process {
+impl ProcessEntry {
     fn read(line: &str) -> Option<(u32, Self)> {
         let mut words = line.split_whitespace();
         let (pid, parent) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
@@ -109,10 +109,10 @@ impl Process {
     }
 }
 
-fn processes(site: &Site) -> Vec<String> {
-    let (all, root) = (Processes::now(), site.group.root().display().to_string());
+fn processes(site: &SoakCluster) -> Vec<String> {
+    let (all, root) = (ProcessTable::now(), site.group.root().display().to_string());
     let ours = all.families(|one| one.line.contains(&root));
-    let is_left = |(pid, one): &(&u32, &Process)| {
+    let is_left = |(pid, one): &(&u32, &ProcessEntry)| {
         let is_dead = one.state.starts_with('Z');
         // Nobody has waited for a dead one.
         one.line.contains(&site.word) || is_dead && ours.contains_key(pid)
@@ -125,7 +125,7 @@ fn processes(site: &Site) -> Vec<String> {
     .collect()
 }
 
-fn mounts(site: &Site) -> Vec<String> {
+fn mounts(site: &SoakCluster) -> Vec<String> {
     let text = fs_err::read_to_string("/proc/self/mountinfo").expect("it is there");
     let mut places = vec![site.group.root().display().to_string()];
     if site.containers.is_some() {
@@ -154,7 +154,7 @@ fn cgroups(word: &str) -> Vec<String> {
     left
 }
 
-fn containers(site: &Site) -> Vec<String> {
+fn containers(site: &SoakCluster) -> Vec<String> {
     if site.containers.is_none() {
         return Vec::new();
     }
@@ -163,14 +163,14 @@ fn containers(site: &Site) -> Vec<String> {
     own.map(|line| format!("container {line}")).collect()
 }
 
-fn podman(site: &Site, args: &[&str]) -> String {
+fn podman(site: &SoakCluster, args: &[&str]) -> String {
     let env = site.containers.iter().flat_map(|containers| &containers.env);
     let said = Command::new("podman").args(args).envs(env).output().expect("podman");
     assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
     String::from_utf8_lossy(&said.stdout).into_owned()
 }
 
-fn files(site: &Site) -> Vec<String> {
+fn files(site: &SoakCluster) -> Vec<String> {
     let list = |folder: &Path| {
         let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
         entries.map(|entry| entry.path()).collect::<Vec<_>>()
@@ -205,7 +205,7 @@ fn system_v(word: &str) -> Vec<String> {
     left.collect()
 }
 
-fn devices(site: &Site) -> Vec<String> {
+fn devices(site: &SoakCluster) -> Vec<String> {
     let host = |name: &str| {
         let said = site.group.cli(site.group.root(), &["nodes", "get", name, "-o", "json"]);
         let node = match said.code {

@@ -5,18 +5,18 @@ use std::time::Duration;
 use runyard_harness::{SeededRng, wait_for, write_files};
 use serde_json::Value;
 
-use crate::site::Site;
+use crate::cluster::SoakCluster;
 
 /// What the command line ends with when no coordinator has answered for half a minute.
 const UNREACHABLE: i32 = 69;
 /// A group that others leave no processor goes without a leader for longer.
-const TAKEN_WITHIN: Duration = Duration::from_secs(300);
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What stages of a run do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Work {
+pub(crate) enum SoakWorkload {
     /// They go on until they are killed.
-    Unkind(Death),
+    Unkind(Termination),
     /// They count, and hand over what they counted.
     Counts,
     /// The same with a GPU, from checkpoint to checkpoint.
@@ -29,7 +29,7 @@ pub(crate) enum Work {
 
 /// How unkind stages end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Death {
+pub(crate) enum Termination {
     /// Their run is cancelled.
     Cancelled,
     /// They have a time limit.
@@ -47,15 +47,15 @@ const LIMIT_MS: u64 = 8_000;
 /// Traits that `unkind.sh` knows; the last one takes ten seconds to be killed by force.
 const TRAITS: u64 = 64;
 
-impl Work {
+impl SoakWorkload {
     /// One of all, or of those that are killed.
     pub(crate) fn any(dice: &mut SeededRng, only_unkind: bool) -> Self {
         let last = if only_unkind { 4 } else { 8 };
         match dice.between(0, last) {
-            0 => Self::Unkind(Death::Cancelled),
-            1 => Self::Unkind(Death::Overdue),
-            2 => Self::Unkind(Death::ShimKilled),
-            3 => Self::Unkind(Death::ProcessKilled),
+            0 => Self::Unkind(Termination::Cancelled),
+            1 => Self::Unkind(Termination::Overdue),
+            2 => Self::Unkind(Termination::ShimKilled),
+            3 => Self::Unkind(Termination::ProcessKilled),
             4 => Self::Counts,
             5 => Self::Trains,
             6 => Self::Gang,
@@ -67,19 +67,19 @@ impl Work {
     ///
     /// # Panics
     /// When it is refused.
-    pub(crate) fn submit(self, site: &Site, dice: &mut SeededRng) -> String {
+    pub(crate) fn submit(self, site: &SoakCluster, dice: &mut SeededRng) -> String {
         let folder = site.group.folder("repository");
         let text = format!("version: 1\nname: {}\nstages:\n{}", site.word, self.stages(site, dice));
         write_files(&folder, &[("runyard.yaml", &site.group.hold().named_in(&text))]);
         let key = ulid::Ulid::generate().to_string();
-        let said = wait_for("a run to be taken", TAKEN_WITHIN, || {
+        let said = wait_for("a run to be taken", SUBMIT_TIMEOUT, || {
             let said = site.group.cli(&folder, &["run", "-d", "--idempotency-key", &key]);
             if said.code == Some(UNREACHABLE) { Err(said.to_string()) } else { Ok(said) }
         });
         said.exits(0).stdout.trim().to_owned()
     }
 
-    fn stages(self, site: &Site, dice: &mut SeededRng) -> String {
+    fn stages(self, site: &SoakCluster, dice: &mut SeededRng) -> String {
         const HELD: &str =
             "    cache: false\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
         // Whatever befalls it that is no fault of its own, it is tried again.
@@ -106,7 +106,7 @@ impl Work {
     }
 
     /// Whether a run that is over ended as it had to. False: it can't be said yet.
-    pub(crate) fn judge(self, site: &Site, run: &Value) -> Result<bool, String> {
+    pub(crate) fn judge(self, site: &SoakCluster, run: &Value) -> Result<bool, String> {
         let wanted: &[&str] = match self {
             // Before somebody kills them they may be overdue, and a killed shim may be the last that is tried.
             Self::Unkind(_) => &["cancelled", "failed", "error"],
@@ -142,7 +142,7 @@ impl Work {
     }
 
     /// Whether the log of a worker has all that it said. False: nobody has answered.
-    fn counted(self, site: &Site, task: &Value, rank: usize) -> Result<bool, String> {
+    fn counted(self, site: &SoakCluster, task: &Value, rank: usize) -> Result<bool, String> {
         let key = task["key"].as_str().unwrap_or_default();
         let args = ["logs", key, "--no-follow", "--worker", &rank.to_string()];
         let said = site.group.cli(site.group.root(), &args);
@@ -163,9 +163,9 @@ impl Work {
 }
 
 /// Several stages, each of many tasks with traits of their own.
-fn unkind(death: Death, site: &Site, dice: &mut SeededRng, held: &str) -> String {
+fn unkind(death: Termination, site: &SoakCluster, dice: &mut SeededRng, held: &str) -> String {
     let limit_ms = match death {
-        Death::Overdue => dice.between(100, 3_000),
+        Termination::Overdue => dice.between(100, 3_000),
         _ => LIMIT_MS,
     };
     // It takes its time to kill those.
