@@ -10,7 +10,7 @@ use clap::ValueEnum;
 pub(crate) struct Args {
     /// What to measure
     #[arg(value_enum, default_value = "all")]
-    pub(crate) rows: Vec<Row>,
+    pub(crate) rows: Vec<Benchmark>,
     /// The program to measure, built with --release
     #[arg(long, value_name = "PATH", default_value = "target/release/runyard")]
     pub(crate) runyard: PathBuf,
@@ -72,7 +72,7 @@ pub(crate) struct Args {
 
 /// One row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Row {
+pub(crate) enum Benchmark {
     All,
     /// Many tasks of /bin/true in one matrix
     Tasks,

@@ -13,30 +13,30 @@ use tonic::service::Interceptor as _;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use crate::Failure;
+use crate::BenchError;
 
 /// The project that everything runs in.
 pub(crate) const PROJECT: &str = "default";
 /// How often a wait for one task looks.
-pub(crate) const LOOK: Duration = Duration::from_millis(2);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A channel that sends the token.
-pub(crate) type Authorised = InterceptedService<Channel, AuthInterceptor>;
+pub(crate) type AuthChannel = InterceptedService<Channel, AuthInterceptor>;
 
 /// A connected client.
 #[derive(Debug, Clone)]
-pub(crate) struct Client {
+pub(crate) struct BenchClient {
     pub(crate) channel: Channel,
     auth: AuthInterceptor,
 }
 
-impl Client {
+impl BenchClient {
     /// Connects to the first of these coordinators that answers, and to another one when that is lost.
     pub(crate) async fn connect(
         addresses: &[String],
         trust: TrustAnchor,
         token: &UserToken,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, BenchError> {
         let channel = runyard_transport::connect_user(addresses, trust).await?;
         Ok(Self { channel, auth: AuthInterceptor::new(token) })
     }
@@ -54,27 +54,27 @@ impl Client {
             .unwrap_or_default()
     }
 
-    pub(crate) fn runs(&self) -> RunsClient<Authorised> {
+    pub(crate) fn runs(&self) -> RunsClient<AuthChannel> {
         let service = InterceptedService::new(self.channel.clone(), self.auth.clone());
         RunsClient::new(service).max_decoding_message_size(64 << 20)
     }
 
-    pub(crate) fn fleet(&self) -> FleetClient<Authorised> {
+    pub(crate) fn fleet(&self) -> FleetClient<AuthChannel> {
         FleetClient::new(InterceptedService::new(self.channel.clone(), self.auth.clone()))
     }
 
-    pub(crate) fn blobs(&self) -> BlobsClient<Authorised> {
+    pub(crate) fn blobs(&self) -> BlobsClient<AuthChannel> {
         BlobsClient::new(InterceptedService::new(self.channel.clone(), self.auth.clone()))
     }
 
     /// Nodes that can be given work.
-    pub(crate) async fn ready_nodes(&self) -> Result<usize, Failure> {
+    pub(crate) async fn ready_nodes(&self) -> Result<usize, BenchError> {
         let answer = self.fleet().list_nodes(v1::ListNodesRequest::default()).await?;
         Ok(answer.into_inner().items.iter().filter(|node| node.liveness == "ready").count())
     }
 
     /// Submits a pipeline; nothing of it is taken from the cache.
-    pub(crate) async fn submit(&self, pipeline: String) -> Result<String, Failure> {
+    pub(crate) async fn submit(&self, pipeline: String) -> Result<String, BenchError> {
         let request = v1::SubmitRequest {
             project: PROJECT.into(),
             idempotency_key: ulid::Ulid::generate().to_string(),
@@ -89,7 +89,7 @@ impl Client {
 
     /// Waits until nothing runs, looking each `every`: the coordinator goes through all tasks of a live run
     /// for a look.
-    pub(crate) async fn quiet(&self, every: Duration) -> Result<(), Failure> {
+    pub(crate) async fn quiet(&self, every: Duration) -> Result<(), BenchError> {
         loop {
             let request =
                 v1::ListRunsRequest { project: PROJECT.into(), limit: 1, ..Default::default() };
@@ -101,14 +101,14 @@ impl Client {
     }
 
     /// A run, whole.
-    pub(crate) async fn run(&self, run: &str) -> Result<v1::Run, Failure> {
+    pub(crate) async fn run(&self, run: &str) -> Result<v1::Run, BenchError> {
         let request = v1::GetRunRequest { project: PROJECT.into(), run: run.into() };
         Ok(self.runs().get(request).await?.into_inner())
     }
 
     /// Waits until nothing runs, and fails unless the run and all its tasks succeeded.
-    pub(crate) async fn succeeded(&self, run: &str) -> Result<v1::Run, Failure> {
-        self.quiet(LOOK).await?;
+    pub(crate) async fn succeeded(&self, run: &str) -> Result<v1::Run, BenchError> {
+        self.quiet(POLL_INTERVAL).await?;
         let run = self.run(run).await?;
         let unlike =
             run.stages.iter().flat_map(|stage| &stage.tasks).find(|task| task.state != "succeeded");
@@ -123,7 +123,7 @@ impl Client {
     pub(crate) async fn follow(
         &self,
         run: &str,
-    ) -> Result<tonic::Streaming<v1::LogRecord>, Failure> {
+    ) -> Result<tonic::Streaming<v1::LogRecord>, BenchError> {
         let request = v1::LogsRequest {
             project: PROJECT.into(),
             target: run.into(),
@@ -134,14 +134,14 @@ impl Client {
     }
 
     /// Stops a run.
-    pub(crate) async fn cancel(&self, run: &str) -> Result<(), Failure> {
+    pub(crate) async fn cancel(&self, run: &str) -> Result<(), BenchError> {
         let request = v1::CancelRequest {
             project: PROJECT.into(),
             run: run.into(),
             reason: "measured".into(),
         };
         self.runs().cancel(request).await?;
-        self.quiet(LOOK).await
+        self.quiet(POLL_INTERVAL).await
     }
 }
 
@@ -159,7 +159,7 @@ pub(crate) fn pipeline(command: &str, tasks: usize) -> String {
 }
 
 /// This program as a payload, for a shell.
-pub(crate) fn payload(args: &[&str]) -> Result<String, Failure> {
+pub(crate) fn payload(args: &[&str]) -> Result<String, BenchError> {
     let own = std::env::current_exe()?;
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     let mut words = vec![quoted(&own.display().to_string())];

@@ -8,9 +8,9 @@ use runyard_transport::token::UserToken;
 use runyard_transport::{TrustAnchor, certificate_from_pem};
 use serde_json::Value;
 
-use crate::Failure;
+use crate::BenchError;
 use crate::args::Args;
-use crate::client::Client;
+use crate::client::BenchClient;
 use crate::processes;
 
 /// How long a process may take until it serves.
@@ -18,7 +18,7 @@ const READY: Duration = Duration::from_secs(30);
 
 /// A running cluster; it is killed, with all that it started, when dropped.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct BenchCluster {
     /// Removed last, unless it is to be kept.
     dir: Option<tempfile::TempDir>,
     root: PathBuf,
@@ -29,14 +29,14 @@ pub(crate) struct Cluster {
     token: String,
 }
 
-impl Cluster {
+impl BenchCluster {
     /// A cluster with `agents` nodes, each offering `cpus`; `log` is the filter of the programs' own logs.
     pub(crate) async fn start(
         args: &Args,
         agents: usize,
         cpus: usize,
         log: &str,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, BenchError> {
         Self::start_with(args, agents, (cpus, 0), log).await
     }
 
@@ -46,7 +46,7 @@ impl Cluster {
         agents: usize,
         offer: (usize, usize),
         log: &str,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, BenchError> {
         let runyard = program(args)?;
         let dir = folder(args)?;
         let root = dir.path().to_path_buf();
@@ -67,11 +67,11 @@ impl Cluster {
     }
 
     /// A client that has connected.
-    pub(crate) async fn client(&self) -> Result<Client, Failure> {
+    pub(crate) async fn client(&self) -> Result<BenchClient, BenchError> {
         let ca = certificate_from_pem(&std::fs::read_to_string(self.root.join("ca.pem"))?)?;
         let token: UserToken =
             self.token.parse().map_err(|_| "the admin's token cannot be read")?;
-        Client::connect(std::slice::from_ref(&self.address), TrustAnchor::Ca(ca), &token).await
+        BenchClient::connect(std::slice::from_ref(&self.address), TrustAnchor::Ca(ca), &token).await
     }
 
     /// The folder of an agent.
@@ -80,18 +80,23 @@ impl Cluster {
     }
 
     /// What a process of the cluster said: `server`, `node-0`, ….
-    pub(crate) fn log(&self, name: &str) -> Result<String, Failure> {
+    pub(crate) fn log(&self, name: &str) -> Result<String, BenchError> {
         Ok(std::fs::read_to_string(self.root.join(format!("{name}.log")))?)
     }
 
     /// A folder for the files that payloads leave.
-    pub(crate) fn marks(&self) -> Result<PathBuf, Failure> {
+    pub(crate) fn marks(&self) -> Result<PathBuf, BenchError> {
         let marks = self.root.join("marks");
         std::fs::create_dir_all(&marks)?;
         Ok(marks)
     }
 
-    fn agent(&self, name: &str, (cpus, gpus): (usize, usize), log: &str) -> Result<Child, Failure> {
+    fn agent(
+        &self,
+        name: &str,
+        (cpus, gpus): (usize, usize),
+        log: &str,
+    ) -> Result<Child, BenchError> {
         let said = Command::new(&self.runyard)
             .args(["token", "create", "agent", name, "-o", "json"])
             .env("RUNYARD_ADDRESS", &self.address)
@@ -111,7 +116,7 @@ impl Cluster {
         daemon(command, &self.root.join(format!("{name}.log")), log)
     }
 
-    async fn wait_for_nodes(&self, count: usize) -> Result<(), Failure> {
+    async fn wait_for_nodes(&self, count: usize) -> Result<(), BenchError> {
         let client = self.client().await?;
         let give_up = Instant::now() + READY;
         loop {
@@ -127,7 +132,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for BenchCluster {
     fn drop(&mut self) {
         for child in self.agents.iter_mut().chain([&mut self.server]) {
             // One that has ended already is as it should be.
@@ -150,7 +155,7 @@ impl Drop for Cluster {
 }
 
 /// The program to measure, whole and from its root.
-pub(crate) fn program(args: &Args) -> Result<PathBuf, Failure> {
+pub(crate) fn program(args: &Args) -> Result<PathBuf, BenchError> {
     args.runyard.canonicalize().map_err(|error| {
         let path = args.runyard.display();
         format!("{path}: {error}; build it with `cargo build --release -p runyard`, or name one with --runyard").into()
@@ -160,15 +165,15 @@ pub(crate) fn program(args: &Args) -> Result<PathBuf, Failure> {
 /// A fresh folder on the disk that is measured.
 ///
 /// Not below /tmp unless it was named: a stage has a /tmp of its own, and would not see its mark there.
-pub(crate) fn folder(args: &Args) -> Result<tempfile::TempDir, Failure> {
+pub(crate) fn folder(args: &Args) -> Result<tempfile::TempDir, BenchError> {
     let beside =
         || program(args)?.parent().map(Path::to_path_buf).ok_or_else(|| "no folder".into());
-    let base = args.dir.clone().map_or_else(beside, Ok::<_, Failure>)?;
+    let base = args.dir.clone().map_or_else(beside, Ok::<_, BenchError>)?;
     Ok(tempfile::Builder::new().prefix("runyard-bench-").tempdir_in(base.canonicalize()?)?)
 }
 
 /// Makes a group in `root/server`, and writes its CA beside it.
-pub(crate) fn init(runyard: &Path, root: &Path) -> Result<(), Failure> {
+pub(crate) fn init(runyard: &Path, root: &Path) -> Result<(), BenchError> {
     let said = Command::new(runyard)
         .args(["server", "init", "-o", "json", "--dir"])
         .arg(root.join("server"))
@@ -179,7 +184,7 @@ pub(crate) fn init(runyard: &Path, root: &Path) -> Result<(), Failure> {
 }
 
 /// Starts the coordinator of `root/server`, and waits until it says where it listens.
-pub(crate) fn serve(runyard: &Path, root: &Path, log: &str) -> Result<(Child, String), Failure> {
+pub(crate) fn serve(runyard: &Path, root: &Path, log: &str) -> Result<(Child, String), BenchError> {
     let announced = root.join("server/address.json");
     let _ = std::fs::remove_file(&announced);
     let mut command = Command::new(runyard);
@@ -204,13 +209,13 @@ pub(crate) fn serve(runyard: &Path, root: &Path, log: &str) -> Result<(Child, St
     }
 }
 
-fn daemon(mut command: Command, path: &Path, log: &str) -> Result<Child, Failure> {
+fn daemon(mut command: Command, path: &Path, log: &str) -> Result<Child, BenchError> {
     let file = std::fs::File::options().create(true).append(true).open(path)?;
     command.env("RUNYARD_LOG", log).stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
     Ok(command.spawn()?)
 }
 
-fn answer(verb: &str, said: &std::process::Output) -> Result<Value, Failure> {
+fn answer(verb: &str, said: &std::process::Output) -> Result<Value, BenchError> {
     if !said.status.success() {
         return Err(format!("`{verb}`: {}", String::from_utf8_lossy(&said.stderr).trim()).into());
     }

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use runyard_transport::task;
 
-use crate::Failure;
-use crate::figures::Values;
+use crate::BenchError;
+use crate::stats::Samples;
 
 /// Clients share so many connections at most.
 pub(crate) const CONNECTIONS_MAX: usize = 8;
@@ -13,7 +13,7 @@ pub(crate) const CONNECTIONS_MAX: usize = 8;
 const WARM: Duration = Duration::from_millis(500);
 
 /// One connection to a store.
-pub(crate) trait Writer: Clone + Send + 'static {
+pub(crate) trait StoreWriter: Clone + Send + 'static {
     /// Puts a value under a key. It is durable on a majority when this returns.
     fn put(
         &mut self,
@@ -24,20 +24,20 @@ pub(crate) trait Writer: Clone + Send + 'static {
 
 /// What came of it.
 #[derive(Debug)]
-pub(crate) struct Load {
+pub(crate) struct LoadResult {
     pub(crate) per_second: f64,
     /// How long each write took.
-    pub(crate) ms: Values,
+    pub(crate) ms: Samples,
 }
 
 /// So many clients, each with a key of its own, write for `span`, one value after the other, each by another connection
 /// than the one before.
-pub(crate) async fn write<W: Writer>(
+pub(crate) async fn write<W: StoreWriter>(
     connections: &[W],
     clients: usize,
     value: &[u8],
     span: Duration,
-) -> Result<Load, Failure> {
+) -> Result<LoadResult, BenchError> {
     let from = Instant::now() + WARM;
     let until = from + span;
     let clients = (0..clients).map(|number| {
@@ -64,5 +64,8 @@ pub(crate) async fn write<W: Writer>(
     for client in clients {
         all.extend(client.await??);
     }
-    Ok(Load { per_second: all.len() as f64 / span.as_secs_f64(), ms: all.into_iter().collect() })
+    Ok(LoadResult {
+        per_second: all.len() as f64 / span.as_secs_f64(),
+        ms: all.into_iter().collect(),
+    })
 }

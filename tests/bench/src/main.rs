@@ -5,21 +5,21 @@
 //! it, on the same machine; what could not be taken is said loudly and never assumed.
 #![allow(clippy::print_stdout, reason = "printing is what it is for")]
 
+mod admin_access;
 mod args;
+mod baselines;
+mod benchmarks;
 mod client;
 mod cluster;
-mod figures;
-mod group;
 mod load;
 mod payload;
-mod peers;
 mod processes;
-mod rows;
+mod stats;
 
 use std::process::ExitCode;
 
 /// Whatever went wrong, in words: nothing here can be mended by the program.
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BenchError = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
@@ -36,5 +36,5 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    runtime.block_on(rows::run(&args))
+    runtime.block_on(benchmarks::run(&args))
 }

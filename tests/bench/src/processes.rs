@@ -6,7 +6,7 @@ use nix::unistd::{SysconfVar, sysconf};
 
 /// Memory of a process, in KiB.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryUsage {
     /// Resident, pages shared with others included.
     pub(crate) resident_kib: u64,
     /// Resident, shared pages divided among their users; 0 where it cannot be read.
@@ -18,7 +18,7 @@ pub(crate) struct Memory {
 }
 
 /// Memory of a process; zero once it is gone.
-pub(crate) fn memory(pid: u32) -> Memory {
+pub(crate) fn memory(pid: u32) -> MemoryUsage {
     let field = |file: &str, name: &str| {
         let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
         let found = text
@@ -26,7 +26,7 @@ pub(crate) fn memory(pid: u32) -> Memory {
             .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
         found.unwrap_or(0)
     };
-    Memory {
+    MemoryUsage {
         resident_kib: field("status", "VmRSS:"),
         proportional_kib: field("smaps_rollup", "Pss:"),
         own_kib: field("status", "RssAnon:"),

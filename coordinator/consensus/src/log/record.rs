@@ -120,9 +120,7 @@ impl WalItem {
             COMMIT => Self::Commit(from.u64()?),
             SNAPSHOT => Self::Snapshot(SnapshotMeta::decode(from)?),
             _ => {
-                return Err(MalformedRecord(
-                    "an item is of a kind that this version does not know",
-                ));
+                return Err(MalformedRecord("an item is of a kind that this version does not know"));
             }
         })
     }

@@ -1,0 +1,11 @@
+//! What others need for the same work.
+
+mod etcd;
+mod etcd_kv;
+mod hardware;
+mod hyperqueue;
+
+pub(crate) use etcd::EtcdCluster;
+pub(crate) use etcd_kv::EtcdKv;
+pub(crate) use hardware::{cat_to_file, pipe_latency, shell, timed_shell, xargs};
+pub(crate) use hyperqueue::HyperQueue;

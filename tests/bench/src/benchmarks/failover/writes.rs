@@ -1,0 +1,109 @@
+//! A client that writes without a pause, and the longest time in which it could not.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crate::BenchError;
+
+/// Writes are watched for so long after a loss, and until they go on.
+const WATCHED: Duration = Duration::from_millis(1_500);
+/// Whoever does not write again by then never will.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// One client that writes all the time, on a thread of its own; it ends with this.
+pub(in crate::benchmarks) struct Writes {
+    seen: Arc<WriteProgress>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct WriteProgress {
+    stopped: AtomicBool,
+    /// When each write was acknowledged, and why there are no more.
+    at: Mutex<(Vec<Instant>, Option<String>)>,
+}
+
+/// The client's side of it.
+#[derive(Clone)]
+pub(in crate::benchmarks) struct Report(Arc<WriteProgress>);
+
+impl WriteProgress {
+    fn at(&self) -> MutexGuard<'_, (Vec<Instant>, Option<String>)> {
+        self.at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Report {
+    pub(in crate::benchmarks) fn goes_on(&self) -> bool {
+        !self.0.stopped.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::benchmarks) fn acknowledged(&self) {
+        self.0.at().0.push(Instant::now());
+    }
+}
+
+impl Writes {
+    pub(in crate::benchmarks) fn begin<F>(client: F) -> Self
+    where
+        F: AsyncFnOnce(Report) -> Result<(), BenchError> + Send + 'static,
+    {
+        let seen = Arc::new(WriteProgress::default());
+        let report = Report(seen.clone());
+        let thread = std::thread::spawn(move || {
+            let ended = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .map_err(BenchError::from)
+                .and_then(|runtime| runtime.block_on(client(report.clone())));
+            if let Err(error) = ended {
+                report.0.at().1 = Some(error.to_string());
+            }
+        });
+        Self { seen, thread: Some(thread) }
+    }
+
+    /// Waits until `done` with the moments of all writes so far.
+    fn wait(&self, done: impl Fn(&[Instant]) -> bool) -> Result<(), BenchError> {
+        let give_up = Instant::now() + RECOVERY_TIMEOUT;
+        loop {
+            let (count, why) = {
+                let at = self.seen.at();
+                if done(&at.0) {
+                    return Ok(());
+                }
+                (at.0.len(), at.1.clone())
+            };
+            if why.is_some() || Instant::now() > give_up {
+                return Err(format!("no more writes after {count}: {why:?}").into());
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    pub(in crate::benchmarks) fn wait_flowing(&self) -> Result<(), BenchError> {
+        self.wait(|at| at.len() > 50)
+    }
+
+    /// The longest time without an acknowledged write around a loss, in milliseconds.
+    pub(in crate::benchmarks) fn outage(&self, lost_at: Instant) -> Result<f64, BenchError> {
+        let end = lost_at + WATCHED;
+        self.wait(|at| at.last().is_some_and(|last| *last > end))?;
+        let at = self.seen.at();
+        let before = at.0.partition_point(|at| *at <= lost_at).saturating_sub(1);
+        let gaps = at.0[before..].windows(2).map(|pair| pair[1] - pair[0]);
+        Ok(gaps.max().unwrap_or_default().as_secs_f64() * 1_000.0)
+    }
+}
+
+impl Drop for Writes {
+    fn drop(&mut self) {
+        self.seen.stopped.store(true, Ordering::Relaxed);
+        if let Some(thread) = self.thread.take() {
+            // What it had to say is in `seen`.
+            let _ = thread.join();
+        }
+    }
+}

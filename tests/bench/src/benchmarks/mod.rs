@@ -1,0 +1,123 @@
+//! One file per row of the table.
+
+mod blobs;
+mod commit;
+mod container;
+mod failover;
+mod fairness;
+mod fleet;
+mod follower;
+mod group;
+mod idle;
+mod latency;
+mod log_latency;
+mod logs;
+mod memory;
+mod overhead;
+mod profile;
+mod replace;
+mod restart;
+mod stall;
+mod start;
+mod tasks;
+mod watch;
+
+use std::process::ExitCode;
+
+use crate::BenchError;
+use crate::args::{Args, Benchmark};
+
+/// Measures what was asked for. A row that fails is said and does not keep the others from it.
+pub(crate) async fn run(args: &Args) -> ExitCode {
+    machine(args);
+    let all = [
+        Benchmark::Tasks,
+        Benchmark::Latency,
+        Benchmark::Profile,
+        Benchmark::Logs,
+        Benchmark::Line,
+        Benchmark::Blobs,
+        Benchmark::Idle,
+        Benchmark::Memory,
+        Benchmark::Start,
+        Benchmark::Commit,
+        Benchmark::Group,
+        Benchmark::Restart,
+        Benchmark::Replace,
+        Benchmark::Watch,
+        Benchmark::Container,
+        Benchmark::Failover,
+        Benchmark::Stall,
+        Benchmark::Follower,
+        Benchmark::Fair,
+        Benchmark::Fleet,
+        Benchmark::Overhead,
+    ];
+    let mut failed = Vec::new();
+    for row in all {
+        if !args.rows.contains(&Benchmark::All) && !args.rows.contains(&row) {
+            continue;
+        }
+        if let Err(error) = one(row, args).await {
+            println!("!! {row:?} failed: {error}");
+            failed.push(row);
+        }
+    }
+    if failed.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    println!("\n!! not measured: {failed:?}");
+    ExitCode::FAILURE
+}
+
+async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
+    match row {
+        Benchmark::All => Ok(()),
+        Benchmark::Tasks => tasks::measure(args).await,
+        Benchmark::Latency => latency::measure(args).await,
+        Benchmark::Profile => profile::measure(args).await,
+        Benchmark::Logs => logs::measure(args).await,
+        Benchmark::Line => log_latency::measure(args).await,
+        Benchmark::Blobs => blobs::measure(args).await,
+        Benchmark::Idle => idle::measure(args).await,
+        Benchmark::Memory => memory::measure(args).await,
+        Benchmark::Start => start::measure(args).await,
+        Benchmark::Commit => commit::measure(args),
+        Benchmark::Group => group::measure(args).await,
+        Benchmark::Restart => restart::measure(args).await,
+        Benchmark::Replace => replace::measure(args).await,
+        Benchmark::Watch => watch::measure(args).await,
+        Benchmark::Container => container::measure(args).await,
+        Benchmark::Fair => fairness::measure(args).await,
+        Benchmark::Overhead => overhead::measure(args).await,
+        // These start processes, and sleep.
+        Benchmark::Fleet => tokio::task::block_in_place(|| fleet::measure(args)),
+        Benchmark::Failover => tokio::task::block_in_place(|| failover::measure(args)),
+        Benchmark::Stall => tokio::task::block_in_place(|| stall::measure(args)),
+        Benchmark::Follower => tokio::task::block_in_place(|| follower::measure(args)),
+    }
+}
+
+/// A figure means nothing without its machine.
+fn machine(args: &Args) {
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let info = read("/proc/cpuinfo");
+    let cpu = info.lines().find_map(|line| {
+        line.strip_prefix("model name")?.split_once(':').map(|(_, name)| name.trim())
+    });
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    let kernel = read("/proc/sys/kernel/osrelease");
+    let load = read("/proc/loadavg");
+    println!(
+        "machine: {} × {}, Linux {}, load before {}",
+        cores,
+        cpu.unwrap_or("unknown CPU"),
+        kernel.trim(),
+        load.split_whitespace().next().unwrap_or("unknown"),
+    );
+    println!(
+        "measured: {}, medians of {} interleaved rounds (lowest to highest)",
+        args.runyard.display(),
+        args.rounds
+    );
+}

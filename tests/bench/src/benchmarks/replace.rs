@@ -1,0 +1,73 @@
+//! How long it takes to put another coordinator in the place of one, when the state is large: from `server join` to its vote.
+
+use std::time::Instant;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use runyard_harness::HaCluster;
+use runyard_proto::v1::SubmitRequest;
+
+use crate::BenchError;
+use crate::admin_access::AdminAccess;
+use crate::args::Args;
+use crate::client::{BenchClient, PROJECT};
+use crate::cluster::program;
+use crate::stats::{Threshold, goal, heading, line};
+
+/// The commands of a run, each of a stage. With them a pipeline is little below what is taken.
+const COMMANDS: [usize; 4] = [190_000; 4];
+/// How long a coordinator that has too much to do is left alone.
+const BUSY: std::time::Duration = std::time::Duration::from_millis(500);
+/// Submissions at one time.
+const AT_ONCE: usize = 4;
+
+pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
+    let runs = (args.state_mib << 20) / COMMANDS.iter().sum::<usize>();
+    heading(&format!("a coordinator of two replaced, a state of {} MiB", args.state_mib));
+    let runyard = program(args)?;
+    let mut group = tokio::task::block_in_place(|| HaCluster::start(runyard, 2, 0));
+    let client = AdminAccess::of(&group)?.any().await?;
+    let submitted = (0..runs).map(|number| submit(&client, number));
+    futures::stream::iter(submitted).buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;
+    tokio::task::block_in_place(|| {
+        group.wait_in_step();
+        let leader = group.leader();
+        let old = group.names().into_iter().find(|name| *name != leader).ok_or("it is alone")?;
+        let id = group.id(&old);
+        let replace = ["cluster", "replace", id.as_str(), "127.0.0.1", "--yes", "-o", "json"];
+        let made = group.cli(group.root(), &replace).exits(0).json();
+        let begun = Instant::now();
+        group.add_by("c3", &made);
+        // The old one leaves when the new one votes.
+        while group.roles()?.get("c3").is_none_or(|role| role != "voter") {
+            std::thread::sleep(std::time::Duration::from_millis(100));
+        }
+        let seconds = begun.elapsed().as_secs_f64();
+        line("runyard", &format!("{seconds:.1} s"));
+        goal("from `server join` to its vote, s", seconds, Threshold::Below(60.0), 0);
+        Ok(())
+    })
+}
+
+/// A run that waits, for there is no node; no two are alike.
+async fn submit(client: &BenchClient, number: usize) -> Result<(), BenchError> {
+    let mut pipeline = "version: 1\nname: large\nstages:\n".to_owned();
+    for (stage, bytes) in COMMANDS.into_iter().enumerate() {
+        let text = format!("{number} {stage} ").repeat(bytes / 4);
+        pipeline.push_str(&format!("  s{stage}: {{ run: 'true # {}' }}\n", &text[..bytes]));
+    }
+    let request = SubmitRequest {
+        project: PROJECT.into(),
+        idempotency_key: ulid::Ulid::generate().to_string(),
+        pipeline,
+        file_name: "bench.yaml".into(),
+        ..Default::default()
+    };
+    // A disk takes such runs more slowly than they come, and may cost its coordinator the lead. Asked again, it is one run.
+    let passes = [tonic::Code::ResourceExhausted, tonic::Code::Unavailable];
+    loop {
+        match client.runs().submit(request.clone()).await {
+            Err(status) if passes.contains(&status.code()) => tokio::time::sleep(BUSY).await,
+            done => return Ok(done.map(drop)?),
+        }
+    }
+}
