@@ -11,7 +11,7 @@ defaults:
 stages:
   train:
     run: python train.py --data "$RUNYARD_INPUT_DATA/wine.csv" --trees "$RUNYARD_PARAM_TREES" --depth "$RUNYARD_PARAM_DEPTH"
-    inputs: { data: "file:data" }          # chunked and sent, although git ignores it
+    inputs: { data: "file:data" }          # uploaded even though git ignores it
     outputs: { model: { path: out, type: model } }
 
   eval:

@@ -1,8 +1,8 @@
-# Handwritten digits: a classifier is trained, judged example by example, deployed, and watched.
+# Handwritten digits: train a classifier, evaluate it per example, deploy it and monitor it.
 #
 #   runyard run -p model=search        # a better model
-#   runyard run -p model=starved       # a worse one: the gate says no, and why
-#   runyard run -p model=svc -p fault=true   # fine offline, broken once it is live: rolled back
+#   runyard run -p model=starved       # a worse model: the gate rejects it
+#   runyard run -p model=svc -p fault=true   # passes the gate, fails in production, is rolled back
 version: 1
 name: digits
 
@@ -19,7 +19,7 @@ params:
 
 defaults:
   python: requirements.txt
-  resources: { cpu: 0.25 }        # of two agents that share a laptop
+  resources: { cpu: 0.25 }        # small, so that two agents fit on a laptop
   env: { OMP_NUM_THREADS: "1", OPENBLAS_NUM_THREADS: "1" }
 
 stages:

@@ -1,5 +1,5 @@
-# One stage, many tasks: three seeds on two suites, without one of the six, at most four at a time.
-# Nothing but the standard library, so no environment is built.
+# A parameter grid: three seeds times two suites, with one combination excluded and at most four tasks at a time.
+# The scripts use only the standard library, so no Python environment is built.
 version: 1
 name: matrix
 
@@ -16,5 +16,5 @@ stages:
 
   table:
     run: python3 table.py "$RUNYARD_INPUT_SCORES"
-    inputs: { scores: score.score }        # a folder for each task, named by its label
+    inputs: { scores: score.score }        # one directory per task, named after its label
     resources: { cpu: 0.25 }

@@ -1,5 +1,5 @@
-# Data-parallel training on two nodes, with nothing but the standard library: each worker has its half of the data, and a
-# ring of TCP connections sums the gradients. Start it on `runyard dev`, whose two agents are two nodes.
+# Data-parallel training on two nodes, using only the standard library. Each worker has half of the data, and a
+# ring of TCP connections sums the gradients. It runs on `runyard dev`, whose two agents act as two nodes.
 version: 1
 name: two-nodes
 
