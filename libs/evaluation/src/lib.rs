@@ -1,7 +1,8 @@
-//! What stages measure, results files, and the statistics of gates and canaries. Pure.
+//! Parses stage metrics and results files, and computes the statistics for gates and canaries. The
+//! crate is pure.
 //!
-//! Invariant: no clock, file, network, random source or hash order. The same inputs and seed give
-//! the same bytes.
+//! Invariant: nothing here depends on a clock, file, network, random source or hash order. The same
+//! inputs and seed give the same bytes.
 
 pub mod gate;
 pub mod metrics;

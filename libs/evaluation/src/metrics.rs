@@ -1,50 +1,53 @@
-//! `$RUNYARD_METRICS`: JSON lines of what a stage measures, read as they come.
+//! Incrementally parses `$RUNYARD_METRICS`, the JSON Lines file in which a stage reports its
+//! metrics.
 //!
-//! A line is an object: `{"loss": 0.1, "step": 3}`, or `{"name": "loss", "value": 0.1, "step": 3}`.
-//! `NaN`, `Infinity` and `-Infinity`, as Python writes them, and numbers beyond the range of a
-//! double are values, too: they are passed on, so that whoever judges them can say so.
+//! Each line is an object: `{"loss": 0.1, "step": 3}` or
+//! `{"name": "loss", "value": 0.1, "step": 3}`. `NaN`, `Infinity` and `-Infinity` (as Python writes
+//! them) and numbers outside the range of a double are accepted and passed on, so that the consumer
+//! can report them.
 
 use serde_json::{Map, Value};
 
 use crate::results::{not_finite, parse_value};
 
-/// Distinct metrics of one worker.
+/// Maximum number of distinct metrics per worker.
 pub const NAMES_MAX: usize = 1_000;
-/// Bytes of a metric's name.
+/// Maximum length of a metric name, in bytes.
 const NAME_BYTES_MAX: usize = 200;
-/// Bytes of one line with its end; a longer one is passed over and said.
+/// Maximum length of a line in bytes, including the newline. Longer lines are skipped and reported.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// Keys of a line that say which step it is of, the best one first.
+/// Keys that hold a line's step, in order of preference.
 const STEP: [&str; 3] = ["step", "_step", "epoch"];
-/// Keys of a line that say when it was written. The time at which it was read stands for that.
+/// Timestamp keys. They are ignored; the time at which the line is read is used instead.
 const TIME: [&str; 3] = ["time", "timestamp", "_timestamp"];
 
-/// What one line says.
+/// One parsed line of the metrics file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Line {
-    /// Its place among all lines, from 1.
+    /// The 1-based line number.
     pub number: u64,
-    /// The step that it is of, where it says so.
+    /// The step, if the line has one.
     pub step: Option<i64>,
     /// Each metric's name and value, which may be NaN or infinite.
     pub values: Vec<(String, f64)>,
-    /// Why it, or the first of its metrics that was refused, is passed over.
+    /// The reason the line, or its first rejected metric, was skipped.
     pub refused: Option<String>,
 }
 
-/// Lines that come in pieces, which may end anywhere.
+/// A streaming parser for metric lines. Input chunks may be split at any byte.
 #[derive(Debug, Default)]
 pub struct Lines {
-    /// The beginning of a line whose end has not come yet.
+    /// The buffered start of an incomplete line.
     rest: Vec<u8>,
-    /// The rest of a line that is too long is being passed over.
+    /// Whether the remainder of an overlong line is being skipped.
     skips: bool,
-    /// So many have ended.
+    /// The number of completed lines.
     ended: u64,
 }
 
 impl Lines {
-    /// Takes in what was written next, and hands on each line that ends in it; blank ones only count.
+    /// Feeds the next chunk of input and calls `take` for each line it completes. Blank lines are
+    /// counted but not passed on.
     pub fn push(&mut self, bytes: &[u8], mut take: impl FnMut(Line)) {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             if !self.skips {
@@ -62,7 +65,7 @@ impl Lines {
         }
     }
 
-    /// Nothing more will be written: what stands without a line's end is a line.
+    /// Signals the end of input. Any remaining bytes are parsed as a final line.
     pub fn finish(&mut self, mut take: impl FnMut(Line)) {
         self.end(&mut take);
     }
@@ -128,7 +131,7 @@ impl Line {
         }
     }
 
-    /// The first reason stands.
+    /// Records a rejection reason, unless there already is one.
     fn refuse(&mut self, why: String) {
         self.refused.get_or_insert(why);
     }
@@ -143,7 +146,7 @@ fn number(value: &Value) -> Option<f64> {
     }
 }
 
-/// A step may be written as `3.0`; one that is no whole number is none.
+/// Parses a step. Whole floats such as `3.0` are accepted; fractional values give `None`.
 fn whole(value: &Value) -> Option<i64> {
     let exact = |number: f64| number.fract() == 0.0 && number.abs() <= 2_f64.powi(53);
     value.as_i64().or_else(|| value.as_f64().filter(|number| exact(*number)).map(|it| it as i64))

@@ -1,4 +1,4 @@
-//! The codes of diagnostics, each with its page. A code is never given a second meaning.
+//! Diagnostic codes and their `explain` pages. A code is never reused with a different meaning.
 
 use std::fmt;
 
@@ -6,23 +6,23 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 macro_rules! codes {
     ($($variant:ident = $code:literal, $title:literal, $page:literal;)*) => {
-        /// What kind of finding a [`Diagnostic`](crate::Diagnostic) is.
+        /// The code that identifies the kind of a [`Diagnostic`](crate::Diagnostic).
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Code { $(#[doc = $title] $variant,)* }
 
         impl Code {
-            /// Every code, in the order of the table.
+            /// All codes, in ascending order.
             pub const ALL: &'static [Code] = &[$(Code::$variant,)*];
 
-            /// `RY0101` and its like.
+            /// Returns the code as a string, such as `RY0101`.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $code,)* }
             }
-            /// The kind of finding in a few words.
+            /// Returns a short title for the code.
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$variant => $title,)* }
             }
-            /// The page of the code, in Markdown.
+            /// Returns the code's explanation page, in Markdown.
             pub const fn page(self) -> &'static str {
                 match self { $(Self::$variant => concat!("# ", $code, ": ", $title, "\n\n", $page, "\n"),)* }
             }
@@ -125,10 +125,10 @@ codes! {
         "`dataset://` has no registry in this release. Use `file:PATH` or `mount:/PATH`.";
     DeviceShareNotBuilt = "RY0909", "parts of devices are not built yet",
         "Shares (`0.5`) and MIG profiles cannot be placed by this release, nor can NVLink be demanded. Whole devices work: `1`, `H100:4`, `24GB:2`, `{ any: [H100, A100], count: 4, memory: 80GB.. }`.";
-    // RY0910 was: `checkpoint` is not built yet.
+    // RY0910 ("`checkpoint` is not built yet") is retired and must not be reused.
     AnchorNotBuilt = "RY0911", "`anchor` is not built yet",
         "This release compares with one model only. The key is refused rather than ignored.";
-    // RY0912 was: `exclusive` is not built yet.
+    // RY0912 ("`exclusive` is not built yet") is retired and must not be reused.
     RolloutNotBuilt = "RY0913", "this rollout is not built yet",
         "This release has one canary weight: `rollout: { strategy: canary, steps: [20%, 100%], hold: 10m }`. More steps and other strategies are refused rather than ignored.";
     CondaNotBuilt = "RY0914", "`conda` is not built yet",
@@ -141,11 +141,11 @@ codes! {
         "The file is right, this release reads results from csv and jsonl: in pandas `to_csv(PATH)` or `to_json(PATH, orient=\"records\", lines=True)`.";
     LockNotBuilt = "RY0918", "this lock file is not built yet",
         "`uv.lock` can be installed. Export others to a requirements file: `poetry export -o requirements.txt`, `pipenv requirements > requirements.txt`, `pdm export -o requirements.txt`.";
-    // RY0919 was: `digest` of a mount is not built yet.
+    // RY0919 ("`digest` of a mount is not built yet") is retired and must not be reused.
 }
 
 impl Code {
-    /// Whether the code says that a right key or value has not been built yet.
+    /// Returns whether the code reports a valid key or value that is not implemented yet.
     pub fn is_not_built(self) -> bool {
         self.as_str().starts_with("RY09")
     }
@@ -174,12 +174,13 @@ impl<'de> Deserialize<'de> for Code {
     }
 }
 
-/// The page of a code such as `RY0105` (in any case), in Markdown; `None` for an unknown code.
+/// Returns the Markdown page for a code such as `RY0105` (case-insensitive), or `None` if the code
+/// is unknown.
 pub fn explain(code: &str) -> Option<&'static str> {
     Code::ALL.iter().find(|known| known.as_str().eq_ignore_ascii_case(code)).map(|c| c.page())
 }
 
-/// Every code that this crate can give, in order.
+/// Returns all codes that this crate can report, in ascending order.
 pub fn codes() -> &'static [Code] {
     Code::ALL
 }

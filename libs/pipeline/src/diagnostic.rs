@@ -1,4 +1,4 @@
-//! What is wrong with a file, where, and what would mend it.
+//! Diagnostics for pipeline files: the problem, its source location and a suggested fix.
 
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -7,55 +7,56 @@ use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;
 
-/// How grave a diagnostic is.
+/// The severity of a diagnostic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// The file is refused.
+    /// The file is rejected.
     Error,
-    /// The file is accepted; somebody should look.
+    /// The file is accepted but may contain a mistake.
     Warning,
 }
 
-/// A place in the file and what is to be seen there.
+/// A source location with an optional annotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Label {
     /// Byte range in the source.
     pub span: Range<usize>,
-    /// Counted from 1.
+    /// The 1-based line number.
     pub line: u32,
-    /// Counted from 1, in characters.
+    /// The 1-based column, in characters.
     pub column: u32,
-    /// What is wrong just here; may be empty where the message says it.
+    /// The annotation for this location; may be empty if the message is enough.
     #[serde(default)]
     pub text: String,
 }
 
-/// One finding. The first label is its place, the others are places that it speaks of.
+/// An error or warning. The first label is its primary location; any others are related locations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diagnostic {
     pub code: Code,
     pub severity: Severity,
-    /// One sentence without a full stop, which names the thing.
+    /// A single sentence, without a full stop, that names the offending item.
     pub message: String,
     #[serde(default)]
     pub labels: Vec<Label>,
-    /// The remedy, as one sentence.
+    /// The suggested fix, as one sentence.
     #[serde(default)]
     pub help: Option<String>,
-    /// The file's name as the caller gave it.
+    /// The file name, as given by the caller.
     #[serde(default)]
     pub file: String,
 }
 
-/// The longest part of a source line that [`Diagnostic::render`] shows, in characters.
+/// Maximum number of characters of a source line that [`Diagnostic::render`] shows.
 const LINE_SHOWN_MAX: usize = 100;
-/// How much of it stands before the place, where the line is cut at its beginning.
+/// The number of characters shown before the marked span when the start of a line is truncated.
 const LINE_LEAD: usize = 20;
 
 impl Diagnostic {
-    /// The finding as plain text: its code and message, `file:line:column`, the source line with the
-    /// place underlined, and the remedy. Control and direction characters of the source are replaced.
+    /// Renders the diagnostic as plain text: its code and message, `file:line:column`, the source
+    /// line with the span underlined, and the suggested fix. Control and bidirectional characters
+    /// in the source are replaced.
     pub fn render(&self, source: &str) -> String {
         let mut out = String::new();
         let kind = match self.severity {
@@ -88,7 +89,7 @@ fn render_line(out: &mut String, source: &str, label: &Label, width: usize) {
     let column = (label.column as usize).saturating_sub(1);
     let marked = source.get(label.span.clone()).unwrap_or("");
     let marked = marked.lines().next().unwrap_or("").chars().count().max(1);
-    // A long line is shown from a little before the place.
+    // Show a long line starting shortly before the marked span.
     let far = column + marked > LINE_SHOWN_MAX;
     let skip = if far { column.saturating_sub(LINE_LEAD) } else { 0 };
     let mut shown: String = line.chars().skip(skip).take(LINE_SHOWN_MAX).map(plain).collect();
@@ -109,7 +110,8 @@ fn render_line(out: &mut String, source: &str, label: &Label, width: usize) {
     });
 }
 
-/// A character as it may be printed: no escape sequence, no hidden direction change.
+/// Replaces characters that are unsafe to print: control characters, which could start an escape
+/// sequence, and invisible or bidirectional ones.
 fn plain(c: char) -> char {
     match c {
         '\t' => ' ',
@@ -126,7 +128,7 @@ fn visible(text: &str) -> String {
     text.chars().map(plain).collect()
 }
 
-/// The source with the start of each line, to turn byte offsets into lines and columns.
+/// Source text with an index of line starts, for converting byte offsets to lines and columns.
 #[derive(Debug)]
 pub(crate) struct SourceFile<'a> {
     pub(crate) name: &'a str,
@@ -140,7 +142,7 @@ impl<'a> SourceFile<'a> {
         Self { name, text, line_starts: std::iter::once(0).chain(starts).collect() }
     }
 
-    /// A label for the byte range `span`, which is clamped to the source.
+    /// Creates a label for the byte range `span`, clamped to the source.
     pub(crate) fn label(&self, span: Range<usize>, text: impl Into<String>) -> Label {
         let start = self.floor(span.start);
         let end = self.floor(span.end).max(start);
@@ -155,7 +157,7 @@ impl<'a> SourceFile<'a> {
         }
     }
 
-    /// The nearest character boundary at or before `offset`.
+    /// Returns the nearest character boundary at or before `offset`.
     fn floor(&self, offset: usize) -> usize {
         let mut offset = offset.min(self.text.len());
         while !self.text.is_char_boundary(offset) {
@@ -169,11 +171,11 @@ fn to_u32(value: usize) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }
 
-/// A user's text for a message: escaped and shortened.
+/// Escapes and truncates user-supplied text for use in a message.
 pub(crate) fn shown(text: &str) -> String {
     const MAX: usize = 80;
     let mut out: String = text.chars().take(MAX).flat_map(char::escape_debug).collect();
-    // `escape_debug` also escapes quotes, which only get in the way between backquotes.
+    // `escape_debug` also escapes quotes, which is just noise between backticks.
     if out.contains("\\\"") || out.contains("\\'") {
         out = out.replace("\\\"", "\"").replace("\\'", "'");
     }
@@ -183,7 +185,8 @@ pub(crate) fn shown(text: &str) -> String {
     out
 }
 
-/// The candidate nearest to `word`, if it is near enough to have been meant.
+/// Returns the candidate most similar to `word`, if it is close enough for a "did you mean"
+/// suggestion.
 pub(crate) fn nearest<'c>(
     word: &str,
     candidates: impl IntoIterator<Item = &'c str>,
@@ -195,7 +198,8 @@ pub(crate) fn nearest<'c>(
     let (similarity, best) = candidates
         .into_iter()
         .map(|candidate| {
-            // A slip of one letter counts as near also in a word too short for the measure.
+            // Accept a one-letter typo even in words too short to score well on Jaro-Winkler
+            // similarity.
             let is_slip = lower.len() > 1 && strsim::osa_distance(&lower, candidate) <= 1;
             let least = if is_slip { 0.85 } else { 0.0 };
             (strsim::jaro_winkler(&lower, candidate).max(least), candidate)

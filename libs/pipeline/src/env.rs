@@ -1,4 +1,4 @@
-//! The names of the variables that a stage's processes get.
+//! Builds the names of the environment variables passed to a stage's processes.
 
 use std::collections::BTreeMap;
 
@@ -6,35 +6,36 @@ use runyard_types::Name;
 
 use crate::model::{Args, ParamValue};
 
-/// Upper case, every other character `_`: `val-set` becomes `VAL_SET`.
+/// Converts a name to upper case and replaces non-alphanumeric characters with `_`: `val-set`
+/// becomes `VAL_SET`.
 pub fn variable_suffix(name: &str) -> String {
     name.chars()
         .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' })
         .collect()
 }
 
-/// `RUNYARD_INPUT_X`, which holds the path of the input.
+/// Returns the name of the `RUNYARD_INPUT_X` variable, which holds the input's path.
 pub fn input_variable(name: &Name) -> String {
     format!("RUNYARD_INPUT_{}", variable_suffix(name.as_str()))
 }
 
-/// `RUNYARD_PARAM_X`, which holds the value of the parameter.
+/// Returns the name of the `RUNYARD_PARAM_X` variable, which holds the parameter's value.
 pub fn param_variable(name: &Name) -> String {
     format!("RUNYARD_PARAM_{}", variable_suffix(name.as_str()))
 }
 
-/// `RUNYARD_MATRIX_X`, which holds the task's value on the axis.
+/// Returns the name of the `RUNYARD_MATRIX_X` variable, which holds the task's value on that axis.
 pub fn matrix_variable(axis: &Name) -> String {
     format!("RUNYARD_MATRIX_{}", variable_suffix(axis.as_str()))
 }
 
-/// The variables of all parameters.
+/// Returns the environment variables for all parameters.
 pub fn params_env(values: &BTreeMap<Name, ParamValue>) -> BTreeMap<String, String> {
     values.iter().map(|(name, value)| (param_variable(name), value.to_string())).collect()
 }
 
-/// The command with the parameters appended, each as a reference to its variable, so that no value
-/// is ever part of the shell's text.
+/// Appends the parameters to the command as references to their environment variables, so that no
+/// value is ever parsed as shell code.
 pub fn command_with_args(run: &str, args: Option<Args>, params: &[Name]) -> String {
     let Some(args) = args else { return run.to_owned() };
     let mut command = run.trim_end().to_owned();

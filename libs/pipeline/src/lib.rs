@@ -1,9 +1,12 @@
-//! The pipeline file: parse, check with source spans, expand to a graph. Pure.
+//! Parses pipeline files, validates them with source spans, and expands them into a graph. The
+//! crate is pure.
 //!
-//! [`parse`] reads in two passes and reports everything at once: first the YAML tree becomes typed
-//! drafts (`read`), then references, names, expressions and the graph are checked (`check`).
+//! [`parse`] makes two passes and reports all problems at once. The first (`read`) converts the
+//! YAML tree into typed drafts. The second (`check`) validates references, names, expressions and
+//! the graph.
 //!
-//! Invariant: no clock, no file system, no random source; a hostile file costs bounded time and stack.
+//! Invariant: nothing here uses a clock, the file system or a random source, and a malicious file
+//! costs bounded time and stack.
 
 mod check;
 mod codes;

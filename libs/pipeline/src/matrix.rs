@@ -1,4 +1,4 @@
-//! The tasks of a matrix.
+//! Expands a stage's matrix into tasks.
 
 use std::collections::BTreeMap;
 
@@ -7,36 +7,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Matrix, Stage};
 
-/// The most tasks of a stage.
+/// Maximum number of tasks per stage.
 pub const STAGE_TASKS_MAX: u64 = 4_096;
-/// The most tasks of a run.
+/// Maximum number of tasks per run.
 pub const RUN_TASKS_MAX: u64 = 10_000;
-/// The longest label: it is the name of a folder.
+/// Maximum length of a label, which is used as a directory name.
 const LABEL_BYTES_MAX: usize = 200;
 
-/// A task of a stage.
+/// One task of a stage: a point in its matrix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
-    /// The task's id, `train[3]`; counted from 0 over the points that are left.
+    /// The task's 0-based index among the points that were not excluded, as in `train[3]`.
     pub index: u32,
-    /// `seed=0,suite=ood`, axes sorted by name; empty for a stage without a matrix. Unique in the
-    /// stage and fit to be a folder's name.
+    /// A label such as `seed=0,suite=ood`, with axes sorted by name; empty for a stage without a
+    /// matrix. It is unique within the stage and safe to use as a directory name.
     pub label: String,
     pub values: BTreeMap<Name, String>,
 }
 
-/// Why a matrix has no tasks.
+/// The reason a matrix cannot be expanded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MatrixError {
-    /// More points than a stage may have; `None` beyond 64 bits.
+    /// The matrix has more points than a stage may have. Holds the count, or `None` if it overflows
+    /// 64 bits.
     #[error("the matrix has {} tasks; a stage has at most {STAGE_TASKS_MAX}", .0.map_or("more than 2^64".into(), |n| n.to_string()))]
     TooLarge(Option<u64>),
-    /// `exclude` leaves nothing.
+    /// `exclude` removes every point.
     #[error("`exclude` leaves no task of the matrix")]
     Empty,
 }
 
-/// The product of the axes, or `None` beyond 64 bits.
+/// Returns the product of the axis lengths, or `None` if it overflows 64 bits.
 pub(crate) fn points_before_exclude(matrix: &Matrix) -> Option<u64> {
     matrix
         .axes
@@ -44,11 +45,12 @@ pub(crate) fn points_before_exclude(matrix: &Matrix) -> Option<u64> {
         .try_fold(1_u64, |product, values| product.checked_mul(u64::try_from(values.len()).ok()?))
 }
 
-/// The tasks of a stage: one, or one for each point of its matrix that `exclude` leaves. The last
-/// axis by name changes fastest, values keep the order of the file.
+/// Returns a stage's tasks: one for each matrix point that is not excluded, or a single task if
+/// there is no matrix. The last axis by name varies fastest, and values keep their file order.
 ///
 /// # Errors
-/// [`MatrixError`]; never for a stage of a parsed [`Pipeline`](crate::Pipeline).
+/// Returns a [`MatrixError`] if the matrix is too large or empty. This never happens for a stage of
+/// a parsed [`Pipeline`](crate::Pipeline).
 pub fn expand_matrix(stage: &Stage) -> Result<Vec<Point>, MatrixError> {
     match &stage.matrix {
         None => Ok(vec![Point { index: 0, label: String::new(), values: BTreeMap::new() }]),
@@ -56,7 +58,7 @@ pub fn expand_matrix(stage: &Stage) -> Result<Vec<Point>, MatrixError> {
     }
 }
 
-/// As [`expand_matrix`], for a matrix alone.
+/// Expands a matrix into its points; see [`expand_matrix`].
 pub(crate) fn expand(matrix: &Matrix) -> Result<Vec<Point>, MatrixError> {
     let count = points_before_exclude(matrix);
     let Some(count) = count.filter(|count| *count <= STAGE_TASKS_MAX) else {
@@ -74,18 +76,20 @@ pub(crate) fn expand(matrix: &Matrix) -> Result<Vec<Point>, MatrixError> {
         }
         let index = u32::try_from(points.len()).expect("at most 4,096 points");
         let plain = label(&values);
-        // Values that differ only in what a folder's name cannot hold.
+        // Disambiguate labels that became equal when they were sanitized for use as directory
+        // names.
         let label = if labels.insert(plain.clone()) { plain } else { format!("{plain}~{index}") };
         points.push(Point { index, label, values });
     }
     if points.is_empty() { Err(MatrixError::Empty) } else { Ok(points) }
 }
 
-/// The values of the point `number`, which counts through the axes like digits.
+/// Returns the axis values of point `number`, treating it as a mixed-radix number with one digit
+/// per axis.
 fn point(matrix: &Matrix, mut number: u64) -> BTreeMap<Name, String> {
     let mut values = BTreeMap::new();
     for (axis, choices) in matrix.axes.iter().rev() {
-        // An axis without values makes the product 0, and this is not reached.
+        // `len` is nonzero: an empty axis makes the product 0, so this function is never called.
         let len = choices.len() as u64;
         values.insert(axis.clone(), choices[(number % len) as usize].clone());
         number /= len;

@@ -1,4 +1,4 @@
-//! Values for a pipeline's parameters: from texts such as `-p lr=0.1`, checked and typed.
+//! Parses and validates the parameter values given at submission, such as `-p lr=0.1`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use runyard_types::Name;
 use crate::diagnostic::{nearest, shown};
 use crate::model::{Param, ParamType, ParamValue, Pipeline};
 
-/// Why a parameter's value was refused. Every message names the parameter.
+/// The reason a parameter's value was rejected. Every message names the parameter.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum ParamError {
     /// The pipeline has no such parameter.
@@ -16,16 +16,16 @@ pub enum ParamError {
     /// No value was given and the declaration has no default.
     #[error("parameter `{name}` has no default: give it with `-p {name}=…`")]
     Missing { name: Name },
-    /// It was given more than once.
+    /// The parameter was given more than once.
     #[error("parameter `{name}` is given twice")]
     Twice { name: String },
-    /// The text is no value of the type.
+    /// The text is not a valid value of the parameter's type.
     #[error("parameter `{name}`: `{text}` is no {kind}{}", hint(*kind))]
     Type { name: Name, text: String, kind: ParamType },
     /// The value lies outside `min` and `max`.
     #[error("parameter `{name}`: {value} is {} {limit}", if *below { "below the minimum" } else { "above the maximum" })]
     Range { name: Name, value: String, limit: f64, below: bool },
-    /// The value is none of the choices.
+    /// The value is not one of the choices.
     #[error("parameter `{name}`: `{value}` is none of {choices}")]
     Choice { name: Name, value: String, choices: String },
 }
@@ -39,7 +39,7 @@ fn hint(kind: ParamType) -> &'static str {
     }
 }
 
-/// Reads `text` as a value of type `kind`.
+/// Parses `text` as a value of type `kind`.
 pub(crate) fn parse_value(
     name: &Name,
     kind: ParamType,
@@ -93,10 +93,11 @@ fn beyond(below: bool) -> std::cmp::Ordering {
     if below { std::cmp::Ordering::Less } else { std::cmp::Ordering::Greater }
 }
 
-/// One more than the greatest i64, as a float.
+/// `i64::MAX + 1`, as a float.
 pub(crate) const TWO_63: f64 = 9_223_372_036_854_775_808.0;
 
-/// Compares exactly, also where the int has more digits than a float holds.
+/// Compares an integer with a float exactly, even if the integer has more digits than a float can
+/// hold.
 pub(crate) fn compare_int(int: i64, float: f64) -> Option<std::cmp::Ordering> {
     use std::cmp::Ordering;
     if float.is_nan() {
@@ -106,7 +107,7 @@ pub(crate) fn compare_int(int: i64, float: f64) -> Option<std::cmp::Ordering> {
     } else if float < -TWO_63 {
         Some(Ordering::Greater)
     } else {
-        // Within the range of i64, so the whole part converts exactly.
+        // The float is within the range of `i64`, so its integer part converts exactly.
         let whole = float.trunc();
         let by_whole = int.cmp(&(whole as i64));
         Some(
@@ -116,11 +117,11 @@ pub(crate) fn compare_int(int: i64, float: f64) -> Option<std::cmp::Ordering> {
 }
 
 impl Pipeline {
-    /// The value of every parameter: as given, else its default.
+    /// Returns the value of every parameter, taken from `given` or else from its default.
     ///
     /// # Errors
-    /// All that is wrong: unknown names, texts of the wrong type or outside the limits, and
-    /// parameters without a default that were not given.
+    /// Returns all problems found: unknown or repeated names, values of the wrong type or outside
+    /// their limits, and missing required parameters.
     pub fn resolve_params<'t>(
         &self,
         given: impl IntoIterator<Item = (&'t str, &'t str)>,

@@ -1,4 +1,4 @@
-//! From text to a pipeline.
+//! The entry points for parsing and validating a pipeline file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,23 +9,24 @@ use crate::model::{Pipeline, SecretName};
 use crate::read::{self, ReadContext};
 use crate::yaml;
 
-/// A file that was accepted.
+/// A successfully parsed pipeline file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Parsed {
     pub pipeline: Pipeline,
-    /// In the order of the file.
+    /// The warnings, in file order.
     pub warnings: Vec<Diagnostic>,
-    /// The files that must lie beside it, each with the place that names it first: `file:` inputs,
-    /// those of `python:`, warm-up requests. Whether they do, the caller can tell.
+    /// The local files that the pipeline refers to (`file:` inputs, `python:` files and warm-up
+    /// requests), each with the location of its first mention. The caller must check that they
+    /// exist.
     pub files: BTreeMap<String, Label>,
 }
 
-/// Reads `source`; `file_name` is what diagnostics call it.
+/// Parses and validates `source`. Diagnostics refer to it as `file_name`.
 ///
 /// # Errors
-/// Everything that is wrong with the file and, beside it, its warnings, in the order of the file; at
-/// least one is a [`Severity::Error`](crate::Severity::Error). Only a text that is not YAML is reported
-/// alone.
+/// Returns all errors and warnings in file order; at least one is a
+/// [`Severity::Error`](crate::Severity::Error). If the text is not valid YAML, only that error is
+/// reported.
 pub fn parse(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
     let node = match yaml::read(source) {
@@ -46,7 +47,8 @@ pub fn parse(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
     }
 }
 
-/// The findings of a file that was accepted, and whose project lacks some of its secrets: that only a coordinator knows.
+/// Returns diagnostics for the secrets that an otherwise valid file declares but its project lacks.
+/// Only a coordinator knows which are `missing`.
 pub fn missing_secrets(
     file_name: &str,
     source: &str,

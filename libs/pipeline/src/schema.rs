@@ -1,7 +1,8 @@
-//! The JSON schema of the file, for editors.
+//! The JSON schema of the pipeline file, for editors.
 //!
-//! These types only describe: reading is done by `read`, whose maps a test holds against them, so that
-//! neither can learn a key without the other. Keys that are refused as not built yet are left out.
+//! These types only describe the format; the `read` module does the parsing. A test compares the
+//! keys of both, so that a key cannot be added to only one. Keys that are not implemented yet are
+//! omitted.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, transform};
 use serde_json::Value;
 
-/// The schema in draft 7, as `runyard schema` prints it.
+/// Returns the JSON schema (draft 7) that `runyard schema` prints.
 pub fn schema() -> Value {
     let settings = SchemaSettings::draft07();
     let schema = settings
@@ -23,7 +24,7 @@ pub fn schema() -> Value {
     value
 }
 
-/// `x-*` is free wherever keys are known.
+/// Allows `x-*` keys in every map that has a fixed set of keys.
 fn free_keys(schema: &mut Schema) {
     if schema.get("additionalProperties") == Some(&Value::Bool(false)) {
         schema.insert("patternProperties".into(), serde_json::json!({ "^x-": true }));
@@ -42,7 +43,7 @@ macro_rules! describe {
     };
 }
 
-/// One of several ways to write a value.
+/// Defines an untagged enum for a value that can be written in several forms.
 macro_rules! either {
     ($($(#[$doc:meta])* enum $name:ident { $($variant:ident($type:ty),)* })*) => {
         $(
@@ -67,7 +68,7 @@ macro_rules! words {
     };
 }
 
-/// A name: 1 to 63 of a-z, 0-9, '.', '_', '-'.
+/// A name of 1 to 63 characters: a-z, 0-9, '.', '_' and '-'.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "the type is only described, never filled")]
@@ -79,32 +80,32 @@ struct NameText(#[schemars(regex(pattern = r"^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9]
 #[expect(dead_code, reason = "the type is only described, never filled")]
 struct Duration(#[schemars(regex(pattern = r"^([0-9]+(\.[0-9]+)? *(ms|s|m|h|d) *)+$"))] String);
 
-/// A signal by its name.
+/// A signal name, without the SIG prefix.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "the type is only described, never filled")]
 struct Signal(#[schemars(regex(pattern = r"^(USR1|USR2|HUP|INT|TERM)$"))] String);
 
-/// The architecture of a host's processors.
+/// A CPU architecture.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "the type is only described, never filled")]
 struct Arch(#[schemars(regex(pattern = r"^(x86_64|aarch64|amd64|arm64)$"))] String);
 
-/// The format of this file.
+/// The version of the file format.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "the type is only described, never filled")]
 struct Version(#[schemars(range(min = 1, max = 1))] u32);
 
 either! {
-    /// One or several.
+    /// A string or a list of strings.
     enum OneOrMany { One(String), Many(Vec<String>), }
-    /// A scalar of any kind.
+    /// A boolean, number or string.
     enum Scalar { Bool(bool), Int(i64), Float(f64), Text(String), }
-    /// A number, possibly with a unit.
+    /// A number, optionally with a unit.
     enum Amount { Number(f64), Text(String), }
-    /// A default value, or a declaration.
+    /// A default value, or a full parameter declaration.
     enum ParamOr { Value(Scalar), Declared(Param), }
     /// `stage.output`, `file:PATH`, `mount:/PATH`, `model://NAME@ALIAS`, or a map.
     enum InputOr { Source(String), Input(Input), }
@@ -112,25 +113,25 @@ either! {
     enum OutputOr { Path(String), Output(Output), }
     /// `1`, `H100:4`, `24GB:2`, or a map.
     enum GpuOr { Count(u32), Text(String), Gpu(Gpu), }
-    /// Retries of errors and failures, or a map.
+    /// The number of retries for both errors and failures, or a map.
     enum RetryOr { Max(u32), Retry(Retry), }
-    /// The folder of the checkpoints, relative to the working directory, or a map.
+    /// The checkpoint directory, relative to the working directory, or a map.
     enum CheckpointOr { Path(String), Checkpoint(Checkpoint), }
-    /// What becomes of a stage that leaves its GPUs idle, or a map.
+    /// The action to take when the stage leaves its GPUs idle, or a map.
     enum IdleOr { Then(WhenIdle), Idle(Idle), }
     /// A requirements file, lock file or pyproject.toml, or a map.
     enum PythonOr { File(String), Python(Python), }
-    /// Files of results, or a map.
+    /// Glob patterns for the results files, or a map.
     enum ResultsOr { Files(OneOrMany), Results(Results), }
     /// A model such as `digits@champion`, or a map.
     enum AgainstOr { Model(String), Against(Against), }
-    /// A path, or a map.
+    /// The HTTP path of the readiness probe, or a map.
     enum ReadyOr { Path(String), Ready(Ready), }
-    /// One or several kinds.
+    /// The outcomes to retry: `error`, `failure` or a list of them.
     enum RetryOnOr { One(RetryOn), Many(Vec<RetryOn>), }
-    /// A value, or several that will do.
+    /// A value, or a list of acceptable values.
     enum ScalarOrMany { One(Scalar), Many(Vec<Scalar>), }
-    /// One entry or several.
+    /// One or more combinations of axis values to exclude.
     enum ExcludeOr { One(BTreeMap<String, Scalar>), Many(Vec<BTreeMap<String, Scalar>>), }
 }
 
@@ -154,18 +155,19 @@ words! {
 }
 
 describe! {
-    /// A pipeline of Runyard.
+    /// A Runyard pipeline.
     struct File {
         version: Version,
-        /// The pipeline's name; runs are called NAME-1, NAME-2 and so on.
+        /// The pipeline's name. Runs are named NAME-1, NAME-2 and so on.
         name: NameText,
-        /// Parameters; commands read them as $RUNYARD_PARAM_NAME.
+        /// The pipeline's parameters. Commands read them from `$RUNYARD_PARAM_NAME`.
         params: Option<BTreeMap<String, ParamOr>>,
-        /// Secrets of the project that stages may be given, such as HF_TOKEN.
+        /// The project secrets that stages may use, such as `HF_TOKEN`.
         secrets: Option<OneOrMany>,
-        /// What stages take where they say nothing themselves.
+        /// Default settings for all stages.
         defaults: Option<Defaults>,
-        /// By name, in any order: the graph follows from what they need.
+        /// The stages by name, in any order. Their dependencies determine the order in which they
+        /// run.
         stages: BTreeMap<String, Stage>,
     }
     struct Defaults {
@@ -175,19 +177,19 @@ describe! {
         cache: Option<bool>,
         code: Option<OneOrMany>,
         python: Option<PythonOr>,
-        /// A container image, such as python:3.12.
+        /// The default container image, such as `python:3.12`.
         image: Option<String>,
         env: Option<BTreeMap<String, Scalar>>,
         args: Option<Args>,
         lost_after: Option<Duration>,
         idle: Option<IdleOr>,
         priority: Option<Priority>,
-        /// Taints of nodes that keep no stage away.
+        /// The node taints that stages tolerate by default.
         tolerations: Option<OneOrMany>,
     }
     struct Param {
         r#type: Option<ParamType>,
-        /// Without one, a value must be given.
+        /// The default value. Without one, the parameter is required.
         default: Option<Scalar>,
         min: Option<f64>,
         max: Option<f64>,
@@ -196,92 +198,97 @@ describe! {
     }
     /// A task, an evaluation (`results`, `evaluates`), a gate (`gate`) or a deployment (`deploy`).
     struct Stage {
-        /// Stages that must have ended; inputs imply theirs.
+        /// Stages that must finish first. Inputs add their own dependencies automatically.
         needs: Option<OneOrMany>,
-        /// A condition, such as git.branch == "main".
+        /// The condition for running the stage, such as `git.branch == "main"`.
         r#if: Option<String>,
-        /// A shell command.
+        /// The shell command to run.
         run: Option<String>,
-        /// Each one's path is in $RUNYARD_INPUT_NAME.
+        /// The stage's inputs. Each input's path is passed in `$RUNYARD_INPUT_NAME`.
         inputs: Option<BTreeMap<String, InputOr>>,
-        /// Inputs that another model may take the place of.
+        /// The model inputs under evaluation, for which a gate may substitute another model.
         evaluates: Option<BTreeMap<String, InputOr>>,
         outputs: Option<BTreeMap<String, OutputOr>>,
         resources: Option<Resources>,
-        /// Workers of the gang.
+        /// The number of workers in the gang.
         nodes: Option<u32>,
         launch: Option<Launch>,
-        /// The network label that all nodes of the gang share.
+        /// The network label that all nodes of the gang must share.
         network: Option<String>,
         matrix: Option<Matrix>,
         retry: Option<RetryOr>,
-        /// The time limit of an attempt.
+        /// The timeout for each attempt.
         timeout: Option<Duration>,
-        /// Whether an equal stage takes the earlier result; true unless written.
+        /// Whether to reuse the result of an identical earlier stage. Default: true.
         cache: Option<bool>,
-        /// Patterns of the files that count for the content key; all if absent.
+        /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
         code: Option<OneOrMany>,
         python: Option<PythonOr>,
-        /// The container image that the command runs in, such as python:3.12 or NAME@sha256:...
+        /// The container image to run the command in, such as `python:3.12` or `NAME@sha256:...`.
         image: Option<String>,
-        /// Variables; values may hold ${{ expressions }}.
+        /// Environment variables. Values may contain `${{ expressions }}`.
         env: Option<BTreeMap<String, Scalar>>,
-        /// Secrets that the command finds in its environment; the top of the file names them, too.
+        /// Secrets to pass as environment variables. They must also be declared at the top of the
+        /// file.
         secrets: Option<OneOrMany>,
-        /// Appends the parameters to the command.
+        /// Appends the parameters to the command in this style.
         args: Option<Args>,
         results: Option<ResultsOr>,
         gate: Option<Gate>,
         deploy: Option<Deploy>,
-        /// How long an unreachable node keeps the attempt.
+        /// How long an unreachable node keeps the attempt before the task may be rescheduled.
         lost_after: Option<Duration>,
-        /// Two attempts never live at one time, even while a node is cut off.
+        /// Guarantees that two attempts never run at once, even during a network partition.
         exclusive: Option<bool>,
-        /// How long an exclusive stage may go on without a word of the group; 5m unless written.
+        /// How long an exclusive stage may keep running without contact with the cluster. Default:
+        /// 5m.
         lease: Option<Duration>,
-        /// Saved while the stage runs; the next attempt goes on from the newest.
+        /// Saves checkpoints while the stage runs. The next attempt resumes from the newest one.
         checkpoint: Option<CheckpointOr>,
-        /// What becomes of it when it leaves its GPUs idle; it is warned of after an hour unless written.
+        /// What to do when the stage leaves its GPUs idle. Default: warn after an hour.
         idle: Option<IdleOr>,
         priority: Option<Priority>,
-        /// Taints of nodes that don't keep the stage away, such as dedicated=vision, or dedicated for any value.
+        /// The node taints that the stage tolerates, such as `dedicated=vision`, or `dedicated` for
+        /// any value.
         tolerations: Option<OneOrMany>,
     }
     struct Input {
         from: String,
-        /// Where it is placed, relative to the working directory.
+        /// Where to place the input, relative to the working directory.
         at: Option<String>,
-        /// A mount counts for the cache by its content, not by the sizes and times of its files.
+        /// Base a mount's cache key on its contents instead of its file sizes and modification
+        /// times.
         digest: Option<bool>,
     }
     struct Output {
-        /// Relative to the working directory.
+        /// The output's path, relative to the working directory.
         path: String,
-        /// Such as model or dataset.
+        /// The output's type, such as `model` or `dataset`.
         r#type: Option<String>,
         from: Option<From>,
     }
     struct Resources {
         gpu: Option<GpuOr>,
-        /// One if it is not given; a tenth for each replica of a deployment.
+        /// The number of CPUs to request. Default: 1, or 0.1 per replica of a deployment.
         cpu: Option<Amount>,
         memory: Option<Amount>,
-        /// Of the host's processors; any unless written.
+        /// The required CPU architecture. Default: any.
         arch: Option<Arch>,
-        /// What the host is known by (`runyard nodes ls -o wide`), such as { disk: nvme, rack: [a, b] }.
+        /// The required node labels (see `runyard nodes ls -o wide`), such as
+        /// `{ disk: nvme, rack: [a, b] }`.
         labels: Option<BTreeMap<String, ScalarOrMany>>,
     }
     struct Gpu {
-        /// Models that will do.
+        /// The acceptable GPU models.
         any: Option<OneOrMany>,
         count: Option<u32>,
-        /// Such as 80GB.. or 24GB..48GB.
+        /// The memory range per GPU, such as `80GB..` or `24GB..48GB`.
         memory: Option<String>,
-        /// The oldest version of the driver that will do, such as 535.
+        /// The minimum driver version, such as 535.
         driver: Option<Amount>,
-        /// The oldest CUDA that the driver must run, such as 12.4.
+        /// The minimum CUDA version that the driver must support, such as 12.4.
         cuda: Option<Amount>,
-        /// Such as 8.0 for that and what is newer, or 7.0..9.0.
+        /// The required compute capability: a minimum such as `8.0`, or a range such as `7.0..9.0`.
         compute_capability: Option<Amount>,
     }
     struct Matrix {
@@ -296,44 +303,46 @@ describe! {
         backoff: Option<Duration>,
     }
     struct Checkpoint {
-        /// The folder of the checkpoints, also in $RUNYARD_CHECKPOINT_DIR; `checkpoints` unless written.
+        /// The checkpoint directory, also passed in `$RUNYARD_CHECKPOINT_DIR`. Default:
+        /// `checkpoints`.
         path: Option<String>,
-        /// So many of the newest are kept; 3 unless written.
+        /// The number of most recent checkpoints to keep. Default: 3.
         keep: Option<u32>,
-        /// Asks the stage to save and leave; USR1 unless written.
+        /// The signal that asks the stage to save a checkpoint and exit. Default: USR1.
         signal: Option<Signal>,
-        /// How long it may take for that; 5m unless written.
+        /// The time allowed for saving and exiting after the signal. Default: 5m.
         grace: Option<Duration>,
-        /// Whether a gang's checkpoint has a part of all workers, or is the first one's alone; all unless written.
+        /// Whether a gang's checkpoint has a part from `all` workers or only from the `first`.
+        /// Default: `all`.
         from: Option<From>,
     }
     struct Idle {
-        /// One of its GPUs was hardly busy for so long; 1h unless written.
+        /// How long one of the stage's GPUs must stay below the utilization threshold. Default: 1h.
         after: Option<Duration>,
-        /// Hardly busy: for less than this part of the time; 5% unless written.
+        /// The utilization threshold, as the percentage of time that a GPU is busy. Default: 5%.
         below: Option<String>,
-        /// warn unless written.
+        /// The action to take. Default: `warn`.
         then: Option<WhenIdle>,
     }
     struct Python {
         requirements: Option<String>,
         project: Option<String>,
         lock: Option<String>,
-        /// An existing environment.
+        /// The path of an existing virtual environment.
         venv: Option<String>,
         version: Option<Amount>,
         index: Option<String>,
     }
     struct Results {
         files: Option<OneOrMany>,
-        /// The column of the example's id.
+        /// The column that holds the example ID.
         id: Option<String>,
         error_rows: Option<ErrorRows>,
-        /// Such as drop <= 1%.
+        /// The policy for missing values, such as `drop <= 1%`.
         missing: Option<String>,
     }
     struct Gate {
-        /// The evaluation that is judged.
+        /// The evaluation stage whose results are checked.
         results: String,
         against: Option<AgainstOr>,
         checks: BTreeMap<String, Check>,
@@ -348,32 +357,35 @@ describe! {
     }
     struct Check {
         metric: String,
-        /// mean, or p1 to p99.
+        /// The statistic to check: `mean`, or a percentile from `p1` to `p99`.
         stat: Option<String>,
         goal: Option<Goal>,
         min: Option<Amount>,
         max: Option<Amount>,
-        /// In the metric's unit, or points such as 2pt; 0 asks for better.
+        /// How much worse than the baseline model the candidate may be, in the metric's unit or in
+        /// points such as `2pt`. 0 requires an improvement.
         margin: Option<Amount>,
-        /// A text column whose slices are checked one by one.
+        /// A text column to slice by. Each slice is checked separately.
         by: Option<String>,
         alpha: Option<Amount>,
         method: Option<String>,
         on_fail: Option<OnFail>,
     }
     struct Promote {
-        /// An output, such as train.model.
+        /// The output to promote, such as `train.model`.
         model: String,
-        /// An alias, such as digits@champion.
+        /// The alias to move, such as `digits@champion`.
         to: String,
     }
     struct Deploy {
         name: NameText,
-        /// Such as digits@champion.
+        /// The model to serve, such as `digits@champion`.
         model: String,
-        /// The server's command; it listens on $HOST:$PORT. Unless written, that of the stage's image.
+        /// The server command, which must listen on `$HOST:$PORT`. Default: the command of the
+        /// stage's image.
         run: Option<String>,
-        /// Where the server listens in its container, whatever other servers do; only beside an image.
+        /// A fixed port on which the server listens inside its container; it cannot conflict with
+        /// other servers. Requires `image`.
         port: Option<u32>,
         ready: Option<ReadyOr>,
         replicas: Option<u32>,
@@ -385,12 +397,12 @@ describe! {
     struct Ready {
         path: Option<String>,
         within: Option<Duration>,
-        /// A file of requests that must be answered before any traffic.
+        /// A file of warm-up requests that must succeed before the replica receives traffic.
         warm_up: Option<String>,
     }
     struct Rollout {
         strategy: Option<Strategy>,
-        /// One weight, such as [20%, 100%].
+        /// The traffic steps, with at most one canary weight, such as `[20%, 100%]`.
         steps: OneOrMany,
         hold: Option<Duration>,
     }
@@ -434,7 +446,7 @@ mod tests {
         walk(&schema());
     }
 
-    /// `RUNYARD_UPDATE_SCHEMA=1 cargo test -p runyard-pipeline` writes the file anew.
+    /// Run `RUNYARD_UPDATE_SCHEMA=1 cargo test -p runyard-pipeline` to regenerate the schema file.
     #[test]
     fn the_committed_schema_is_current() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/runyard.schema.json");

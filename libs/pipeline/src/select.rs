@@ -1,4 +1,4 @@
-//! Which stages of a pipeline a run takes: `--stage`, `--from`, `--only`.
+//! Selects the stages that a run includes, for `--stage`, `--from` and `--only`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,32 +8,32 @@ use crate::diagnostic::{nearest, shown};
 use crate::expr::{Expr, Reference, Template};
 use crate::model::{Pipeline, Source, Stage, StageKind};
 
-/// What was asked for. Nothing asked for means all stages.
+/// The stages requested for a run. An empty selection means all stages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// These with all that they need.
+    /// Run these stages and everything they depend on.
     pub stages: Vec<String>,
-    /// These with all that needs them.
+    /// Run these stages and everything that depends on them.
     pub from: Vec<String>,
-    /// Exactly these.
+    /// Run exactly these stages.
     pub only: Vec<String>,
 }
 
-/// Why a selection was refused.
+/// The reason a stage selection is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SelectError {
-    /// A stage that the pipeline does not have.
+    /// The pipeline has no such stage.
     #[error("there is no stage `{name}`{}", suggestion.as_ref().map(|s| format!("; did you mean `{s}`?")).unwrap_or_default())]
     Unknown { name: String, suggestion: Option<String> },
-    /// `--only` beside the others.
+    /// `--only` was combined with `--stage` or `--from`.
     #[error("`--only` names all stages of the run; it does not go with `--stage` or `--from`")]
     OnlyWithOthers,
-    /// No way leads from one stage to the other.
+    /// There is no dependency path from `from` to `to`.
     #[error("`{to}` needs nothing that needs `{from}`")]
     NotConnected { from: StageName, to: StageName },
 }
 
-/// The stages whose results a stage takes.
+/// Returns the stages whose outputs, results, metrics or values `stage` uses.
 fn takes_from(stage: &Stage) -> BTreeSet<StageName> {
     let mut from = BTreeSet::new();
     for input in stage.inputs.values() {
@@ -50,7 +50,7 @@ fn takes_from(stage: &Stage) -> BTreeSet<StageName> {
             from.extend(StageName::new(stage));
         }
     };
-    // All were read when the file was: what can't be read names nothing.
+    // All expressions were validated with the file, so parse errors can be ignored here.
     if let Some(Ok(condition)) = stage.condition.as_deref().map(Expr::parse) {
         condition.references().for_each(|(reference, _)| name(reference));
     }
@@ -61,11 +61,11 @@ fn takes_from(stage: &Stage) -> BTreeSet<StageName> {
 }
 
 impl Pipeline {
-    /// The stages of a run. `--stage` and `--from` together take what both allow: from the one to the
-    /// other.
+    /// Returns the stages of a run. Combining `--stage` and `--from` selects their intersection:
+    /// the stages between the two.
     ///
     /// # Errors
-    /// The first name that is unknown, or [`SelectError::OnlyWithOthers`].
+    /// Fails on the first unknown name, or with [`SelectError::OnlyWithOthers`].
     pub fn select(&self, selection: &Selection) -> Result<BTreeSet<StageName>, SelectError> {
         let Selection { stages, from, only } = selection;
         if !only.is_empty() {
@@ -80,10 +80,10 @@ impl Pipeline {
         Ok(up.intersection(&down).cloned().collect())
     }
 
-    /// The stages on the ways from `from` to `to`, both included.
+    /// Returns the stages on any dependency path from `from` to `to`, inclusive.
     ///
     /// # Errors
-    /// An unknown name, or [`SelectError::NotConnected`].
+    /// Fails on an unknown name, or with [`SelectError::NotConnected`].
     pub fn stages_between(&self, from: &str, to: &str) -> Result<BTreeSet<StageName>, SelectError> {
         let (from, to) = (self.lookup(from)?, self.lookup(to)?);
         let up = self.with_needs(BTreeSet::from([to.clone()]));
@@ -94,11 +94,12 @@ impl Pipeline {
         Ok(up.intersection(&down).cloned().collect())
     }
 
-    /// The stages beside `chosen` whose results those take, directly or through others: as inputs, to judge or
-    /// promote them, or in an expression. A run of `chosen` alone needs them from the cache.
+    /// Returns the upstream stages outside `chosen` whose results the chosen stages use, directly
+    /// or transitively: as inputs, in a gate or promotion, or in an expression. A run of only
+    /// `chosen` must take these from the cache.
     pub fn lenders(&self, chosen: &BTreeSet<StageName>) -> BTreeSet<StageName> {
         let mut taken = chosen.clone();
-        // Stages stand behind what they need, so one walk from the end meets all of them.
+        // Stages are in topological order, so one reverse pass finds all of them.
         for stage in self.stages.iter().rev() {
             if taken.contains(&stage.name) {
                 taken.extend(takes_from(stage).into_iter().filter(|from| {
@@ -124,7 +125,8 @@ impl Pipeline {
         names.iter().map(|name| self.lookup(name)).collect()
     }
 
-    /// Stages stand behind their needs, so one walk from the end meets all of them.
+    /// Adds all transitive dependencies to `taken`. Stages are in topological order, so one reverse
+    /// pass is enough.
     fn with_needs(&self, mut taken: BTreeSet<StageName>) -> BTreeSet<StageName> {
         for stage in self.stages.iter().rev() {
             if taken.contains(&stage.name) {
@@ -143,7 +145,7 @@ impl Pipeline {
         taken
     }
 
-    /// The stages that directly need each stage.
+    /// Returns the direct dependants of each stage.
     pub fn dependants(&self) -> BTreeMap<StageName, Vec<StageName>> {
         let mut map: BTreeMap<StageName, Vec<StageName>> =
             self.stages.iter().map(|stage| (stage.name.clone(), Vec::new())).collect();

@@ -1,9 +1,11 @@
-//! The only place that knows the YAML library: text in, a tree with spans out.
+//! Parses YAML text into a tree with source spans. This is the only module that uses the YAML
+//! library.
 //!
-//! It takes the parser's events and keeps its own stack: the library's deserializer recurses with some
-//! 40 KiB a level in a debug build, which 64 levels of a user's file would turn into an abort. Budgets
-//! keep a hostile file cheap: its size is looked at before it is read; depth, values and bytes are
-//! counted while it is read, those that aliases repeat included (RELIABILITY A1).
+//! It consumes the parser's events and keeps an explicit stack. The library's own deserializer
+//! recurses with about 40 KiB per level in a debug build, so a file with 64 levels would overflow
+//! the stack and abort. Budgets bound the cost of a malicious file: its size is checked before
+//! parsing, and its depth, values and bytes are counted during parsing, including those that
+//! aliases repeat (RELIABILITY A1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,35 +15,35 @@ use serde_saphyr::granit_parser::{self, Event, Marker, Parser, ScalarStyle, Scan
 use crate::codes::Code;
 use crate::diagnostic::shown;
 
-/// The largest file that is read at all, in bytes.
+/// Maximum file size, in bytes. Larger files are not parsed at all.
 pub(crate) const FILE_BYTES_MAX: usize = 1 << 20;
-/// The deepest nesting of maps and lists.
+/// Maximum nesting depth of maps and lists.
 pub(crate) const DEPTH_MAX: usize = 64;
-/// The most maps, lists and scalars, counted after aliases are repeated.
+/// Maximum number of maps, lists and scalars after alias expansion.
 pub(crate) const NODES_MAX: usize = 20_000;
-/// The most bytes of text, counted after aliases are repeated.
+/// Maximum bytes of text after alias expansion.
 const TEXT_BYTES_MAX: usize = 4 * FILE_BYTES_MAX;
 
-/// A value and the bytes it was written in.
+/// A YAML value and its byte range in the source.
 #[derive(Debug, Clone)]
 pub(crate) struct YamlNode {
     pub(crate) span: Range<usize>,
     pub(crate) value: YamlValue,
 }
 
-/// What a node holds.
+/// The content of a YAML node.
 #[derive(Debug, Clone)]
 pub(crate) enum YamlValue {
     Null,
     Bool(bool),
-    /// An unquoted number, as it was written: `3.10` stays `3.10`.
+    /// An unquoted number, kept as written: `3.10` stays `3.10`.
     Number(String),
     Text(String),
     List(Vec<YamlNode>),
     Map(Vec<MapEntry>),
 }
 
-/// A key of a map with its value.
+/// A key-value pair of a map.
 #[derive(Debug, Clone)]
 pub(crate) struct MapEntry {
     pub(crate) key: String,
@@ -49,7 +51,7 @@ pub(crate) struct MapEntry {
     pub(crate) node: YamlNode,
 }
 
-/// Why a text is no tree.
+/// An error from parsing YAML.
 #[derive(Debug)]
 pub(crate) struct YamlError {
     pub(crate) code: Code,
@@ -57,7 +59,8 @@ pub(crate) struct YamlError {
     pub(crate) span: Range<usize>,
 }
 
-/// Reads one YAML document. Duplicate keys stay in the tree, for the caller to refuse all at once.
+/// Parses one YAML document. Duplicate keys are kept in the tree, so that the caller can report all
+/// of them at once.
 pub(crate) fn read(source: &str) -> Result<YamlNode, YamlError> {
     if source.len() > FILE_BYTES_MAX {
         let message = format!(
@@ -80,9 +83,9 @@ pub(crate) fn read(source: &str) -> Result<YamlNode, YamlError> {
     Ok(builder.root.unwrap_or(YamlNode { span: 0..0, value: YamlValue::Null }))
 }
 
-/// The byte that a marker points to.
+/// Returns the byte offset of a marker.
 fn offset(source: &str, marker: &Marker) -> usize {
-    // Always known for a text in memory.
+    // The offset is always available for in-memory text.
     marker.byte_offset().unwrap_or(0).min(source.len())
 }
 
@@ -92,10 +95,11 @@ fn scan_error(source: &str, error: &ScanError) -> YamlError {
     if matches!(error.kind(), granit_parser::ErrorKind::RecursionLimitExceeded) {
         return too_complex(span);
     }
-    // The place is a label of ours; the library repeats it in its sentence.
+    // Strip the position from the library's message, because the diagnostic's label already shows
+    // it.
     let text = error.to_string();
     let sentence = match text.split(" at char ").next().unwrap_or(&text) {
-        // The trap of `run: echo "a: b"`, told so that its mend is seen.
+        // `run: echo "a: b"` is a common mistake, so explain how to fix it.
         sentence if sentence.starts_with("mapping values are not allowed") => {
             "a value has `: ` in it; quote it whole, or write it below `|`"
         }
@@ -115,20 +119,20 @@ fn too_complex(span: Range<usize>) -> YamlError {
     YamlError { code: Code::FileTooComplex, message, span }
 }
 
-/// How much of the budget a part of the tree takes.
+/// The amount of the budget that a subtree uses.
 #[derive(Debug, Clone, Copy, Default)]
 struct TreeSize {
     nodes: usize,
     bytes: usize,
 }
 
-/// A map or list whose end has not come.
+/// A map or list that is still being parsed.
 struct OpenCollection {
     span: Range<usize>,
     anchor: usize,
-    /// The cost of the tree when this began.
+    /// The size of the tree when this collection started.
     before: TreeSize,
-    /// The levels below.
+    /// The height of this collection's subtree so far.
     height: usize,
     parts: CollectionItems,
 }
@@ -137,7 +141,7 @@ enum CollectionItems {
     List(Vec<YamlNode>),
     Map {
         entries: Vec<MapEntry>,
-        /// The maps of `<<`, which give what the entries do not.
+        /// The values of merge keys (`<<`), which supply keys that `entries` lacks.
         merged: Vec<YamlNode>,
         key: Option<MapKey>,
     },
@@ -149,7 +153,7 @@ struct MapKey {
     is_merge: bool,
 }
 
-/// A finished value that aliases may repeat.
+/// A completed node with an anchor, which aliases can repeat.
 struct AnchoredNode {
     node: YamlNode,
     cost: TreeSize,
@@ -194,7 +198,7 @@ impl YamlTreeBuilder {
             }
             Event::SequenceEnd | Event::MappingEnd => self.end(),
             Event::Alias(id) => self.alias(id, span),
-            // Events may be added by the library; none of those there are carries data.
+            // The library may add event kinds. None of the remaining ones currently carries data.
             _ => Ok(()),
         }
     }
@@ -244,13 +248,13 @@ impl YamlTreeBuilder {
             return Err(too_complex(span));
         }
         let before = self.cost;
-        // Paid before it is copied.
+        // Charge the budget before copying.
         self.charge(cost, &span)?;
         let node = self.anchors.get(&id).map(|anchored| anchored.node.clone());
         node.map_or(Ok(()), |node| self.value(node, 0, before, height))
     }
 
-    /// Puts a finished value into what is open.
+    /// Adds a completed node to the innermost open collection, or makes it the root.
     fn value(
         &mut self,
         mut node: YamlNode,
@@ -263,7 +267,7 @@ impl YamlTreeBuilder {
                 nodes: self.cost.nodes - before.nodes,
                 bytes: self.cost.bytes - before.bytes,
             };
-            // The copy counts as well.
+            // The copy stored for the anchor also counts against the budget.
             let span = node.span.clone();
             self.charge(cost, &span)?;
             self.anchors.insert(anchor, AnchoredNode { node: node.clone(), cost, height });
@@ -279,7 +283,8 @@ impl YamlTreeBuilder {
                 None => *key = Some(as_key(node)?),
                 Some(MapKey { is_merge: true, .. }) => merged.push(node),
                 Some(MapKey { text, span, .. }) => {
-                    // A collection's own place is where it begins; its key says more to a reader.
+                    // A collection's own span only marks where it starts, so its key is a more
+                    // useful location in diagnostics.
                     if matches!(
                         node.value,
                         YamlValue::List(_) | YamlValue::Map(_) | YamlValue::Null
@@ -294,7 +299,7 @@ impl YamlTreeBuilder {
     }
 }
 
-/// Whether a tag makes a text of a scalar. Tags of other schemas have no meaning here.
+/// Returns whether a tag forces a scalar to be a string. Rejects tags outside the YAML core schema.
 fn text_tag(tag: Option<&Tag>, span: &Range<usize>) -> Result<bool, YamlError> {
     let Some(tag) = tag else { return Ok(false) };
     if tag.is_yaml_core_schema() {
@@ -303,7 +308,7 @@ fn text_tag(tag: Option<&Tag>, span: &Range<usize>) -> Result<bool, YamlError> {
     Err(syntax(span.clone(), "tags (`!name`) have no meaning in a pipeline file"))
 }
 
-/// The value of a scalar by YAML 1.2's core schema: `on` and `yes` are words.
+/// Resolves a scalar by the YAML 1.2 core schema, in which `on` and `yes` are strings.
 fn scalar(text: String, is_plain: bool) -> YamlValue {
     if !is_plain {
         return YamlValue::Text(text);
@@ -342,7 +347,7 @@ fn as_key(node: YamlNode) -> Result<MapKey, YamlError> {
     }
 }
 
-/// Adds the entries of `<<` whose keys are not there.
+/// Applies merge keys (`<<`), adding the entries whose keys are not already present.
 fn merge(entries: &mut Vec<MapEntry>, merged: Vec<YamlNode>) -> Result<(), YamlError> {
     if merged.is_empty() {
         return Ok(());
@@ -412,7 +417,7 @@ mod tests {
         assert!(matches!(shown[0], ("k", YamlValue::Number(n)) if n == "9"), "{shown:?}");
         assert_eq!(shown.iter().map(|(k, _)| *k).collect::<Vec<_>>(), ["k", "l", "m"]);
         assert_eq!(read("b: { <<: 1 }\n").unwrap_err().code, Code::Syntax);
-        // Quoted, it is a key like any other.
+        // A quoted `<<` is an ordinary key.
         assert_eq!(entries(&read("\"<<\": 1\n").unwrap())[0].key, "<<");
     }
 

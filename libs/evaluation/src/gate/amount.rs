@@ -1,17 +1,19 @@
-//! Margins as people write them.
+//! Parses margins and bounds written as plain numbers, percentage points or percentages.
 
-/// A margin or bound that cannot be read.
+/// The error returned when a margin or bound cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an amount; write a number, or points or percent as in `1pt` or `1%` (0.01)")]
 pub struct AmountError(pub String);
 
-/// Reads `0.02`, `2pt` or `2%` as 0.02; the plain number is in the metric's own unit.
+/// Parses a margin or bound: `0.02`, `2pt` and `2%` all give 0.02. A plain number is in the
+/// metric's own unit.
 pub fn parse_amount(text: &str) -> Result<f64, AmountError> {
     let refused = || AmountError(text.to_owned());
     let text = text.trim();
     let points = text.strip_suffix("pt").or_else(|| text.strip_suffix('%'));
     let (digits, divisor) = points.map_or((text, 1.0), |digits| (digits.trim_end(), 100.0));
-    // Division keeps 2pt the same number as 0.02, which a product with 0.01 does not.
+    // Divide by 100 so that `2pt` is exactly the same float as `0.02`; multiplying by 0.01 can
+    // round differently.
     let amount = digits.parse::<f64>().map_err(|_| refused())? / divisor;
     if amount.is_finite() { Ok(amount) } else { Err(refused()) }
 }

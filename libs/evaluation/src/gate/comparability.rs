@@ -1,16 +1,18 @@
-//! The same test: may two models' results be compared?
+//! Checks that two models' results come from the same evaluation and can be compared.
 
 use super::input::Side;
 use crate::results::{Results, Table};
 
-/// What gives rows, for whom handed over only numbers.
+/// Python snippet that writes per-example rows, suggested to users whose results contain only
+/// aggregate numbers.
 const THREE_LINES: &str = "\
 import csv, os
 with open(os.path.join(os.environ.get(\"RUNYARD_RESULTS\", \"/tmp\"), \"rows.csv\"), \"w\", newline=\"\") as f:
     csv.writer(f).writerows([(\"id\", \"y_true\", \"y_pred\"), *zip(ids, y_true, y_pred)])";
 
-/// The rows of both sides if they are of the same examples under the same evaluation, else why not. With `stored` the
-/// evaluation and the targets may be others: the examples may not.
+/// Returns the rows of both sides if they cover the same examples under the same evaluation, or the
+/// reason they are not comparable. With `stored`, the evaluation and the targets may differ, but
+/// the examples must still match.
 pub(crate) fn join<'a>(
     candidate: &'a Side,
     other: &'a Side,
@@ -83,7 +85,7 @@ fn unmatched(candidate: &Side, ours: &Table, other: &Side, theirs: &Table) -> St
     )
 }
 
-/// Up to five ids, for a message.
+/// Formats up to five example IDs for a message.
 pub(crate) fn five(ids: &[&String]) -> String {
     crate::results::first_five(ids.iter().map(|id| id.as_str()))
 }

@@ -1,4 +1,4 @@
-//! From checks to single questions.
+//! Expands a check into conditions (one per bound, baseline model and slice) and evaluates them.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ use super::spec::{CheckSpec, IfNone};
 use super::verdict::Verdict;
 use crate::results::{Results, Table};
 
-/// A check by more slices than this is a mistake in the column's name.
+/// Maximum number of slices per check. More than this suggests that `by` names the wrong column.
 const SLICES_MAX: usize = 200;
 
-/// Judges every condition of a check. None of them remain when the check is only about a champion
-/// that does not exist yet and the gate allows that.
+/// Evaluates every condition of a check. Returns an empty list if the check only compares with a
+/// champion, there is no champion yet, and the gate allows that.
 pub(crate) fn judge(input: &GateInput<'_>, check: &CheckSpec) -> Vec<ConditionRecord> {
     let mut records = Vec::new();
     let bounds = [(ConditionKind::Min, check.min), (ConditionKind::Max, check.max)];
@@ -76,7 +76,8 @@ fn relative(
         }
     };
     if !other.model.is_empty() && input.candidate.model == other.model {
-        // Chance would tell them apart, and no number of examples would show that they are one.
+        // Identical models pass without a test: random noise could make them look different, and no
+        // number of examples could prove them equal.
         let reason = format!("it is the {what} itself, byte for byte: nothing gets worse");
         return vec![ConditionRecord { verdict: Verdict::Pass, ..question.cannot(None, reason) }];
     }
@@ -97,7 +98,7 @@ fn by_slice(
     let Some(column) = table.slices().get(name) else {
         return vec![question.cannot(None, no_slice(table, name))];
     };
-    // A part of the examples that is not to have the metric is no slice of it.
+    // Skip slice values whose examples are not expected to have this metric.
     let metric = table.metric(&question.check.metric);
     let is_asked = |example: usize| metric.is_none_or(|metric| metric.is_asked(example));
     let asked = column.iter().enumerate().filter(|(example, _)| is_asked(*example));

@@ -1,4 +1,4 @@
-//! From conditions to a decision.
+//! Combines the verdicts of all conditions into a gate decision, and recomputes stored decisions.
 
 use runyard_types::Digest;
 
@@ -11,8 +11,11 @@ use super::verdict::Verdict;
 use crate::results::Results;
 use crate::stats::{benjamini_hochberg, holm};
 
-/// Decides a gate. Bad results are a verdict (`cannot_test`), not an error; a rule that no results
-/// could be judged by is one.
+/// Evaluates a gate and returns its decision. Unusable results give the verdict `cannot_test`, not
+/// an error.
+///
+/// # Errors
+/// Fails if the gate's spec is invalid, regardless of the results.
 pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
     input.spec.validate()?;
     let mut checks: Vec<CheckRecord> =
@@ -44,32 +47,36 @@ pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
     })
 }
 
-/// Inputs that are not those of the record.
+/// The reason a decision cannot be recomputed from the given inputs.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecomputeError {
-    /// Other results, or another model.
+    /// The results or the model differ from those in the record.
     #[error("the {which} is not the one that was judged: {what} differs")]
     Other {
-        /// Candidate, champion or anchor.
+        /// The side that differs: candidate, champion or anchor.
         which: &'static str,
-        /// What differs.
+        /// The property that differs.
         what: &'static str,
     },
-    /// The record is of another format than this version makes.
+    /// The record's format version differs from the one this version writes.
     #[error("the record has format {found}, this version makes {RECORD_FORMAT}")]
     Format {
-        /// The record's format.
+        /// The record's format version.
         found: u32,
     },
-    /// The record's rule is not one.
+    /// The record's gate spec is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
 }
 
 impl DecisionRecord {
-    /// Decides again from the record's rule and seed and the results it was made from. A record that
-    /// was not tampered with gives the same bytes. Errors when the results are not those it names.
+    /// Recomputes the decision from the record's spec and seed and the original results. A record
+    /// that has not been tampered with is reproduced byte for byte.
+    ///
+    /// # Errors
+    /// Fails if the results do not match the record, or if the record has another format version or
+    /// an invalid spec.
     pub fn recompute(
         &self,
         candidate: &Side,
@@ -118,7 +125,8 @@ fn check_record(input: &GateInput<'_>, check: &CheckSpec) -> CheckRecord {
     }
 }
 
-/// Calling one of many slices a failure needs evidence that grows with their number.
+/// Applies the multiple-comparison correction to the checks in `family`: the more conditions there
+/// are, the more evidence it takes to fail one of them.
 fn adjust(input: &GateInput<'_>, checks: &mut [CheckRecord], family: OnFail) {
     let alphas: Vec<f64> =
         input.spec.checks.iter().map(|check| check.alpha.unwrap_or(input.spec.alpha)).collect();
@@ -181,10 +189,11 @@ fn overall(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
     (verdict, reasons)
 }
 
-/// Says so where the champion was judged by another test than the candidate, which the gate's rule allows.
+/// Returns a note if the champion's results come from a different evaluation than the candidate's
+/// and the gate allows that.
 fn older_test(input: &GateInput<'_>) -> Option<String> {
     let champion = results_of(input.champion).filter(|_| input.spec.stored)?;
-    // What does not join was not compared.
+    // Results that cannot be joined were not compared, so they need no note.
     join(input.candidate, champion, true).ok()?;
     let (ours, theirs) = (side_record(input.candidate), side_record(champion));
     let what = if ours.evaluation_key != theirs.evaluation_key {

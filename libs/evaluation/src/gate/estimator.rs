@@ -1,4 +1,4 @@
-//! Which method judges which data.
+//! Selects the statistical method for a condition's data.
 
 use super::sample::ConditionSample;
 use super::spec::{CheckSpec, MethodName, Stat};
@@ -7,7 +7,7 @@ use crate::stats::{
     clopper_pearson, normal_quantile_upper, quantile, quantile_interval, wilson,
 };
 
-/// An estimate that can give its interval at any level.
+/// A point estimate that can compute its confidence interval at any level.
 #[derive(Debug, Clone)]
 pub(crate) enum Estimator {
     Wilson { successes: u64, n: u64 },
@@ -22,7 +22,8 @@ pub(crate) enum Estimator {
 }
 
 impl Estimator {
-    /// Chooses by the data, or takes the method that the check names if it fits them.
+    /// Builds the estimator for the method that the check names, or selects a method from the data.
+    /// Fails if the method does not suit the data.
     pub(crate) fn choose(
         check: &CheckSpec,
         sample: &ConditionSample,
@@ -92,7 +93,7 @@ impl Estimator {
         })
     }
 
-    /// The estimate.
+    /// Returns the point estimate.
     pub(crate) fn estimate(&self) -> f64 {
         match self {
             Self::Wilson { successes, n } | Self::ClopperPearson { successes, n } => {
@@ -106,7 +107,7 @@ impl Estimator {
         }
     }
 
-    /// The interval that leaves `tail` outside at each end.
+    /// Returns the confidence interval with probability `tail` in each tail.
     pub(crate) fn interval(&self, tail: f64) -> Interval {
         match self {
             Self::Wilson { successes, n } => wilson(*successes, *n, tail),
@@ -123,7 +124,7 @@ impl Estimator {
         }
     }
 
-    /// The method's name with its version, as the record has it.
+    /// Returns the method's name and version, as stored in the record.
     pub(crate) fn method(&self, tail: f64) -> &'static str {
         match self {
             Self::Wilson { .. } => "wilson/1",
@@ -139,7 +140,8 @@ impl Estimator {
         }
     }
 
-    /// A standard error; for methods without one, what their interval's width amounts to.
+    /// Returns the standard error. For methods that have none, it is derived from the interval's
+    /// width.
     pub(crate) fn se(&self, tail: f64) -> f64 {
         match self {
             Self::T(summary) => summary.se(),
@@ -155,7 +157,7 @@ impl Estimator {
         }
     }
 
-    /// The smallest level that the method can tell from 0.
+    /// Returns the smallest significance level that the method can distinguish from 0.
     pub(crate) fn level_min(&self) -> f64 {
         match self {
             Self::Bca(bootstrap) | Self::Percentile(bootstrap) => {

@@ -1,4 +1,4 @@
-//! One condition: estimate, interval, verdict.
+//! Evaluates one condition: computes its estimate, confidence interval and verdict.
 
 use super::estimator::Estimator;
 use super::format;
@@ -13,13 +13,14 @@ use crate::stats::{
     quantile, sign_flip,
 };
 
-/// The power of all planning figures.
+/// Statistical power used for detectable-effect and sample-size estimates.
 const POWER: f64 = 0.80;
-/// Fewer pairs than this, or more skewed ones, are tested by sign flips.
+/// Samples with fewer pairs than this, or skewness above `T_SKEWNESS_MAX`, use a sign-flip test
+/// instead of the paired t-test.
 const T_PAIRS_MIN: usize = 30;
 const T_SKEWNESS_MAX: f64 = 1.0;
 
-/// A bound, and what is needed to judge it.
+/// One bound of a check, with the parameters needed to evaluate it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConditionSpec<'a> {
     pub(crate) check: &'a CheckSpec,
@@ -31,7 +32,7 @@ pub(crate) struct ConditionSpec<'a> {
 }
 
 impl ConditionSpec<'_> {
-    /// The answer when there is none.
+    /// Returns a record with the verdict `CannotTest` and the given reason.
     pub(crate) fn cannot(&self, slice: Option<&str>, reason: String) -> ConditionRecord {
         ConditionRecord {
             kind: self.kind,
@@ -62,7 +63,8 @@ impl ConditionSpec<'_> {
         }
     }
 
-    /// Judges a number without its examples: the bare value decides, and the record says so.
+    /// Evaluates the condition on an aggregate number without per-example rows. The value alone
+    /// decides, and the record notes that there is no interval.
     pub(crate) fn of_number(&self, flat: &FlatMetrics) -> ConditionRecord {
         let name = &self.check.metric;
         if self.check.stat != Stat::Mean || self.check.by.is_some() {
@@ -96,7 +98,7 @@ impl ConditionSpec<'_> {
         }
     }
 
-    /// Judges rows, alone or against another model's.
+    /// Evaluates the condition on per-example rows, alone or paired with another model's rows.
     pub(crate) fn of_rows(
         &self,
         table: &Table,
@@ -177,7 +179,7 @@ impl ConditionSpec<'_> {
         record
     }
 
-    /// Whether the interval lies wholly on the good side.
+    /// Returns whether the whole interval satisfies the bound.
     fn holds(&self, interval: Interval) -> bool {
         match self.kind {
             ConditionKind::Min => interval.low >= self.bound,
@@ -188,7 +190,7 @@ impl ConditionSpec<'_> {
         }
     }
 
-    /// Whether the interval lies wholly on the bad side.
+    /// Returns whether the whole interval violates the bound.
     fn is_broken(&self, interval: Interval) -> bool {
         match self.kind {
             ConditionKind::Min => interval.high < self.bound,
@@ -199,7 +201,7 @@ impl ConditionSpec<'_> {
         }
     }
 
-    /// The interval of a difference with its sign such that more is better.
+    /// Orients the interval of a difference so that higher is better.
     fn gain(&self, interval: Interval) -> Interval {
         match self.check.goal {
             Goal::Max => interval,
@@ -222,7 +224,8 @@ impl ConditionSpec<'_> {
         }
     }
 
-    /// Student's interval beside a bootstrap of a plain mean.
+    /// Returns Student's t interval, reported for comparison with the bootstrap interval of an
+    /// unweighted, unclustered mean.
     fn t_interval(&self, sample: &ConditionSample, estimator: &Estimator) -> Option<[f64; 2]> {
         let is_bootstrap = matches!(estimator, Estimator::Bca(_) | Estimator::Percentile(_));
         let plain = sample.weights.is_none() && sample.clusters.is_none();
@@ -233,7 +236,7 @@ impl ConditionSpec<'_> {
         Some([interval.low, interval.high])
     }
 
-    /// The test of no difference that goes with the data.
+    /// Runs the test of no difference that suits the data.
     fn test(&self, sample: &ConditionSample, slice: Option<&str>) -> Option<TestRecord> {
         let record = |name: &str, p: f64| Some(TestRecord { name: name.to_owned(), p });
         if sample.other.is_none() || self.check.stat != Stat::Mean || sample.weights.is_some() {
@@ -273,7 +276,7 @@ impl ConditionSpec<'_> {
             }
             other => (other.se(self.alpha), sample.n() as f64 - 1.0),
         };
-        // One end of the interval meets a bound, either end a difference.
+        // The test is one-sided for an absolute bound and two-sided for a difference.
         let level = if sample.other.is_some() { self.alpha } else { 2.0 * self.alpha };
         let mde = mean_mde(se, df, level, POWER);
         mde.is_finite().then_some(mde)
@@ -289,12 +292,14 @@ impl ConditionSpec<'_> {
         let z = normal_quantile_upper(self.alpha) + normal_quantile_upper(1.0 - POWER);
         let ratio = z * estimator.se(self.alpha) / distance;
         let needed = (n as f64 * ratio * ratio).ceil();
-        // Beyond this the estimate sits on the bound, and no number of examples is an advice.
+        // Above 1e9 the estimate practically equals the bound, so a sample size would not be useful
+        // advice.
         (needed.is_finite() && needed < 1e9).then(|| (needed as u64).max(n as u64 + 1))
     }
 }
 
-/// The smallest level at which an interval decides, by bisection; 1 when it does not at 0.5.
+/// Finds by bisection the smallest level at which the interval is decisive. Returns 1 if it is not
+/// decisive even at 0.5.
 fn smallest_level(least: f64, decides: impl Fn(f64) -> bool) -> f64 {
     let (mut low, mut high) = (least, 0.5);
     if !decides(high) {

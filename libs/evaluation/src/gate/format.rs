@@ -1,11 +1,12 @@
-//! Figures for people: shares in percent and points, other numbers with four digits.
+//! Formats numbers for display: proportions as percentages or points, other numbers with four
+//! digits.
 
-/// A value.
+/// Formats a metric value.
 pub(crate) fn value(number: f64, is_share: bool) -> String {
     if is_share { format!("{:.2} %", number * 100.0) } else { plain(number) }
 }
 
-/// A difference, with its sign.
+/// Formats a signed difference.
 pub(crate) fn difference(number: f64, is_share: bool) -> String {
     let sign = if number > 0.0 { "+" } else { "" };
     if is_share {
@@ -15,17 +16,18 @@ pub(crate) fn difference(number: f64, is_share: bool) -> String {
     }
 }
 
-/// A margin or another size without a sign.
+/// Formats a margin or another unsigned magnitude.
 pub(crate) fn size(number: f64, is_share: bool) -> String {
     if is_share { format!("{:.2} pt", number * 100.0) } else { plain(number) }
 }
 
-/// A p value.
+/// Formats a p-value.
 pub(crate) fn p(number: f64) -> String {
     if number < 0.0001 { "p < 0.0001".to_owned() } else { format!("p = {number:.4}") }
 }
 
-/// Four significant digits, without an exponent where that is readable.
+/// Formats a number with about four significant digits, using an exponent only for very small
+/// values.
 fn plain(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "unbounded" } else { "-unbounded" }.to_owned();

@@ -1,47 +1,48 @@
-//! What a gate is decided from.
+//! The inputs of a gate decision.
 
 use super::spec::GateSpec;
 use crate::results::Results;
 
-/// One model and its results.
+/// A model and its evaluation results.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Side {
-    /// What people call it (`digits@3`).
+    /// The model's display name, such as `digits@3`.
     pub label: String,
-    /// The digest of its artifact.
+    /// The digest of the model's artifact.
     pub model: String,
-    /// The content key of the evaluation without its swapped model.
+    /// The content key of the evaluation, excluding the model under test.
     pub evaluation_key: String,
-    /// Its results, or why they can't be read.
+    /// The model's results, or the reason they cannot be read.
     pub results: Result<Results, String>,
 }
 
-/// What the candidate is compared with.
+/// A baseline (champion or anchor) that the candidate is compared with.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "a decision holds three at most")]
 pub enum Against {
-    /// There is no champion yet, or the gate names none.
+    /// There is no such model yet, or the gate names none.
     Nothing,
-    /// Its results.
+    /// The baseline model and its results.
     Model(Side),
-    /// There is one, but it could not be evaluated; the reason, its stderr included.
+    /// The model exists but could not be evaluated. Holds the reason, including the evaluation's
+    /// stderr.
     Broken(String),
 }
 
-/// Everything a decision depends on.
+/// All inputs that a gate decision depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct GateInput<'a> {
-    /// The rule.
+    /// The gate's checks and settings.
     pub spec: &'a GateSpec,
-    /// The model that wants to be promoted.
+    /// The model being considered for promotion.
     pub candidate: &'a Side,
-    /// The live one.
+    /// The model that is currently live.
     pub champion: &'a Against,
-    /// A fixed older version, to bound what a chain of promotions may lose.
+    /// A fixed older version, which limits the cumulative regression over a series of promotions.
     pub anchor: &'a Against,
-    /// Names the random streams.
+    /// The seed from which all random streams are derived.
     pub seed: u64,
-    /// How often this evaluation set has been used to judge before. p values grow optimistic as
-    /// it does.
+    /// How many times this evaluation set has been used before. P-values become optimistic with
+    /// reuse.
     pub set_uses: u32,
 }

@@ -1,4 +1,4 @@
-//! A decision for a pull request.
+//! Renders a gate decision as Markdown, for a pull request comment.
 
 use std::fmt::Write as _;
 
@@ -7,11 +7,13 @@ use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord}
 use super::text::interval;
 use super::verdict::Verdict;
 
-/// Rows beyond this are left to the record, because a comment has a limit.
+/// Maximum number of table rows, because pull request comments have a size limit. The record has
+/// all rows.
 const ROWS_MAX: usize = 100;
 
 impl DecisionRecord {
-    /// The verdict table, the reasons, and what the examples could have shown.
+    /// Renders the decision as Markdown: the verdict table, the reasons and the minimum detectable
+    /// differences.
     pub fn render_markdown(&self) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.
@@ -118,7 +120,7 @@ fn mark(verdict: Verdict) -> &'static str {
     }
 }
 
-/// Names and ids come from users: nothing in them may end a cell or become a tag or a link.
+/// Escapes user-supplied names and IDs so that they cannot end a table cell or form a tag or link.
 fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {

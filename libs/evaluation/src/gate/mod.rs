@@ -1,4 +1,5 @@
-//! Gates: is a candidate good enough, and no worse than the champion?
+//! Evaluation gates, which decide whether a candidate model meets its bounds and is no worse than
+//! the champion.
 
 mod amount;
 mod comparability;

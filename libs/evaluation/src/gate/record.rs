@@ -1,83 +1,84 @@
-//! The decision as it is stored.
+//! The stored form of a gate decision.
 
 use serde::{Deserialize, Serialize};
 
 use super::spec::{GateSpec, Goal, OnFail};
 use super::verdict::Verdict;
 
-/// The version of the record's format and of the methods behind it. Whatever changes a byte of a
-/// record for the same inputs raises it.
+/// The version of the record format and of the statistical methods behind it. Increment it for any
+/// change that alters a record's bytes for the same inputs.
 pub const RECORD_FORMAT: u32 = 2;
 
-/// A gate's decision with all it rests on. The same inputs give the same bytes.
+/// A gate's decision and all its supporting evidence. The same inputs always serialize to the same
+/// bytes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DecisionRecord {
-    /// [`RECORD_FORMAT`] when it was made.
+    /// The value of [`RECORD_FORMAT`] when the record was created.
     pub format: u32,
-    /// What the gate came to. Checks that only warn do not count.
+    /// The gate's overall verdict. Warn-only checks do not affect it.
     pub verdict: Verdict,
-    /// Why, in words, gravest first.
+    /// Human-readable reasons for the verdict, most severe first.
     pub reasons: Vec<String>,
-    /// The rule.
+    /// The gate's checks and settings.
     pub spec: GateSpec,
-    /// Names the random streams.
+    /// The seed from which all random streams were derived.
     pub seed: u64,
-    /// How often the evaluation set had been used to judge before.
+    /// How many times the evaluation set had been used before.
     pub set_uses: u32,
-    /// The candidate.
+    /// The candidate model.
     pub candidate: SideRecord,
-    /// The champion, if its results were there.
+    /// The champion, if its results were available.
     pub champion: Option<SideRecord>,
-    /// Why there are none, when there is a champion without results.
+    /// The reason the champion has no results, if it exists but could not be evaluated.
     pub champion_broken: Option<String>,
-    /// The anchor, if its results were there.
+    /// The anchor, if its results were available.
     pub anchor: Option<SideRecord>,
-    /// Why there are none, when there is an anchor without results.
+    /// The reason the anchor has no results, if it exists but could not be evaluated.
     pub anchor_broken: Option<String>,
-    /// The checks, in the rule's order.
+    /// The outcome of each check, in the spec's order.
     pub checks: Vec<CheckRecord>,
 }
 
-/// A model that was judged, and the digests of what it was judged by.
+/// An evaluated model, with the digests of its evaluation and results.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SideRecord {
-    /// What people call it.
+    /// The model's display name.
     pub label: String,
-    /// The digest of its artifact.
+    /// The digest of the model's artifact.
     pub model: String,
-    /// The key of its evaluation.
+    /// The content key of the model's evaluation.
     pub evaluation_key: String,
-    /// The digest of its results.
+    /// The digest of the model's results.
     pub results_digest: String,
-    /// The digest of ids and targets; None for numbers without examples.
+    /// The digest of the example IDs and targets; `None` without per-example rows.
     pub set_digest: Option<String>,
-    /// Examples; None for numbers without examples.
+    /// The number of examples; `None` without per-example rows.
     pub examples: Option<u64>,
-    /// Rows without an answer.
+    /// The number of error rows (examples for which the model gave no answer).
     pub error_rows: u64,
 }
 
-/// One check.
+/// The outcome of one check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckRecord {
-    /// Its name.
+    /// The check's name.
     pub name: String,
-    /// The metric.
+    /// The metric's name.
     pub metric: String,
-    /// What of it, `mean` or `p95`.
+    /// The statistic that was checked, such as `mean` or `p95`.
     pub stat: String,
-    /// Which direction is better.
+    /// Whether higher or lower values are better.
     pub goal: Goal,
-    /// Whether it decides.
+    /// Whether a failure rejects the candidate or only warns.
     pub on_fail: OnFail,
-    /// What it came to; None when it was not judged, for want of a champion that the gate does not
-    /// insist on.
+    /// The check's verdict; `None` if the check was skipped because there is no champion and the
+    /// gate does not require one.
     pub verdict: Option<Verdict>,
-    /// One per bound, per model compared with, and per slice.
+    /// The conditions: one per bound, baseline model and slice.
     pub conditions: Vec<ConditionRecord>,
 }
 
-/// The kind of bound a condition is about.
+/// The kind of bound that a condition tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConditionKind {
@@ -87,102 +88,109 @@ pub enum ConditionKind {
     Max,
     /// The candidate is not worse than the champion by the bound or more.
     Margin,
-    /// The same, against the anchor.
+    /// The candidate is not worse than the anchor by the bound or more.
     AnchorMargin,
 }
 
-/// One condition and the figures that decided it, in the metric's own unit and direction.
+/// The outcome of one condition and the statistics behind it, in the metric's own unit and
+/// direction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ConditionRecord {
     /// The kind of bound.
     pub kind: ConditionKind,
-    /// The slice's value, under `by`.
+    /// The slice's value, if the check uses `by`.
     pub slice: Option<String>,
-    /// The bound.
+    /// The minimum, maximum or margin.
     pub bound: f64,
-    /// What it came to.
+    /// The condition's verdict.
     pub verdict: Verdict,
-    /// Whether the values are 0 or 1, so that figures are shares.
+    /// Whether all values are 0 or 1, so that the statistics are proportions.
     pub is_share: bool,
-    /// Examples judged.
+    /// The number of examples evaluated.
     pub n: u64,
-    /// Examples left out because a value was missing or there was no answer.
+    /// The number of examples excluded because of a missing value or an error row.
     pub left_out: u64,
-    /// Groups of examples, where they were judged as such.
+    /// The number of clusters, if the examples were analysed as clusters.
     pub clusters: Option<u64>,
     /// The candidate's value.
     pub candidate: Option<f64>,
-    /// The other model's value, for a difference.
+    /// The baseline model's value, if the condition tests a difference.
     pub champion: Option<f64>,
-    /// What is compared with the bound: the value, or candidate minus champion.
+    /// The estimate compared with the bound: the value, or candidate minus champion.
     pub estimate: Option<f64>,
-    /// The lower end of the interval; None where the data give none.
+    /// The lower end of the confidence interval; `None` if the data give none.
     pub low: Option<f64>,
-    /// The upper end.
+    /// The upper end of the confidence interval; `None` if the data give none.
     pub high: Option<f64>,
-    /// The interval's two-sided level: 0.90 at alpha 0.05.
+    /// The interval's two-sided confidence level: 0.90 at alpha 0.05.
     pub level: f64,
-    /// How the interval was made, with its version.
+    /// The name and version of the interval's method.
     pub method: Option<String>,
-    /// Student's interval beside a bootstrap's, for comparison.
+    /// Student's t interval, for comparison with a bootstrap interval.
     pub t_interval: Option<[f64; 2]>,
     /// The number of bootstrap resamples.
     pub resamples: Option<u64>,
-    /// Examples on which only the candidate, and only the other model, is right.
+    /// The discordant pairs: the number of examples that only the candidate got right, then the
+    /// number that only the baseline got right.
     pub discordant: Option<[u64; 2]>,
-    /// The test of no difference, reported beside the interval that decides.
+    /// The test of no difference. It is only reported; the interval determines the verdict.
     pub test: Option<TestRecord>,
-    /// The smallest level at which the interval would pass: the one-sided p against "too bad".
+    /// The smallest level at which the condition would pass: the one-sided p-value for the null
+    /// hypothesis "too bad".
     pub p_pass: Option<f64>,
-    /// The smallest level at which it would fail: the one-sided p against "good enough".
+    /// The smallest level at which the condition would fail: the one-sided p-value for the null
+    /// hypothesis "good enough".
     pub p_fail: Option<f64>,
-    /// The same, adjusted for the other conditions of its kind.
+    /// `p_fail` adjusted for multiple comparisons across all conditions with the same `on_fail`
+    /// setting.
     pub p_fail_adjusted: Option<f64>,
-    /// The smallest difference that these examples could have shown: two-sided level equal to
-    /// alpha, power 80 %. For an absolute bound, the smallest distance to it, one-sided.
+    /// The minimum detectable difference for this sample, at two-sided level alpha and 80% power.
+    /// For an absolute bound, the minimum detectable distance from the bound, one-sided.
     pub detectable: Option<f64>,
-    /// When inconclusive: how many examples would decide with power 80 %, if the estimate held.
+    /// For an inconclusive verdict, the number of examples needed to decide with 80% power,
+    /// assuming that the estimate stays the same.
     pub examples_needed: Option<u64>,
-    /// Why, in words.
+    /// A human-readable reason for the verdict.
     pub reason: String,
 }
 
-/// A hypothesis test.
+/// The result of a hypothesis test.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TestRecord {
-    /// Its name, with its version.
+    /// The test's name and version.
     pub name: String,
-    /// Two-sided p.
+    /// The two-sided p-value.
     pub p: f64,
 }
 
-/// Bytes that are not a record this version reads.
+/// The error returned when a decision record cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// Not a record.
+    /// The bytes are not a valid record.
     #[error("not a decision record")]
     Syntax(#[from] serde_json::Error),
-    /// A newer one.
+    /// The record has a newer format than this version supports.
     #[error("a decision record of format {found}; this version reads up to {RECORD_FORMAT}")]
     Newer {
-        /// Its format.
+        /// The record's format version.
         found: u32,
     },
 }
 
 impl DecisionRecord {
-    /// The canonical bytes: JSON, fields in the order of the format, no spaces, shortest numbers.
+    /// Serializes the record to canonical JSON: fields in format order, no whitespace, and the
+    /// shortest form of each number.
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("keys are strings and no field can fail")
     }
 
-    /// Reads what [`DecisionRecord::to_bytes`] wrote.
+    /// Decodes a record serialized by [`DecisionRecord::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, RecordError> {
         #[derive(Deserialize)]
         struct Head {
             format: u32,
         }
-        // The format first: the body of a newer one may not parse.
+        // Check the format version first, because the body of a newer record may not parse.
         let head: Head = serde_json::from_slice(bytes)?;
         if head.format > RECORD_FORMAT {
             return Err(RecordError::Newer { found: head.format });

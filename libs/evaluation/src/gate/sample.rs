@@ -1,4 +1,4 @@
-//! The values that a condition is judged by.
+//! Extracts the sample of values on which a condition is evaluated.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +7,25 @@ use super::spec::{CheckSpec, Goal};
 use crate::results::{ErrorRows, Metric, Missing, Origin, Table};
 use crate::stats::PairedCounts;
 
-/// The examples of one question, in the order of their ids.
+/// The examples for one condition, sorted by ID.
 #[derive(Debug, Clone)]
 pub(crate) struct ConditionSample {
     pub(crate) candidate: Vec<f64>,
     pub(crate) other: Option<Vec<f64>>,
-    /// A group number per example and the number of groups, where any group has two examples.
+    /// Each example's cluster index and the number of clusters; `None` unless some cluster has at
+    /// least two examples.
     pub(crate) clusters: Option<(Vec<usize>, usize)>,
     pub(crate) weights: Option<Vec<f64>>,
     pub(crate) binary: bool,
     pub(crate) left_out: usize,
 }
 
-/// A slice of the examples: a text column and its value.
+/// An optional slice of the examples: a text column and the value to match.
 pub(crate) type SliceFilter<'a> = Option<(&'a [String], &'a str)>;
 
 impl ConditionSample {
-    /// Takes the examples of `slice` that can be judged, or says why none can.
+    /// Collects the usable examples in `slice`, or returns the reason the condition cannot be
+    /// tested.
     pub(crate) fn of(
         check: &CheckSpec,
         candidate: &Table,
@@ -85,12 +87,13 @@ impl ConditionSample {
         })
     }
 
-    /// The number of examples.
+    /// Returns the number of examples.
     pub(crate) fn n(&self) -> usize {
         self.candidate.len()
     }
 
-    /// The values, or for a pair the candidate's minus the other's.
+    /// Returns the candidate's values or, for paired data, the differences (candidate minus
+    /// baseline).
     pub(crate) fn judged(&self) -> Vec<f64> {
         match &self.other {
             None => self.candidate.clone(),
@@ -98,7 +101,7 @@ impl ConditionSample {
         }
     }
 
-    /// The 2×2 table of a pair of 0/1 values.
+    /// Returns the 2×2 contingency table if the data are paired 0/1 values.
     pub(crate) fn counts(&self) -> Option<PairedCounts> {
         let other = self.other.as_ref().filter(|_| self.binary)?;
         let pairs = self.candidate.iter().zip(other);
@@ -114,7 +117,8 @@ fn metric<'a>(table: &'a Table, name: &str, whose: &str) -> Result<&'a Metric, S
     })
 }
 
-/// Where less is better, the 0 of a row without an answer would be the best value of all.
+/// Rejects error rows scored as 0 when lower is better, because they would get the best possible
+/// value.
 fn refuse_praise(
     check: &CheckSpec,
     table: &Table,
@@ -178,7 +182,7 @@ fn named<'a>(table: &'a Table, rows: &[usize], test: impl Fn(usize) -> bool) -> 
     rows.iter().filter(|row| test(**row)).map(|row| &table.ids[*row]).collect()
 }
 
-/// Numbers the groups; None when every example is its own.
+/// Assigns each example a cluster index. Returns `None` if every example is in its own cluster.
 fn number(column: &[String], rows: &[usize]) -> Option<(Vec<usize>, usize)> {
     let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
     let mut groups = Vec::with_capacity(rows.len());

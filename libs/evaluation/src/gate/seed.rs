@@ -1,6 +1,7 @@
-//! A random stream per question, so that one more check moves no other's draws.
+//! Derives an independent random stream per condition, so that adding a check does not change the
+//! draws of the others.
 
-/// The seed of the stream that `parts` name under `seed`.
+/// Derives from `seed` the seed of the stream identified by `parts`.
 pub(crate) fn child(seed: u64, parts: &[&str]) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(b"runyard gate stream 1\n");

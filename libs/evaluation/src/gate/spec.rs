@@ -1,4 +1,4 @@
-//! What a gate demands.
+//! The specification of a gate: its checks and statistical settings.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,69 +6,73 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The `gate:` block of a stage, without its references.
+/// A stage's `gate:` block, without its references.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GateSpec {
-    /// What must hold, in the file's order.
+    /// The checks, in file order.
     pub checks: Vec<CheckSpec>,
-    /// The probability of a wrong pass, one-sided: 0.05 lets the 90 % two-sided interval decide.
+    /// The one-sided probability of a false pass. With 0.05, the two-sided 90% interval decides.
     pub alpha: f64,
-    /// How p values are adjusted before one of several slices or checks is called a failure.
+    /// The multiple-comparison correction applied before one of several slices or checks is
+    /// declared a failure.
     pub correct: Correction,
-    /// What becomes of a gate that cannot tell. Not used by [`super::decide`], which reports; kept
-    /// because the record must show the whole rule.
+    /// The policy for an inconclusive verdict. [`super::decide`] only reports the verdict and
+    /// ignores this field; it is here because the record must show the whole spec.
     pub inconclusive: Inconclusive,
-    /// What a gate does without a champion.
+    /// The gate's behaviour when there is no champion.
     pub if_none: IfNone,
-    /// Whether results of another evaluation (another evaluation key) may be compared.
+    /// Whether stored results from a different evaluation (a different evaluation key) may be
+    /// compared.
     pub stored: bool,
-    /// How much the candidate may lose to the anchor, for every difference check.
+    /// How much worse than the anchor the candidate may be. Applies to every check that has a
+    /// margin.
     pub anchor_margin: Option<f64>,
     /// The number of bootstrap resamples.
     pub resamples: u32,
 }
 
-/// One of a gate's checks; all of its conditions must hold.
+/// One check of a gate. All of its conditions must hold.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CheckSpec {
-    /// Its name in the file.
+    /// The check's name in the pipeline file.
     pub name: String,
     /// The metric's name.
     pub metric: String,
-    /// What of the metric is judged.
+    /// The statistic of the metric to check.
     pub stat: Stat,
-    /// Which direction is better.
+    /// Whether higher or lower values are better.
     pub goal: Goal,
-    /// The least value allowed.
+    /// The smallest value allowed.
     pub min: Option<f64>,
     /// The largest value allowed.
     pub max: Option<f64>,
-    /// How much worse than the champion it may be, in the metric's unit; 0 demands better.
+    /// How much worse than the champion the candidate may be, in the metric's unit. 0 requires an
+    /// improvement.
     pub margin: Option<f64>,
-    /// A text column: the check is made for each of its values.
+    /// A text column to slice by: the check runs once for each of its values.
     pub by: Option<String>,
-    /// Overrides the gate's level.
+    /// Overrides the gate's significance level.
     pub alpha: Option<f64>,
-    /// Overrides the interval's method.
+    /// Overrides the confidence interval method.
     pub method: Option<MethodName>,
-    /// Whether a failure rejects.
+    /// Whether a failure rejects the candidate or only warns.
     pub on_fail: OnFail,
 }
 
-/// What of a metric is judged.
+/// The statistic of a metric that a check tests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stat {
     /// The mean over examples.
     #[default]
     Mean,
-    /// A quantile over examples, 0.95 for `p95`.
+    /// A quantile over examples, such as 0.95 for `p95`.
     Quantile(f64),
 }
 
-/// Which direction of a metric is better.
+/// Whether higher or lower values of a metric are better.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Goal {
@@ -79,32 +83,35 @@ pub enum Goal {
     Max,
 }
 
-/// What a failed check does.
+/// The effect of a failed check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnFail {
-    /// It rejects the candidate.
+    /// The candidate is rejected.
     #[default]
     Reject,
-    /// It is reported and decides nothing.
+    /// The failure is reported but does not affect the gate's verdict.
     Warn,
 }
 
-/// How p values of failures are adjusted. Passes need no adjustment: since all checks must pass,
-/// the chance of promoting a bad model is at most the level of one (Berger 1982).
+/// The multiple-comparison correction for the p-values of failures. Passes need no correction:
+/// since all checks must pass, the chance of promoting a bad model is at most the level of a single
+/// check (Berger 1982).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Correction {
-    /// Bounds the chance of calling any good slice a failure.
+    /// Holm's method: bounds the probability of failing any good slice (the family-wise error
+    /// rate).
     #[default]
     Holm,
-    /// Bounds the expected share of good ones among the failures.
+    /// Benjamini-Hochberg: bounds the expected proportion of good slices among the failures (the
+    /// false discovery rate).
     Bh,
-    /// None.
+    /// No correction.
     None,
 }
 
-/// What becomes of a gate that cannot tell.
+/// The policy for an inconclusive gate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Inconclusive {
@@ -117,18 +124,18 @@ pub enum Inconclusive {
     Allow,
 }
 
-/// What a gate does without a champion.
+/// A gate's behaviour when there is no champion.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IfNone {
-    /// Differences cannot be tested.
+    /// Comparisons with the champion get the verdict `cannot_test`.
     #[default]
     CannotTest,
     /// Only absolute bounds decide.
     Absolute,
 }
 
-/// A method for an interval.
+/// A method for computing a confidence interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[expect(missing_docs, reason = "the variants are the methods' names; `stats` documents each")]
@@ -144,35 +151,35 @@ pub enum MethodName {
     OrderStatistics,
 }
 
-/// A gate that demands nothing, or nonsense.
+/// The reason a gate spec is empty or invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpecError {
-    /// No check.
+    /// The gate has no checks.
     #[error("the gate has no checks")]
     NoChecks,
-    /// A name used twice, or none.
+    /// A check's name is duplicated or empty.
     #[error("two checks are called `{0}`, or one has no name")]
     Name(String),
-    /// A check without a condition.
+    /// A check has no condition.
     #[error("check `{0}` demands nothing; give it min, max or margin")]
     NoCondition(String),
-    /// A number out of its range.
+    /// A number is out of range.
     #[error("{place}: {what} is {value}, which is not {range}")]
     Range {
-        /// The check or the gate.
+        /// The check or gate that contains the number.
         place: String,
-        /// The key.
+        /// The key's name.
         what: &'static str,
-        /// Its value.
+        /// The rejected value.
         value: f64,
-        /// What is allowed.
+        /// A description of the allowed range.
         range: &'static str,
     },
-    /// Not a statistic.
+    /// The statistic is unknown.
     #[error("`stat: {0}` is not known; write mean, median, or a percentile such as p95")]
     Stat(String),
-    /// Not a method.
+    /// The method is unknown.
     #[error(
         "`method: {0}` is not known; the methods are wilson, clopper-pearson, newcombe, \
          agresti-min, t, bca, percentile, clustered, order-statistics"
@@ -214,7 +221,7 @@ impl Default for CheckSpec {
 }
 
 impl GateSpec {
-    /// Refuses what cannot be judged, whatever the results.
+    /// Checks that the spec is valid, independently of any results.
     pub fn validate(&self) -> Result<(), SpecError> {
         if self.checks.is_empty() {
             return Err(SpecError::NoChecks);
@@ -291,7 +298,7 @@ impl fmt::Display for Stat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mean => f.write_str("mean"),
-            // Rounded, because 0.57 · 100 is 56.99999999999999.
+            // Round, because 0.57 · 100 is 56.99999999999999.
             Self::Quantile(q) => write!(f, "p{}", (q * 1e8).round() / 1e6),
         }
     }

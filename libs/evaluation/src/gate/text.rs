@@ -1,4 +1,4 @@
-//! A decision for a terminal.
+//! Renders a gate decision as plain text for a terminal.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord}
 use super::spec::{Goal, OnFail};
 use super::verdict::Verdict;
 
-/// Why a condition came to its verdict.
+/// Returns the human-readable reason for a condition's verdict.
 pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
     let share = record.is_share;
     let is_difference = matches!(record.kind, ConditionKind::Margin | ConditionKind::AnchorMargin);
@@ -52,7 +52,7 @@ pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
     format!("{figures}: {meaning}")
 }
 
-/// An interval in the unit of its estimate.
+/// Formats a condition's interval in the unit of its estimate.
 pub(crate) fn interval(record: &ConditionRecord) -> String {
     let share = record.is_share;
     let is_difference = matches!(record.kind, ConditionKind::Margin | ConditionKind::AnchorMargin);
@@ -64,7 +64,8 @@ pub(crate) fn interval(record: &ConditionRecord) -> String {
 }
 
 impl DecisionRecord {
-    /// Several plain lines: the verdict with its reasons, then the figures of every condition.
+    /// Renders the decision as plain text: the verdict and its reasons, then the statistics of
+    /// every condition.
     pub fn render_text(&self) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.
@@ -157,12 +158,13 @@ impl DecisionRecord {
     }
 }
 
-/// Names and ids come from users: nothing in them may steer a terminal.
+/// Replaces control characters other than newline, so that user-supplied names and IDs cannot
+/// inject terminal escape sequences.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\n' { '\u{fffd}' } else { c }).collect()
 }
 
-/// Method, test, number of examples.
+/// Formats a condition's example counts, interval method and test.
 fn evidence(condition: &ConditionRecord) -> String {
     let mut parts = Vec::new();
     if condition.n > 0 {

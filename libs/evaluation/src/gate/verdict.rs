@@ -1,25 +1,26 @@
-//! The four verdicts.
+//! The four possible verdicts and how they combine.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a condition, a check or a gate came to.
+/// The outcome of a condition, check or gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// The interval lies on the good side.
+    /// The whole confidence interval satisfies the bound.
     Pass,
-    /// The interval lies on the bad side: it is known to be worse than allowed.
+    /// The whole confidence interval violates the bound: the model is known to be worse than
+    /// allowed.
     Fail,
-    /// The interval straddles the bound; more examples would tell.
+    /// The confidence interval straddles the bound; more examples are needed to decide.
     Inconclusive,
-    /// The question cannot be answered with these results. Never a pass.
+    /// The condition cannot be tested with these results. This never counts as a pass.
     CannotTest,
 }
 
 impl Verdict {
-    /// What several come to when all must hold: the gravest of them.
+    /// Combines verdicts that must all pass by returning the most severe one.
     pub fn all(verdicts: impl IntoIterator<Item = Verdict>) -> Verdict {
         let gravity = |verdict: &Verdict| match verdict {
             Self::Pass => 0,

@@ -1,4 +1,4 @@
-//! From rows to examples: the rows of one id become one, by the mean over samples and seeds.
+//! Aggregates rows into examples: rows with the same ID are averaged over samples and seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,12 @@ use super::raw::RawTable;
 use super::table::{Metric, Origin, Table, TableNotes};
 
 const ID_BYTES_MAX: usize = 1024;
-/// A text column with more values than this, or longer ones, is prose and not a slice.
+/// A text column with more distinct values than this, or with values longer than `SLICE_BYTES_MAX`,
+/// is treated as free text rather than a slice.
 const SLICE_VALUES_MAX: usize = 1000;
 const SLICE_BYTES_MAX: usize = 256;
 
-/// Derived metrics of which less is better: 0 for a row without an answer would praise it.
+/// Derived metrics for which lower is better. Scoring an error row as 0 would reward it.
 const LOSSES: [&str; 4] = ["absolute_error", "squared_error", "brier", "log_loss"];
 
 struct MergedRows {
@@ -30,7 +31,7 @@ impl MergedRows {
     }
 }
 
-/// The rows of each example.
+/// Row indices by example ID.
 type RowsByExample<'a> = BTreeMap<&'a str, Vec<usize>>;
 
 pub(crate) fn aggregate(
@@ -80,7 +81,7 @@ pub(crate) fn aggregate(
     let mut metrics = BTreeMap::new();
     for (name, values) in derive(&roles, &rows.columns) {
         let loss = LOSSES.contains(&name);
-        // Files without a truth give none of these.
+        // Metrics are derived only if there is a ground-truth column.
         let cells = rows.column(&roles.truth).map_or(&[][..], |(_, cells)| cells);
         metrics.insert(name.to_owned(), mean.metric(&values, cells, Origin::Predictions, loss));
     }
@@ -89,7 +90,7 @@ pub(crate) fn aggregate(
         let values: Vec<f64> = cells.iter().map(|c| c.number().unwrap_or(f64::NAN)).collect();
         metrics.insert(name.clone(), mean.metric(&values, cells, Origin::Column, false));
     }
-    // The hash, where there is one, stands for a target too large to compare.
+    // Prefer `target_hash` if present: it represents a target that is too large to compare.
     let target = rows.column(&roles.target_hash).or_else(|| rows.column(&roles.truth));
     let label = |cell: &Cell| cell.label().unwrap_or_default();
     Ok(Table {
@@ -114,7 +115,8 @@ pub(crate) fn aggregate(
     })
 }
 
-/// Puts the files below each other; each may name its id column in its own way, and have columns that others lack.
+/// Concatenates the rows of all files. Files may use different ID column names and have different
+/// columns.
 fn concatenate(
     tables: Vec<RawTable>,
     options: &ResultsOptions,
@@ -181,7 +183,8 @@ struct MeanAggregator<'a> {
 }
 
 impl MeanAggregator<'_> {
-    /// `cells` are those that the values come from, and tell where there is none to be had.
+    /// Averages `values` per example. `cells` are the source cells, used to skip rows whose file
+    /// does not have the column.
     fn metric(&self, values: &[f64], cells: &[Cell], origin: Origin, loss: bool) -> Metric {
         let is_unasked = |row: &usize| cells.get(*row).is_some_and(|c| c.kind == CellKind::Unasked);
         let value = |row: usize| match (self.is_error[row], self.policy) {
@@ -210,7 +213,7 @@ impl MeanAggregator<'_> {
     }
 }
 
-/// A column that must be the same in all rows of an example.
+/// Returns one value per example from a column that must be constant across an example's rows.
 fn constant(
     groups: &RowsByExample<'_>,
     name: &str,
@@ -236,7 +239,7 @@ fn constant(
     Ok(out)
 }
 
-/// None when all weigh the same.
+/// Returns each example's weight, or `None` if all weights are equal.
 fn weights(
     groups: &RowsByExample<'_>,
     name: &str,

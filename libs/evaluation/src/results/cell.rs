@@ -1,11 +1,11 @@
-//! One value of a results file, as it stood there.
+//! A single cell of a results file, and its interpretation as a number, label or error marker.
 
-/// How a cell was written.
+/// The type that a cell had in its source file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CellKind {
-    /// Left out of its row, or null.
+    /// Absent from its row, or null.
     Null,
-    /// The whole file has no such column.
+    /// The row's file does not have this column at all.
     Unasked,
     /// A JSON boolean.
     Bool,
@@ -13,13 +13,13 @@ pub(crate) enum CellKind {
     Number,
     /// A JSON string.
     Text,
-    /// A cell of a csv file, where everything is text.
+    /// A CSV cell, which is always text.
     Untyped,
-    /// A JSON list or object.
+    /// A JSON array or object.
     Nested,
 }
 
-/// A value and how it was written.
+/// A cell's text and source type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cell {
     pub(crate) kind: CellKind,
@@ -39,13 +39,13 @@ impl Cell {
         Self::new(CellKind::Unasked, "")
     }
 
-    /// Whether there is nothing in it.
+    /// Returns whether the cell is null, absent or only whitespace.
     pub(crate) fn is_blank(&self) -> bool {
         matches!(self.kind, CellKind::Null | CellKind::Unasked) || self.text.trim().is_empty()
     }
 
-    /// The value as a number: NaN for a missing one, 0 and 1 for booleans, infinite beyond the
-    /// range of a double. None: it is text.
+    /// Returns the value as a number: NaN if it is missing, 0 or 1 for a boolean, and infinity if
+    /// it overflows a double. Returns `None` for non-numeric values.
     pub(crate) fn number(&self) -> Option<f64> {
         let text = self.text.trim();
         match self.kind {
@@ -53,7 +53,7 @@ impl Cell {
             CellKind::Bool => Some(f64::from(u8::from(text == "true"))),
             CellKind::Number => text.parse().ok(),
             CellKind::Nested => None,
-            // JSON has no NaN, so Python's writers put it in as a word.
+            // JSON has no NaN, so Python libraries write it as a string.
             CellKind::Text => not_finite(text),
             CellKind::Untyped if text.is_empty() => Some(f64::NAN),
             CellKind::Untyped => match text {
@@ -65,13 +65,13 @@ impl Cell {
         }
     }
 
-    /// Whether an `error` column with this cell marks its row.
+    /// Returns whether this cell, in an `error` column, marks its row as an error row.
     pub(crate) fn marks_error(&self) -> bool {
         !self.is_blank() && self.number().is_none_or(|number| number != 0.0 && !number.is_nan())
     }
 
-    /// The value as a class label: 7, 7.0 and "7" are one class, as are true, True and 1 in a column
-    /// of numbers.
+    /// Returns the value as a normalized class label: 7, 7.0 and "7" are the same class, as are
+    /// true, True and 1 in a numeric column.
     pub(crate) fn label(&self) -> Option<String> {
         match self.number() {
             Some(number) if number.is_nan() => None,
@@ -93,7 +93,7 @@ impl Cell {
     }
 }
 
-/// What JSON has no number for, as writers put it into a text.
+/// Parses the common spellings of NaN and infinity, which JSON cannot represent as numbers.
 pub(crate) fn not_finite(text: &str) -> Option<f64> {
     match text {
         "NaN" | "nan" | "NAN" => Some(f64::NAN),

@@ -1,4 +1,4 @@
-//! Which column is what.
+//! Infers the role of each column from its name and contents.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ const TRUTHS: [&str; 3] = ["y_true", "target", "label"];
 const PREDICTIONS: [&str; 2] = ["y_pred", "prediction"];
 const CLASS_PREFIX: &str = "proba_";
 
-/// The columns of a table by what they mean.
+/// The columns of a table, grouped by role.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ColumnRoles {
     pub(crate) id: String,
     pub(crate) truth: Option<String>,
     pub(crate) prediction: Option<String>,
     pub(crate) score: Option<String>,
-    /// Class and column.
+    /// Pairs of class label and column name.
     pub(crate) probabilities: Vec<(String, String)>,
     pub(crate) target_hash: Option<String>,
     pub(crate) cluster: Option<String>,
@@ -29,11 +29,11 @@ pub(crate) struct ColumnRoles {
     pub(crate) error: Option<String>,
     pub(crate) metrics: Vec<String>,
     pub(crate) texts: Vec<String>,
-    /// Column and reason.
+    /// Unused columns, each with the reason.
     pub(crate) ignored: BTreeMap<String, String>,
 }
 
-/// The id column of one file.
+/// Returns the name of a file's ID column.
 pub(crate) fn id_column(raw: &RawTable, options: &ResultsOptions) -> Result<String, ResultsError> {
     if let Some(id) = &options.id {
         if raw.columns.contains_key(id) {

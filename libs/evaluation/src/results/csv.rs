@@ -1,10 +1,10 @@
-//! Comma-separated files with a header.
+//! Parses CSV results files with a header row.
 
 use super::cell::{Cell, CellKind};
 use super::error::ResultsError;
 use super::raw::{RawTable, check_name};
 
-/// Reads a csv file. The nameless first column that pandas writes for its index is left out.
+/// Parses a CSV file, skipping the unnamed index column that pandas writes.
 pub(crate) fn read(file: &str, bytes: &[u8]) -> Result<RawTable, ResultsError> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let syntax =

@@ -1,14 +1,15 @@
-//! Metrics per example from predictions.
+//! Derives per-example metrics from predictions and ground truth.
 
 use std::collections::BTreeMap;
 
 use super::cell::{Cell, CellKind};
 use super::columns::ColumnRoles;
 
-/// The least probability that a log loss takes, as scikit-learn clips it: one double's precision.
+/// The lower clipping bound for probabilities in log loss: the machine epsilon of a double, as in
+/// scikit-learn.
 const PROBABILITY_MIN: f64 = f64::EPSILON;
 
-/// Values per row by metric.
+/// Returns the per-row values of each derived metric, by name.
 pub(crate) fn derive(
     roles: &ColumnRoles,
     columns: &BTreeMap<String, Vec<Cell>>,
@@ -38,7 +39,8 @@ pub(crate) fn derive(
     derived
 }
 
-/// `correct` for labels; errors for numbers. Whole numbers may be either, and get both.
+/// Derives `correct` for class labels, and absolute and squared errors for numbers. Integers could
+/// be either, so they get both.
 fn from_predictions(
     truth: &[Cell],
     prediction: &[Cell],
@@ -61,7 +63,8 @@ fn from_predictions(
     }
 }
 
-/// `y_score` is the probability of class 1; where the truth is not 0 or 1 it says nothing.
+/// Derives metrics from `y_score`, the probability of class 1. Derives nothing unless the ground
+/// truth is 0 or 1.
 fn from_scores(truth: &[Cell], score: &[Cell], derived: &mut BTreeMap<&'static str, Vec<f64>>) {
     let binary = truth.iter().all(|cell| {
         cell.number().is_some_and(|number| number.is_nan() || number == 0.0 || number == 1.0)
@@ -95,14 +98,14 @@ fn from_probabilities(
             classes.iter().map(|(_, cells)| cells[row].number().unwrap_or(f64::NAN)).collect();
         let class = truth.label().and_then(|y| classes.iter().position(|(class, _)| *class == y));
         let valid = p.iter().all(|p| (0.0..=1.0).contains(p));
-        // A truth outside the named classes has no probability: its row cannot be scored.
+        // A true class without a `proba_` column has no probability, so its row cannot be scored.
         let Some(class) = class.filter(|_| valid) else {
             for column in [&mut correct, &mut brier, &mut loss] {
                 column.push(f64::NAN);
             }
             continue;
         };
-        // The first of equal maxima, as argmax has it.
+        // On a tie, take the first maximum, as argmax does.
         let mut best = 0;
         for (index, value) in p.iter().enumerate() {
             if *value > p[best] {

@@ -1,4 +1,5 @@
-//! What a results file was understood as, before any GPU-hour is spent.
+//! Describes how a results file is interpreted, so that users can check it before spending GPU
+//! hours.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -10,71 +11,73 @@ use super::grouping::looks_grouped;
 use super::table::{Origin, Table};
 use crate::stats::{MeanSummary, mcnemar_examples, mcnemar_mde, mean_mde};
 
-/// The discordance assumed while no second model is there to measure it.
+/// The discordance rate assumed when there is no second model to measure it against.
 const ASSUMED_DISCORDANCE: f64 = 0.10;
-/// The two-sided level and the power of all planning figures.
+/// The two-sided significance level and the power used for detectable-effect and sample-size
+/// estimates.
 pub(crate) const LEVEL: f64 = 0.05;
 pub(crate) const POWER: f64 = 0.80;
 
-/// What a results file was understood as; behind `results check`.
+/// A summary of how a results file was interpreted, as shown by `results check`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Description {
-    /// Examples.
+    /// The number of examples.
     pub examples: usize,
-    /// Rows.
+    /// The number of rows.
     pub rows: usize,
-    /// Rows without an answer.
+    /// The number of error rows (rows without an answer).
     pub error_rows: usize,
-    /// The column that names the example.
+    /// The name of the ID column.
     pub id_column: String,
-    /// The digest of ids and targets.
+    /// The digest of the example IDs and targets.
     pub set_digest: String,
     /// Metrics by name.
     pub metrics: BTreeMap<String, ColumnDescription>,
-    /// Text columns and how many values each has.
+    /// The text columns, each with its number of distinct values.
     pub slices: BTreeMap<String, usize>,
-    /// Columns that are not used, with the reason.
+    /// Unused columns, each with the reason.
     pub ignored: BTreeMap<String, String>,
-    /// How it compares with a second file, when one was given.
+    /// The comparison with a second file, if one was given.
     pub pair: Option<PairDescription>,
-    /// What one should know or do, in words.
+    /// Human-readable warnings and advice.
     pub notes: Vec<String>,
 }
 
-/// A metric of a results file.
+/// A summary of one metric in a results file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ColumnDescription {
-    /// Whether its values are 0 or 1.
+    /// Whether all values are 0 or 1.
     pub binary: bool,
-    /// Whether it was computed from predictions.
+    /// Whether the metric was derived from predictions.
     pub derived: bool,
-    /// Examples that are to have it: those of the files with such a column.
+    /// The number of examples expected to have the metric, because their file has the column.
     pub examples: usize,
-    /// Examples among them without a finite value.
+    /// The number of expected examples that have no finite value.
     pub missing: usize,
-    /// The mean of the others.
+    /// The mean of the finite values.
     pub mean: Option<f64>,
-    /// The smallest difference to another model that these examples can show, at the two-sided 5 %
-    /// level with power 80 %: for 0/1 values by McNemar's test, with the measured discordance or an
-    /// assumed one of 10 %; for numbers only when a second file was given.
+    /// The minimum detectable difference from another model, at the two-sided 5% level with 80%
+    /// power. For 0/1 values it uses McNemar's test with the measured discordance, or an assumed
+    /// 10%. For other values it is available only if a second file was given.
     pub detectable: Option<f64>,
 }
 
-/// How two results files compare.
+/// A comparison of two results files.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PairDescription {
-    /// Whether they are of the same examples with the same targets.
+    /// Whether both files have the same examples and targets.
     pub same_set: bool,
-    /// Up to five ids of the first file alone.
+    /// Up to five IDs that occur only in the first file.
     pub only_here: Vec<String>,
-    /// Up to five ids of the second file alone.
+    /// Up to five IDs that occur only in the second file.
     pub only_there: Vec<String>,
-    /// The share of examples on which exactly one of the two is right, by 0/1 metric.
+    /// For each 0/1 metric, the proportion of examples that exactly one of the two models got
+    /// right.
     pub discordance: BTreeMap<String, f64>,
 }
 
 impl Table {
-    /// Describes the table, alone or beside the results of a second model.
+    /// Summarizes the table, optionally comparing it with a second model's results.
     pub fn describe(&self, other: Option<&Table>) -> Description {
         let pair = other.map(|other| self.pair(other));
         let metrics = self
@@ -207,7 +210,7 @@ fn list(ids: &[String]) -> String {
 }
 
 impl Description {
-    /// Several lines for a terminal.
+    /// Renders the description as multi-line text for a terminal.
     pub fn render_text(&self) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.

@@ -1,6 +1,6 @@
-//! Why results are refused.
+//! Errors from parsing results files.
 
-/// Results that cannot be understood. Each message names the file, the place and the remedy.
+/// The reason results cannot be parsed. Each message names the file, the location and the fix.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ResultsError {
@@ -9,156 +9,156 @@ pub enum ResultsError {
         "no results: the stage wrote no file that matches `results:`, nor any to $RUNYARD_RESULTS"
     )]
     NoFile,
-    /// A file of another kind.
+    /// The file type is not supported.
     #[error("{file}: results are csv or jsonl, one row per example{hint}")]
     Kind {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// What to do about it, or nothing.
+        /// A suggested fix; may be empty.
         hint: &'static str,
     },
-    /// A file that is not what its name says.
+    /// The file's contents are not valid for its extension.
     #[error("{file}, line {line}: {problem}")]
     Syntax {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// The line, from 1.
+        /// The 1-based line number.
         line: u64,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
-    /// A file without any row.
+    /// The file has no rows.
     #[error("{file}: no rows")]
     Empty {
-        /// The file, or all of them.
+        /// The file's name.
         file: String,
     },
-    /// No column names the example.
+    /// No ID column was found.
     #[error(
         "{file}: no column names the example. Write one called example_id (or id, doc_id, \
          sample_id), or say which it is: `results: {{ files: …, id: COLUMN }}`. The order of rows \
          is never used. Columns: {columns}"
     )]
     NoId {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// The columns that there are.
+        /// The columns that the file has.
         columns: String,
     },
-    /// The named id column is not there.
+    /// The configured ID column does not exist.
     #[error("{file}: the id column `{id}` is not there. Columns: {columns}")]
     IdNotThere {
-        /// The file.
+        /// The file's name.
         file: String,
         /// The column that `id:` names.
         id: String,
-        /// The columns that there are.
+        /// The columns that the file has.
         columns: String,
     },
-    /// A row whose id is empty.
+    /// A row has an empty ID.
     #[error("{file}, row {row}: `{column}` is empty; every row needs the id of its example")]
     BlankId {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// The row, from 1, the header not counted.
+        /// The 1-based row number, excluding the header.
         row: usize,
-        /// The id column.
+        /// The name of the ID column.
         column: String,
     },
-    /// Rows that say the same thing twice.
+    /// Several rows have the same ID, sample and seed.
     #[error(
         "{count} examples have more than one row ({ids}). One row per example, or a `sample` or \
          `seed` column that tells the rows of one example apart"
     )]
     Duplicates {
-        /// How many ids are affected.
+        /// The number of affected IDs.
         count: usize,
-        /// The first of them.
+        /// The first few affected IDs.
         ids: String,
     },
-    /// Rows without an answer, under `error-rows: fail`.
+    /// There are error rows (rows without an answer) and `error-rows: fail` is set.
     #[error("{count} rows have no answer ({ids}), and `error-rows: fail` refuses them")]
     ErrorRows {
-        /// How many ids are affected.
+        /// The number of error rows.
         count: usize,
-        /// The first of them.
+        /// The first few affected IDs.
         ids: String,
     },
-    /// Rows of one example that disagree about what is a property of the example.
+    /// Rows of the same example disagree on a column that must be constant per example.
     #[error("example {id} has two values of `{column}`: `{first}` and `{second}`")]
     Disagreement {
-        /// The example.
+        /// The example's ID.
         id: String,
-        /// The column.
+        /// The column's name.
         column: String,
-        /// One value.
+        /// The first value.
         first: String,
-        /// The other.
+        /// The conflicting value.
         second: String,
     },
-    /// Two outputs of the same lm-evaluation-harness task.
+    /// Two files hold results for the same lm-evaluation-harness task.
     #[error(
         "{first} and {second} are two results of task {task}; remove the older one, or write each \
          run to a folder of its own"
     )]
     TwoTimes {
-        /// The task.
+        /// The task's name.
         task: String,
-        /// One file.
+        /// The first file.
         first: String,
-        /// The other.
+        /// The second file.
         second: String,
     },
-    /// A weight that is not one.
+    /// A weight is not a finite positive number.
     #[error("example {id}: weight {weight} is not a positive number")]
     Weight {
-        /// The example.
+        /// The example's ID.
         id: String,
-        /// Its weight.
+        /// The rejected weight.
         weight: f64,
     },
-    /// A name or id beyond its limit.
+    /// A column name or ID exceeds its length limit.
     #[error("{file}: {what} of {bytes} bytes (`{start}…`); at most {limit} are taken")]
     TooLong {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// What is too long.
+        /// The kind of value that is too long.
         what: &'static str,
-        /// Its length.
+        /// The value's length in bytes.
         bytes: usize,
-        /// How it begins.
+        /// The start of the value.
         start: String,
-        /// The limit.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// More columns, or rows times columns, than are taken.
+    /// The file has too many columns or cells.
     #[error(
         "{file}, row {row}: {columns} columns, too many for so many rows; at most {columns_max} columns \
          and {cells_max} cells are taken. Write one row per example with the same few columns"
     )]
     TooLarge {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// The row, from 0.
+        /// The number of rows read when the limit was reached.
         row: usize,
-        /// Columns so far.
+        /// The number of columns so far.
         columns: usize,
-        /// The most columns.
+        /// The maximum number of columns.
         columns_max: usize,
-        /// The most cells, empty ones included.
+        /// The maximum number of cells, including empty ones.
         cells_max: usize,
     },
-    /// A column that stands twice in a header.
+    /// A column name appears twice in the header.
     #[error("{file}: the column `{column}` stands twice in the header")]
     ColumnTwice {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// The column.
+        /// The duplicated name.
         column: String,
     },
 }
 
-/// Up to five of `ids`, for a message.
+/// Formats up to five of `ids` for a message.
 pub(crate) fn first_five<S: AsRef<str>>(ids: impl IntoIterator<Item = S>) -> String {
     let mut ids = ids.into_iter();
     let shown: Vec<String> = ids.by_ref().take(5).map(|id| shorten(id.as_ref())).collect();
@@ -166,7 +166,7 @@ pub(crate) fn first_five<S: AsRef<str>>(ids: impl IntoIterator<Item = S>) -> Str
     format!("{}{more}", shown.join(", "))
 }
 
-/// `text`, cut to what a message can bear.
+/// Truncates `text` to a length that fits in a message.
 pub(crate) fn shorten(text: &str) -> String {
     const CHARS_MAX: usize = 60;
     match text.char_indices().nth(CHARS_MAX) {

@@ -1,4 +1,4 @@
-//! From files to a table.
+//! Parses results files by type and merges them into one table.
 
 use serde_json::Value;
 
@@ -11,19 +11,19 @@ use super::raw::RawTable;
 use super::table::Table;
 use super::{csv, json};
 
-/// What an evaluation handed over.
+/// The results that an evaluation produced.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "a decision holds three at most")]
 pub enum Results {
-    /// Rows, one per example.
+    /// One row per example.
     Rows(Table),
-    /// Numbers only.
+    /// Aggregate numbers only.
     Flat(FlatMetrics),
 }
 
-/// Reads results files, given as names (relative paths, for messages and kinds) and contents. Rows of
-/// several files are one table. A flat metrics file beside rows is left out, because the rows say
-/// more.
+/// Parses results files, given as pairs of name and contents. Names are relative paths; they
+/// determine the file type and appear in messages. Rows from all files are merged into one table.
+/// Flat metrics files are ignored if there are rows, which carry more information.
 pub fn parse(files: &[(&str, &[u8])], options: &ResultsOptions) -> Result<Results, ResultsError> {
     let (mut tables, mut samples, mut flats) = (Vec::new(), Vec::new(), Vec::new());
     for (name, bytes) in files {

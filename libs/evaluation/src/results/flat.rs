@@ -1,4 +1,4 @@
-//! A flat metrics.json: numbers without their examples.
+//! A flat `metrics.json`: aggregate numbers without per-example rows.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 
 use super::json::cell;
 
-/// Metrics that were computed elsewhere. They serve absolute checks only, and no interval can be
-/// given for them. What is not finite is kept out of the map and named.
+/// Precomputed aggregate metrics. They support only absolute checks and have no confidence
+/// intervals. Non-finite metrics are listed separately by name.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct FlatMetrics {
     /// The finite values by name.
@@ -19,7 +19,7 @@ pub struct FlatMetrics {
 }
 
 impl FlatMetrics {
-    /// The digest of names and values.
+    /// Returns the digest of the names and values.
     pub fn digest(&self) -> Digest {
         let mut text = String::from("runyard flat metrics 1\n");
         for (name, value) in &self.values {
@@ -31,7 +31,8 @@ impl FlatMetrics {
         Digest::of(text.as_bytes())
     }
 
-    /// Takes the numbers of an object; other entries are left out. None when it holds none.
+    /// Collects the numeric entries of a JSON object and ignores the rest. Returns `None` if there
+    /// are none.
     pub(crate) fn of(object: &Map<String, Value>) -> Option<Self> {
         let mut flat = Self::default();
         for (name, value) in object {

@@ -1,9 +1,9 @@
-//! Ids that look like parts of something larger.
+//! Detects example IDs that suggest clustered data.
 
 use std::collections::BTreeSet;
 
-/// The number of groups that ids seem to form (`doc7_0`, `doc7_1`, …), if they do. Examples of one
-/// document are not independent, and an interval that takes them so is too narrow.
+/// Returns the number of groups if the IDs look grouped (`doc7_0`, `doc7_1`, …). Examples from one
+/// document are not independent, and an interval that assumes independence is too narrow.
 pub(crate) fn looks_grouped(ids: &[String]) -> Option<usize> {
     let mut stems = BTreeSet::new();
     for id in ids {

@@ -1,4 +1,4 @@
-//! JSON lines, and the table that MLflow writes.
+//! Parses JSON Lines results and MLflow's JSON table format.
 
 use serde_json::{Map, Value};
 
@@ -6,7 +6,7 @@ use super::cell::{Cell, CellKind};
 use super::error::ResultsError;
 use super::raw::RawTable;
 
-/// Reads a file of one JSON object per line; blank lines are skipped.
+/// Parses a file with one JSON object per line, skipping blank lines.
 pub(crate) fn read_lines(file: &str, bytes: &[u8]) -> Result<RawTable, ResultsError> {
     let mut table = RawTable::new(file);
     for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
@@ -26,7 +26,8 @@ pub(crate) fn read_lines(file: &str, bytes: &[u8]) -> Result<RawTable, ResultsEr
     table.finish()
 }
 
-/// Reads `{"columns": […], "data": [[…], …]}`; None when it is not one.
+/// Parses a table of the form `{"columns": […], "data": [[…], …]}`. Returns `None` if the object
+/// has another shape.
 pub(crate) fn read_split(
     file: &str,
     object: &Map<String, Value>,
@@ -67,14 +68,15 @@ pub(crate) fn cell(value: &Value) -> Cell {
     }
 }
 
-/// Parses JSON as Python writes it: NaN and infinities are words there (`nan` and `inf` elsewhere), and a number may lie beyond
-/// the range of a double.
+/// Parses JSON as Python writes it, accepting bare `NaN` and `Infinity` (also `nan` and `inf`, from
+/// other writers) and numbers outside the range of a double.
 pub(crate) fn parse_value(text: &str) -> Result<Value, serde_json::Error> {
     serde_json::from_str(text)
         .or_else(|error| serde_json::from_str(&without_extremes(text)).map_err(|_| error))
 }
 
-/// Puts what JSON cannot hold into quotes; strings are left as they are.
+/// Replaces non-finite numbers with quoted strings so that the text is valid JSON. Existing strings
+/// are unchanged.
 fn without_extremes(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 16);
     let mut rest = text;

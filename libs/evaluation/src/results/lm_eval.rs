@@ -1,4 +1,4 @@
-//! The sample files of lm-evaluation-harness, as it writes them.
+//! Converts the sample files written by lm-evaluation-harness into results tables.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use super::cell::{Cell, CellKind};
 use super::error::ResultsError;
 use super::raw::RawTable;
 
-/// The column that holds the example's id in [`tables`].
+/// The name of the ID column in the output of [`tables`].
 pub(crate) const ID: &str = "example_id";
 
-/// The task of `samples_<task>_<time>.jsonl`, whatever folder it lies in.
+/// Extracts the task name from a `samples_<task>_<time>.jsonl` path in any directory.
 pub(crate) fn task(file: &str) -> Option<&str> {
     let name = file.rsplit('/').next()?;
     let stem = name.strip_prefix("samples_")?.strip_suffix(".jsonl")?;
@@ -19,8 +19,8 @@ pub(crate) fn task(file: &str) -> Option<&str> {
     (is_time && !task.is_empty()).then_some(task)
 }
 
-/// Brings each task's file into a table of its own: the id is `task/doc_id`, and a metric is called
-/// `name,filter`, because the harness writes a row per filter.
+/// Converts each task's file into its own table. IDs have the form `task/doc_id`. Metrics are named
+/// `name,filter`, because the harness writes one row per filter.
 pub(crate) fn tables(files: Vec<(String, RawTable)>) -> Result<Vec<RawTable>, ResultsError> {
     let mut seen: BTreeMap<String, String> = BTreeMap::new();
     let mut tables = Vec::new();
@@ -37,7 +37,7 @@ pub(crate) fn tables(files: Vec<(String, RawTable)>) -> Result<Vec<RawTable>, Re
     Ok(tables)
 }
 
-/// One row per document, with the metrics of all its filters.
+/// Builds one row per document, with the metrics of all its filters.
 fn task_rows(task: &str, raw: &RawTable) -> Result<Vec<BTreeMap<String, Cell>>, ResultsError> {
     let ids = raw.columns.get("doc_id").ok_or_else(|| ResultsError::NoId {
         file: raw.file.clone(),

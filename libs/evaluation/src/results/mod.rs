@@ -1,4 +1,4 @@
-//! What a results file means: one row per example, found by its id.
+//! Parses evaluation results files into a table with one row per example, keyed by ID.
 
 mod aggregate;
 mod cell;

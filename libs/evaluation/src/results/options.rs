@@ -1,53 +1,53 @@
-//! How a stage says its results are to be read.
+//! Stage options that control how results files are interpreted.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The `results:` keys that change what a file means.
+/// The `results:` keys that affect how a file is interpreted.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ResultsOptions {
-    /// The column that names the example; found by its usual names when not given.
+    /// The ID column. If unset, the conventional names are tried.
     pub id: Option<String>,
-    /// What a row without an answer counts as.
+    /// How error rows (rows without an answer) are treated.
     pub error_rows: ErrorRows,
-    /// What a missing or NaN value means to a gate.
+    /// How a gate treats missing or NaN values.
     pub missing: Missing,
 }
 
-/// What a row whose `error` column says that it has no answer counts as.
+/// The policy for rows whose `error` column marks them as having no answer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorRows {
-    /// 0 in every metric: no answer is a wrong answer.
+    /// Score the row as 0 in every metric: no answer counts as a wrong answer.
     #[default]
     Zero,
-    /// The example is left out, of both models.
+    /// Exclude the example from both models.
     Drop,
-    /// The results are refused.
+    /// Reject the results.
     Fail,
 }
 
-/// What a value that is missing or NaN means to a gate.
+/// A gate's policy for missing or NaN values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Missing {
     /// The metric cannot be tested.
     #[default]
     Refuse,
-    /// Such examples are left out, of both models, up to this share of the examples.
+    /// Exclude such examples from both models, up to this fraction of all examples.
     DropUpTo(f64),
 }
 
-/// A policy that cannot be read.
+/// The error returned when a policy cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OptionError {
-    /// Not a policy for rows without an answer.
+    /// The `error-rows` policy is unknown.
     #[error("`error-rows: {0}` is not known; write zero, drop or fail")]
     ErrorRows(String),
-    /// Not a policy for missing values.
+    /// The `missing` policy is unknown.
     #[error("`missing: {0}` is not known; write `refuse`, or a share as in `drop <= 1%`")]
     Missing(String),
 }

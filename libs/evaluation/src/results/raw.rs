@@ -1,18 +1,19 @@
-//! Rows and columns as they stood in a file.
+//! The rows and columns of one file before interpretation, with size limits.
 
 use std::collections::BTreeMap;
 
 use super::cell::Cell;
 use super::error::{ResultsError, shorten};
 
-/// The longest column name taken.
+/// Maximum length of a column name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
-/// Columns of one file; a probability for each of a few thousand classes fits.
+/// Maximum number of columns per file; enough for a probability column for each of a few thousand
+/// classes.
 const COLUMNS_MAX: usize = 4_096;
-/// Cells of one file, those included that a row lacks: some 1.5 GiB of memory.
+/// Maximum number of cells per file, including absent ones. This is about 1.5 GiB of memory.
 const CELLS_MAX: usize = 64 << 20;
 
-/// The cells of one file, by column; every column has a cell for each row.
+/// The cells of one file, stored by column. Every column has a cell for each row.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct RawTable {
     pub(crate) file: String,
@@ -25,7 +26,7 @@ impl RawTable {
         Self { file: file.to_owned(), rows: 0, columns: BTreeMap::new() }
     }
 
-    /// Adds a row; columns that it lacks get a null, as do earlier rows in columns that are new.
+    /// Appends a row. Columns that the row lacks get a null, as do earlier rows in new columns.
     pub(crate) fn push_row(
         &mut self,
         cells: impl IntoIterator<Item = (String, Cell)>,
@@ -64,7 +65,7 @@ impl RawTable {
         }
     }
 
-    /// Fills what the last rows left short.
+    /// Pads short columns with nulls. Fails if the table has no rows.
     pub(crate) fn finish(mut self) -> Result<Self, ResultsError> {
         if self.rows == 0 {
             return Err(ResultsError::Empty { file: self.file });
@@ -75,7 +76,7 @@ impl RawTable {
         Ok(self)
     }
 
-    /// The names of the columns, for a message.
+    /// Formats the column names for a message.
     pub(crate) fn column_names(&self) -> String {
         const SHOWN_MAX: usize = 20;
         let mut names: Vec<String> =
@@ -87,7 +88,7 @@ impl RawTable {
     }
 }
 
-/// Refuses a column name beyond its limit.
+/// Rejects a column name longer than `NAME_BYTES_MAX`.
 pub(crate) fn check_name(file: &str, name: &str) -> Result<(), ResultsError> {
     if name.len() <= NAME_BYTES_MAX {
         return Ok(());

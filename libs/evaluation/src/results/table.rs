@@ -1,4 +1,4 @@
-//! One row per example, sorted by id.
+//! The aggregated results table: one row per example, sorted by ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,8 @@ use runyard_types::Digest;
 
 use super::options::{ErrorRows, Missing};
 
-/// Results as a gate reads them. All columns are as long as [`Table::ids`], and in its order.
+/// Per-example results, as a gate uses them. All columns have the same length and order as
+/// [`Table::ids`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Table {
     pub(crate) ids: Vec<String>,
@@ -15,79 +16,81 @@ pub struct Table {
     pub(crate) targets: Option<Vec<String>>,
     pub(crate) clusters: Option<Vec<String>>,
     pub(crate) weights: Option<Vec<f64>>,
-    /// Examples with at least one row without an answer.
+    /// Flags the examples that have at least one error row.
     pub(crate) errors: Vec<bool>,
-    /// Examples of which `error-rows: drop` left nothing.
+    /// Flags the examples whose rows were all removed by `error-rows: drop`.
     pub(crate) dropped: Vec<bool>,
     pub(crate) error_rows: ErrorRows,
     pub(crate) missing: Missing,
     pub(crate) notes: TableNotes,
 }
 
-/// A number per example.
+/// A metric column: one number per example.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Metric {
-    /// The values; NaN where one is missing.
+    /// The values, with NaN for missing ones.
     pub values: Vec<f64>,
-    /// Whether all that are there are 0 or 1.
+    /// Whether all non-missing values are 0 or 1.
     pub binary: bool,
-    /// Where they come from.
+    /// The source of the values.
     pub origin: Origin,
-    /// Examples of files without this metric, which are another test's; empty: of none.
+    /// Flags the examples from files without this metric, which belong to a different test. Empty
+    /// if there are none.
     pub(crate) unasked: Vec<bool>,
 }
 
 impl Metric {
-    /// Whether the example at this place of the table is to have the metric.
+    /// Returns whether the example at this index is expected to have the metric.
     pub fn is_asked(&self, example: usize) -> bool {
         !self.unasked.get(example).copied().unwrap_or(false)
     }
 }
 
-/// Where a metric comes from.
+/// The source of a metric's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// A column of the file.
     Column,
-    /// Computed from predictions.
+    /// Derived from predictions.
     Predictions,
 }
 
-/// What was seen while reading, for people.
+/// Facts collected during parsing, for display.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TableNotes {
-    /// The name of the id column.
+    /// The name of the ID column.
     pub id_column: String,
-    /// Rows read.
+    /// The number of rows read.
     pub rows: usize,
-    /// Rows without an answer.
+    /// The number of error rows (rows without an answer).
     pub error_rows: usize,
-    /// The most rows of one example (samples × seeds); their mean is its value.
+    /// The largest number of rows for one example (samples × seeds). An example's value is the mean
+    /// of its rows.
     pub rows_per_example_max: usize,
-    /// The different values of `seed`.
+    /// The distinct values of `seed`.
     pub seeds: BTreeSet<String>,
-    /// Columns that are not used, with the reason.
+    /// Unused columns, each with the reason.
     pub ignored: BTreeMap<String, String>,
 }
 
 impl Table {
-    /// The examples, sorted.
+    /// Returns the sorted example IDs.
     pub fn ids(&self) -> &[String] {
         &self.ids
     }
 
-    /// The number of examples.
+    /// Returns the number of examples.
     pub fn len(&self) -> usize {
         self.ids.len()
     }
 
-    /// Whether there is none; parsing never gives such a table.
+    /// Returns whether the table has no examples. Parsing never produces an empty table.
     pub fn is_empty(&self) -> bool {
         self.ids.is_empty()
     }
 
-    /// A metric by its name; `accuracy`, `mae` and `mse` are other names of what predictions give,
-    /// unless a column bears them.
+    /// Looks up a metric by name. `accuracy`, `mae` and `mse` are aliases of the derived metrics,
+    /// unless a column has that name.
     pub fn metric(&self, name: &str) -> Option<&Metric> {
         self.metrics.get(name).or_else(|| {
             let of_examples = match name {
@@ -100,23 +103,23 @@ impl Table {
         })
     }
 
-    /// All metrics by name.
+    /// Returns all metrics by name.
     pub fn metrics(&self) -> &BTreeMap<String, Metric> {
         &self.metrics
     }
 
-    /// The text columns by name.
+    /// Returns the text columns that can be used as slices, by name.
     pub fn slices(&self) -> &BTreeMap<String, Vec<String>> {
         &self.slices
     }
 
-    /// What the reader noticed.
+    /// Returns the facts collected during parsing.
     pub fn notes(&self) -> &TableNotes {
         &self.notes
     }
 
-    /// The digest of the test that was taken: sorted ids and the hashes of their targets. Two
-    /// results are of the same examples when it is equal.
+    /// Returns the digest of the evaluation set: the sorted IDs and the hashes of their targets.
+    /// Two results with equal digests cover the same examples.
     pub fn set_digest(&self) -> Digest {
         let mut hasher = blake3::Hasher::new();
         hasher.update(b"runyard evaluation set 1\n");
@@ -132,7 +135,8 @@ impl Table {
         Digest::from_bytes(*hasher.finalize().as_bytes())
     }
 
-    /// The digest of everything a decision can depend on, values by their bits.
+    /// Returns the digest of everything that a decision can depend on. Values are hashed by bit
+    /// pattern.
     pub fn digest(&self) -> Digest {
         let mut hasher = blake3::Hasher::new();
         hasher.update(b"runyard results 1\n");
@@ -148,7 +152,7 @@ impl Table {
         for (name, column) in weights.chain(metrics) {
             feed(&mut hasher, name.as_bytes());
             for value in column {
-                // NaNs differ in bits that mean nothing.
+                // Canonicalize NaNs, whose payload bits are meaningless.
                 let value = if value.is_nan() { f64::NAN } else { *value };
                 hasher.update(&value.to_bits().to_le_bytes());
             }
@@ -164,7 +168,8 @@ impl Table {
     }
 }
 
-/// Length first, so that no two sequences of texts feed the same bytes.
+/// Hashes `bytes` with a length prefix, so that different sequences of strings never produce the
+/// same input.
 fn feed(hasher: &mut blake3::Hasher, bytes: &[u8]) {
     hasher.update(&(bytes.len() as u64).to_le_bytes());
     hasher.update(bytes);

@@ -1,7 +1,8 @@
-//! The bootstrap of a ratio of sums, with bias-corrected and accelerated intervals.
+//! Bootstrap resampling of a ratio of sums, with bias-corrected and accelerated (BCa) intervals.
 //!
-//! One statistic serves means (denominator 1), weighted means (Σwx/Σw) and clusters (a unit is a
-//! cluster with its sum and its size): whole units are drawn, so what belongs together stays so.
+//! This one statistic covers means (denominator 1), weighted means (Σwx/Σw) and clustered data
+//! (each unit is a cluster, with its sum and size). Whole units are resampled, so clusters stay
+//! intact.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
@@ -10,65 +11,65 @@ use super::dist::{normal_cdf, normal_quantile};
 use super::interval::Interval;
 use super::order::quantile;
 
-/// The units to resample and their statistic, Σ numerator / Σ denominator.
+/// The statistic Σ numerator / Σ denominator, with the units to resample.
 #[derive(Debug, Clone)]
 pub struct RatioOfSums {
     numerator: Vec<f64>,
-    /// None: every denominator is 1.
+    /// `None` if every denominator is 1.
     denominator: Option<Vec<f64>>,
 }
 
-/// Where the resamples come from.
+/// The source of bootstrap resamples.
 #[derive(Debug, Clone, Copy)]
 pub enum Resamples<'a> {
-    /// `count` of them from a ChaCha8 stream.
+    /// Draw `count` resamples from a ChaCha8 stream.
     Seeded {
-        /// Names the stream.
+        /// The stream's seed.
         seed: u64,
         /// The number of resamples.
         count: u32,
     },
-    /// Rows of unit numbers, for tests against another implementation.
+    /// Explicit resamples as rows of unit indices, for testing against another implementation.
     Given(&'a [Vec<u32>]),
 }
 
-/// The replicates of a statistic and what its intervals need.
+/// The bootstrap replicates of a statistic and the parameters for its intervals.
 #[derive(Debug, Clone)]
 pub struct Bootstrap {
     estimate: f64,
     sorted: Vec<f64>,
-    /// Bias correction; infinite when all replicates lie on one side.
+    /// The bias correction; infinite if all replicates lie on one side of the estimate.
     z0: f64,
-    /// Acceleration, from the jackknife; None asks for plain percentiles.
+    /// The jackknife acceleration; `None` selects plain percentile intervals.
     acceleration: Option<f64>,
 }
 
-/// A bootstrap interval and how it was made.
+/// A bootstrap interval and the method that produced it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct BootstrapInterval {
-    /// The ends.
+    /// The interval's bounds.
     pub interval: Interval,
-    /// Whether the bias-corrected form could be had; else plain percentiles.
+    /// Whether this is a BCa interval rather than a plain percentile interval.
     pub accelerated: bool,
 }
 
 impl RatioOfSums {
-    /// A plain mean.
+    /// Creates an unweighted mean.
     pub fn mean(values: Vec<f64>) -> Self {
         Self { numerator: values, denominator: None }
     }
 
-    /// A ratio; both are of one length.
+    /// Creates a ratio. Both vectors must have the same length.
     pub fn ratio(numerator: Vec<f64>, denominator: Vec<f64>) -> Self {
         Self { numerator, denominator: Some(denominator) }
     }
 
-    /// The number of units.
+    /// Returns the number of units.
     pub fn units(&self) -> usize {
         self.numerator.len()
     }
 
-    /// The statistic of the units as they are.
+    /// Returns the statistic of the original sample.
     pub fn estimate(&self) -> f64 {
         let (top, bottom) = self.totals();
         top / bottom
@@ -88,7 +89,8 @@ impl RatioOfSums {
         sum(&self.numerator) / bottom
     }
 
-    /// a = Σu³ / (6 (Σu²)^1.5), with u the mean of the leave-one-out values minus each of them.
+    /// Computes the acceleration a = Σu³ / (6 (Σu²)^1.5), where u is the mean of the leave-one-out
+    /// values minus each of them.
     fn acceleration(&self) -> f64 {
         let (top, bottom) = self.totals();
         let without = |i: usize| {
@@ -109,15 +111,18 @@ impl RatioOfSums {
 }
 
 impl Bootstrap {
-    /// Replicates `statistic`. A unit number out of range in given resamples is a caller's bug.
+    /// Computes bootstrap replicates of `statistic`.
+    ///
+    /// # Panics
+    /// Panics if `Resamples::Given` contains an out-of-range unit index.
     pub fn of(statistic: &RatioOfSums, resamples: Resamples<'_>) -> Self {
         let estimate = statistic.estimate();
         let replicates = replicate(statistic.units(), resamples, |rows| statistic.of(rows));
         Self::new(estimate, replicates, Some(statistic.acceleration()))
     }
 
-    /// Replicates the difference of the `q` quantiles of two paired columns; intervals are plain
-    /// percentiles, because the jackknife of a quantile is inconsistent.
+    /// Bootstraps the difference between the `q` quantiles of two paired columns. Intervals are
+    /// plain percentile intervals, because the jackknife is inconsistent for quantiles.
     pub fn of_quantile_difference(
         candidate: &[f64],
         champion: &[f64],
@@ -149,28 +154,29 @@ impl Bootstrap {
         Self { estimate, sorted, z0: normal_quantile(rank), acceleration }
     }
 
-    /// The statistic of the data.
+    /// Returns the statistic of the original sample.
     pub fn estimate(&self) -> f64 {
         self.estimate
     }
 
-    /// The number of replicates.
+    /// Returns the number of replicates.
     pub fn replicates(&self) -> usize {
         self.sorted.len()
     }
 
-    /// The standard deviation of the replicates.
+    /// Returns the standard error: the standard deviation of the replicates.
     pub fn se(&self) -> f64 {
         super::mean::MeanSummary::of(&self.sorted).map_or(0.0, |summary| summary.sd)
     }
 
-    /// The plain percentile interval.
+    /// Returns the plain percentile interval.
     pub fn percentile(&self, tail: f64) -> Interval {
         Interval { low: quantile(&self.sorted, tail), high: quantile(&self.sorted, 1.0 - tail) }
     }
 
-    /// The bias-corrected and accelerated interval (Efron 1987), or percentiles where it does not
-    /// exist: no acceleration was computed, or all replicates lie on one side of the estimate.
+    /// Returns the bias-corrected and accelerated interval (Efron 1987). Falls back to the
+    /// percentile interval if BCa is undefined: no acceleration was computed, or all replicates lie
+    /// on one side of the estimate.
     pub fn interval(&self, tail: f64) -> BootstrapInterval {
         let Some(acceleration) = self.acceleration.filter(|_| self.z0.is_finite()) else {
             return BootstrapInterval { interval: self.percentile(tail), accelerated: false };
@@ -189,7 +195,7 @@ impl Bootstrap {
     }
 }
 
-/// The generator of a seed; the same on every platform.
+/// Returns a seeded random generator that yields the same stream on every platform.
 pub(crate) fn stream(seed: u64) -> ChaCha8Rng {
     ChaCha8Rng::seed_from_u64(seed)
 }
@@ -209,8 +215,8 @@ fn replicate(
     }
 }
 
-/// The sum of `values` at `rows`, in four lanes that do not wait for each other; the lane of a row is
-/// its position modulo four, so that the order is the same everywhere.
+/// Sums `values` at `rows` in four independent lanes, for instruction-level parallelism. A row's
+/// lane is its position modulo four, so the summation order is the same on every platform.
 fn sum_at(values: &[f64], rows: &[u32]) -> f64 {
     let mut lanes = [0.0; 4];
     let (quads, rest) = rows.as_chunks::<4>();
@@ -225,7 +231,7 @@ fn sum_at(values: &[f64], rows: &[u32]) -> f64 {
     (lanes[0] + lanes[1]) + (lanes[2] + lanes[3])
 }
 
-/// The buffers of one resample.
+/// Reusable buffers for drawing one resample.
 struct ResampleBuffers {
     bytes: Vec<u8>,
     rows: Vec<u32>,
@@ -236,8 +242,8 @@ impl ResampleBuffers {
         Self { bytes: vec![0; 4 * units], rows: vec![0; units] }
     }
 
-    /// As many uniform unit numbers as there are units, by multiplication and rejection (Lemire
-    /// 2019): no bias, and no division on the usual path.
+    /// Draws one uniform unit index per unit by multiplication and rejection (Lemire 2019), which
+    /// is unbiased and avoids division on the common path.
     fn next(&mut self, random: &mut ChaCha8Rng) -> &[u32] {
         let bound = self.rows.len() as u32;
         random.fill_bytes(&mut self.bytes);
@@ -292,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_cluster_is_drawn_whole() {
-        // Two clusters of opposite sums: any resample is one of three values.
+        // With two clusters of opposite sums, every resample has one of three values.
         let statistic = RatioOfSums::ratio(vec![10.0, -10.0], vec![10.0, 10.0]);
         let bootstrap = Bootstrap::of(&statistic, Resamples::Seeded { seed: 1, count: 200 });
         assert!(bootstrap.sorted.iter().all(|value| [-1.0, 0.0, 1.0].contains(value)));

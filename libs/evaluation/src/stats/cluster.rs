@@ -1,27 +1,29 @@
-//! Means of examples that come in groups (questions of one document, frames of one video).
+//! Means with cluster-robust standard errors, for grouped examples such as questions about one
+//! document or frames of one video.
 
 use super::dist::{normal_quantile_upper, student_quantile_upper, student_sf};
 use super::interval::Interval;
 
-/// Fewer groups than this take Student's quantile with G − 1 degrees of freedom.
+/// With fewer clusters than this, intervals use Student's t quantile with G − 1 degrees of freedom.
 const MANY_CLUSTERS: usize = 40;
 
-/// A mean with a standard error that allows any dependence inside a group.
+/// A mean whose standard error allows for arbitrary dependence within a cluster.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ClusteredMean {
     /// The number of examples.
     pub n: usize,
-    /// The number of groups, at least two.
+    /// The number of clusters, at least two.
     pub clusters: usize,
     /// The mean over examples.
     pub mean: f64,
-    /// √(G/(G−1)) · √(Σ_g(Σ_{i∈g} e_i)²) / n, the sandwich error with the small-sample factor.
+    /// The sandwich standard error with small-sample correction: √(G/(G−1)) · √(Σ_g(Σ_{i∈g} e_i)²)
+    /// / n.
     pub se: f64,
 }
 
 impl ClusteredMean {
-    /// Computes it from values and their group numbers (0-based, below `clusters`). None with fewer
-    /// than two groups.
+    /// Computes the clustered mean from values and their cluster indices (0-based, less than
+    /// `clusters`). Returns `None` for fewer than two clusters.
     pub fn of(values: &[f64], groups: &[usize], clusters: usize) -> Option<Self> {
         if clusters < 2 || values.len() < 2 {
             return None;
@@ -39,13 +41,14 @@ impl ClusteredMean {
         Some(Self { n: values.len(), clusters, mean, se })
     }
 
-    /// The interval of the mean.
+    /// Returns the confidence interval of the mean.
     pub fn interval(&self, tail: f64) -> Interval {
         let half = self.quantile_upper(tail) * self.se;
         Interval { low: self.mean - half, high: self.mean + half }
     }
 
-    /// The two-sided p of a zero mean, by t with G − 1 degrees of freedom; None without variance.
+    /// Returns the two-sided p-value for a zero mean, from a t distribution with G − 1 degrees of
+    /// freedom. Returns `None` if the variance is zero.
     pub fn p(&self) -> Option<f64> {
         let t = (self.mean / self.se).abs();
         (self.se > 0.0).then(|| (2.0 * student_sf(t, self.clusters as f64 - 1.0)).min(1.0))

@@ -1,7 +1,7 @@
-//! Quantiles and tail areas of the distributions used here, on top of `statrs`.
+//! Quantiles and tail probabilities of the distributions that this crate uses, built on `statrs`.
 //!
-//! Quantiles are polished by Newton steps on the distribution function, because the library's own
-//! inversions stop at about eight digits.
+//! Quantiles are refined by Newton steps on the CDF, because the library's own inverses are
+//! accurate to only about eight digits.
 
 use statrs::distribution::{Beta, Continuous, ContinuousCDF, Normal, StudentsT};
 use statrs::function::beta::beta_reg;
@@ -14,12 +14,12 @@ fn students_t(df: f64) -> StudentsT {
     StudentsT::new(0.0, 1.0, df).expect("callers pass at least one degree of freedom")
 }
 
-/// Φ(x).
+/// Returns the standard normal CDF, Φ(x).
 pub(crate) fn normal_cdf(x: f64) -> f64 {
     standard_normal().cdf(x)
 }
 
-/// Φ⁻¹(p); infinite at 0 and 1.
+/// Returns the standard normal quantile, Φ⁻¹(p), which is infinite at 0 and 1.
 pub(crate) fn normal_quantile(p: f64) -> f64 {
     if p <= 0.0 {
         return f64::NEG_INFINITY;
@@ -30,12 +30,12 @@ pub(crate) fn normal_quantile(p: f64) -> f64 {
     standard_normal().inverse_cdf(p)
 }
 
-/// The z that leaves `tail` above it: 1.645 for 0.05.
+/// Returns the z value with upper tail probability `tail`, such as 1.645 for 0.05.
 pub fn normal_quantile_upper(tail: f64) -> f64 {
     -normal_quantile(tail)
 }
 
-/// The t that leaves `tail` above it, for `df` ≥ 1 degrees of freedom.
+/// Returns the t value with upper tail probability `tail`, for `df` ≥ 1 degrees of freedom.
 pub fn student_quantile_upper(tail: f64, df: f64) -> f64 {
     if tail <= 0.0 {
         return f64::INFINITY;
@@ -55,12 +55,12 @@ pub fn student_quantile_upper(tail: f64, df: f64) -> f64 {
     -x
 }
 
-/// P(T > x).
+/// Returns P(T > x) for Student's t distribution.
 pub(crate) fn student_sf(x: f64, df: f64) -> f64 {
     students_t(df).sf(x)
 }
 
-/// The `p` quantile of Beta(a, b), a and b positive.
+/// Returns the `p` quantile of Beta(a, b). Both shapes must be positive.
 pub(crate) fn beta_quantile(p: f64, a: f64, b: f64) -> f64 {
     if p <= 0.0 {
         return 0.0;
@@ -69,7 +69,8 @@ pub(crate) fn beta_quantile(p: f64, a: f64, b: f64) -> f64 {
         return 1.0;
     }
     let beta = Beta::new(a, b).expect("callers pass positive shapes");
-    // Bisection first, because the library's start can lie outside the basin for extreme shapes.
+    // Bisect first, because for extreme shapes the library's starting point can lie outside the
+    // basin of convergence.
     let (mut low, mut high) = (0.0, 1.0);
     for _ in 0..50 {
         let middle = (low + high) / 2.0;
@@ -86,7 +87,7 @@ pub(crate) fn beta_quantile(p: f64, a: f64, b: f64) -> f64 {
     x
 }
 
-/// P(X ≤ k) for X ~ Binomial(n, p).
+/// Returns P(X ≤ k) for X ~ Binomial(n, p).
 pub(crate) fn binomial_cdf(k: u64, n: u64, p: f64) -> f64 {
     if k >= n {
         return 1.0;

@@ -1,24 +1,24 @@
-//! A closed interval.
+//! The confidence interval type.
 
 use serde::{Deserialize, Serialize};
 
-/// The two ends of a confidence interval, in the unit of the estimate. An end that the data cannot
-/// give is infinite.
+/// A closed confidence interval, in the unit of the estimate. A bound that the data cannot provide
+/// is infinite.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Interval {
-    /// The lower end.
+    /// The lower bound.
     pub low: f64,
-    /// The upper end.
+    /// The upper bound.
     pub high: f64,
 }
 
 impl Interval {
-    /// The interval of the negated quantity.
+    /// Returns the interval of the negated quantity.
     pub fn negated(self) -> Self {
         Self { low: -self.high, high: -self.low }
     }
 
-    /// Half of the distance between the ends.
+    /// Returns half the interval's width.
     pub fn half_width(self) -> f64 {
         (self.high - self.low) / 2.0
     }

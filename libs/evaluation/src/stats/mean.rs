@@ -1,34 +1,35 @@
-//! Means of numbers and the t test.
+//! Sample means and the t-test.
 
 use super::dist::{student_quantile_upper, student_sf};
 use super::interval::Interval;
 
-/// Size, mean and spread of a sample.
+/// The size, mean and spread of a sample.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct MeanSummary {
     /// The number of values.
     pub n: usize,
-    /// Their mean.
+    /// The sample mean.
     pub mean: f64,
-    /// Their standard deviation, with n − 1 in the denominator; 0 for a single value.
+    /// The sample standard deviation, with n − 1 in the denominator; 0 for a single value.
     pub sd: f64,
     /// The moment skewness; 0 when all values are equal.
     pub skewness: f64,
 }
 
-/// A t test of a mean against a fixed value.
+/// The result of a t-test of a mean against a fixed value.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct TTest {
-    /// The statistic.
+    /// The t statistic.
     pub t: f64,
     /// Degrees of freedom, n − 1.
     pub df: f64,
-    /// Two-sided p.
+    /// The two-sided p-value.
     pub p: f64,
 }
 
 impl MeanSummary {
-    /// Summarises `values`, in two passes and in their order. None when there are none.
+    /// Summarises `values` in two passes, summing in the given order. Returns `None` if there are
+    /// no values.
     pub fn of(values: &[f64]) -> Option<Self> {
         if values.is_empty() {
             return None;
@@ -44,7 +45,8 @@ impl MeanSummary {
         let variance = second / n;
         let skewness = if variance > 0.0 { third / n / (variance * variance.sqrt()) } else { 0.0 };
         let sd = if values.len() < 2 { 0.0 } else { (second / (n - 1.0)).sqrt() };
-        // The mean of equal values is rounded, so their spread may come out as 1e-17, not 0.
+        // The mean of identical values is rounded, so their spread could come out as 1e-17 instead
+        // of 0.
         let equal = values.iter().all(|value| *value == values[0]);
         Some(Self {
             n: values.len(),
@@ -54,13 +56,13 @@ impl MeanSummary {
         })
     }
 
-    /// The standard error of the mean.
+    /// Returns the standard error of the mean.
     pub fn se(&self) -> f64 {
         self.sd / (self.n as f64).sqrt()
     }
 
-    /// Tests the mean against `null`; on differences of pairs this is the paired t test. None when
-    /// there are fewer than two values or all are equal.
+    /// Tests the mean against `null`; on paired differences this is the paired t-test. Returns
+    /// `None` if there are fewer than two values or all are equal.
     pub fn t_test(&self, null: f64) -> Option<TTest> {
         if self.n < 2 || self.sd == 0.0 {
             return None;
@@ -70,7 +72,7 @@ impl MeanSummary {
         Some(TTest { t, df, p: (2.0 * student_sf(t.abs(), df)).min(1.0) })
     }
 
-    /// Student's interval for the mean; None where [`MeanSummary::t_test`] is.
+    /// Returns Student's t interval for the mean, or `None` whenever [`MeanSummary::t_test`] does.
     pub fn t_interval(&self, tail: f64) -> Option<Interval> {
         if self.n < 2 || self.sd == 0.0 {
             return None;

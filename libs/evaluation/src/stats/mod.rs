@@ -1,8 +1,9 @@
-//! Tests and intervals. Every function is deterministic: sums run in the order given, draws come
-//! from a seeded ChaCha stream, and special functions come from one portable library.
+//! Hypothesis tests and confidence intervals. Every function is deterministic: sums run in the
+//! given order, draws come from a seeded ChaCha stream, and special functions come from one
+//! portable library.
 //!
-//! A `tail` is the probability left outside at *each* end: the 90 % two-sided interval, whose ends
-//! are the one-sided 95 % bounds, has tail 0.05.
+//! A `tail` argument is the probability outside the interval at *each* end. The two-sided 90%
+//! interval, whose ends are the one-sided 95% bounds, has tail 0.05.
 
 mod bootstrap;
 mod cluster;
@@ -41,7 +42,7 @@ pub(crate) mod test_random {
             Self(super::bootstrap::stream(seed))
         }
 
-        /// Uniform in [0, 1).
+        /// Returns a uniform value in `[0, 1)`.
         pub(crate) fn uniform(&mut self) -> f64 {
             (self.0.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
         }

@@ -1,7 +1,7 @@
-//! Adjusting p values for the number of questions asked.
+//! Corrections of p-values for multiple comparisons.
 
-/// Holm's step-down adjustment (1979), in the order given: bounds the chance of any false
-/// rejection.
+/// Applies Holm's step-down correction (1979), which bounds the probability of any false rejection.
+/// Returns the adjusted p-values in input order.
 pub fn holm(p: &[f64]) -> Vec<f64> {
     let order = ascending(p);
     let (m, mut adjusted, mut largest) = (p.len(), vec![0.0; p.len()], 0.0_f64);
@@ -12,8 +12,8 @@ pub fn holm(p: &[f64]) -> Vec<f64> {
     adjusted
 }
 
-/// Benjamini and Hochberg's step-up adjustment (1995): bounds the expected share of false
-/// rejections among the rejections.
+/// Applies the Benjamini-Hochberg step-up correction (1995), which bounds the false discovery rate:
+/// the expected proportion of rejections that are false.
 pub fn benjamini_hochberg(p: &[f64]) -> Vec<f64> {
     let order = ascending(p);
     let (m, mut adjusted, mut smallest) = (p.len(), vec![0.0; p.len()], 1.0_f64);

@@ -3,26 +3,29 @@
 use super::dist::binomial_cdf;
 use super::interval::Interval;
 
-/// The `q` quantile of sorted values, by linear interpolation (type 7). `sorted` is not empty.
+/// Returns the `q` quantile of sorted values by linear interpolation (type 7). `sorted` must not be
+/// empty.
 pub fn quantile(sorted: &[f64], q: f64) -> f64 {
     let position = q * (sorted.len() - 1) as f64;
     let below = (position.floor() as usize).min(sorted.len() - 1);
     let above = (below + 1).min(sorted.len() - 1);
     let share = position - below as f64;
-    // Where neighbours are equal nothing is computed, so that ties stay exact.
+    // Skip interpolation between equal neighbours, so that ties stay exact.
     if share == 0.0 || sorted[below] == sorted[above] {
         return sorted[below];
     }
     sorted[below] + (sorted[above] - sorted[below]) * share
 }
 
-/// The interval for the `q` quantile from two order statistics: with X the number of values below
-/// the true quantile, X ~ Binomial(n, q). The upper end is the smallest X₍k₎ with
-/// P(X ≤ k−1) ≥ 1 − tail, the lower end the largest X₍k₎ with P(X ≤ k−1) ≤ tail. An end that n values
-/// cannot give is infinite: a 95 % bound for the 95th percentile needs 59 of them.
+/// Returns the confidence interval for the `q` quantile from two order statistics.
+///
+/// The number X of values below the true quantile follows Binomial(n, q). The upper bound is the
+/// smallest X₍k₎ with P(X ≤ k−1) ≥ 1 − tail, and the lower bound is the largest X₍k₎ with P(X ≤
+/// k−1) ≤ tail. A bound that n values cannot provide is infinite: a 95% bound for the 95th
+/// percentile needs 59 values.
 pub fn quantile_interval(sorted: &[f64], q: f64, tail: f64) -> Interval {
     let n = sorted.len() as u64;
-    // The distribution function rises in k, so both ends are found by bisection.
+    // The CDF increases with k, so both bounds can be found by bisection.
     let first = |target: f64, strictly: bool| {
         let (mut low, mut high) = (0, n);
         while low < high {
@@ -32,7 +35,7 @@ pub fn quantile_interval(sorted: &[f64], q: f64, tail: f64) -> Interval {
         }
         low
     };
-    // Indices count from 0, so X₍k₎ is sorted[k − 1], and k − 1 is what the search returns.
+    // Indices are 0-based, so X₍k₎ is `sorted[k − 1]`, and the search returns k − 1.
     let upper = first(1.0 - tail, false);
     let beyond = first(tail, true);
     Interval {
@@ -58,8 +61,8 @@ mod tests {
 
     #[test]
     fn the_interval_holds_its_level_exactly() {
-        // Coverage of the upper end is P(X <= k-1), which must reach the level, and would not with
-        // the next smaller order statistic.
+        // The coverage of the upper bound is `P(X <= k-1)`. It must reach the confidence level, and
+        // the next smaller order statistic must not.
         let n = 200;
         let values: Vec<f64> = (0..n).map(f64::from).collect();
         let upper = quantile_interval(&values, 0.9, 0.05).high as u64;

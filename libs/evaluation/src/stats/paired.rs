@@ -1,4 +1,4 @@
-//! Two models judged right or wrong on the same examples.
+//! Statistics for paired binary outcomes: two models scored right or wrong on the same examples.
 
 use statrs::distribution::{Binomial, Discrete};
 
@@ -6,30 +6,30 @@ use super::dist::{binomial_cdf, normal_quantile_upper};
 use super::interval::Interval;
 use super::proportion::wilson_at;
 
-/// The 2×2 table of a pair of models.
+/// The 2×2 contingency table of two models' outcomes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PairedCounts {
-    /// Both right.
+    /// The number of examples that both models got right.
     pub both: u64,
-    /// Only the candidate right.
+    /// The number of examples that only the candidate got right.
     pub only_candidate: u64,
-    /// Only the champion right.
+    /// The number of examples that only the champion got right.
     pub only_champion: u64,
-    /// Both wrong.
+    /// The number of examples that both models got wrong.
     pub neither: u64,
 }
 
-/// McNemar's test of equal accuracy.
+/// The result of McNemar's test of equal accuracy.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct McNemar {
-    /// The exact conditional two-sided p.
+    /// The exact conditional two-sided p-value.
     pub exact: f64,
     /// The mid-p variant, which Fagerland, Lydersen and Laake (2013) recommend.
     pub mid_p: f64,
 }
 
 impl PairedCounts {
-    /// Counts 0/1 values, the candidate's first.
+    /// Tallies `(candidate, champion)` outcomes.
     pub fn of(pairs: impl IntoIterator<Item = (bool, bool)>) -> Self {
         let mut counts = Self { both: 0, only_candidate: 0, only_champion: 0, neither: 0 };
         for pair in pairs {
@@ -43,22 +43,22 @@ impl PairedCounts {
         counts
     }
 
-    /// The number of examples.
+    /// Returns the number of examples.
     pub fn n(&self) -> u64 {
         self.both + self.only_candidate + self.only_champion + self.neither
     }
 
-    /// The number of examples on which exactly one of the two is right.
+    /// Returns the number of examples that exactly one model got right.
     pub fn discordant(&self) -> u64 {
         self.only_candidate + self.only_champion
     }
 
-    /// The candidate's accuracy minus the champion's.
+    /// Returns the candidate's accuracy minus the champion's.
     pub fn difference(&self) -> f64 {
         (self.only_candidate as f64 - self.only_champion as f64) / self.n() as f64
     }
 
-    /// McNemar's test; p = 1 when no example is discordant.
+    /// Runs McNemar's test. The p-value is 1 if there are no discordant examples.
     pub fn mcnemar(&self) -> McNemar {
         let (b, c) = (self.only_champion, self.only_candidate);
         let (total, k) = (b + c, b.min(c));
@@ -71,8 +71,8 @@ impl PairedCounts {
         McNemar { exact: (2.0 * cdf).min(1.0), mid_p: mid_p.min(1.0) }
     }
 
-    /// Newcombe's method 10 (1998) for the difference of paired proportions: the two Wilson
-    /// intervals, combined with the correlation of the pair.
+    /// Returns the interval for the difference of paired proportions by Newcombe's method 10
+    /// (1998), which combines the two Wilson intervals using the pair's correlation.
     pub fn newcombe(&self, tail: f64) -> Interval {
         let z = normal_quantile_upper(tail);
         let (a, b) = (self.both as f64, self.only_candidate as f64);
@@ -82,7 +82,7 @@ impl PairedCounts {
         let (p1, p2) = ((a + b) / n, (a + c) / n);
         let product = (a + b) * (c + d) * (a + c) * (b + d);
         let cross = a * d - b * c;
-        // The continuity correction of the method: a positive numerator is reduced by n/2.
+        // The method's continuity correction: reduce a positive numerator by n/2.
         let cross = if cross > 0.0 { (cross - n / 2.0).max(0.0) } else { cross };
         let phi = if product == 0.0 { 0.0 } else { cross / product.sqrt() };
         let side = |x: f64, y: f64| (x * x - 2.0 * phi * x * y + y * y).max(0.0).sqrt();
@@ -92,7 +92,8 @@ impl PairedCounts {
         }
     }
 
-    /// Agresti and Min's interval (2005): the simple one with half an example added to each cell.
+    /// Returns the Agresti-Min interval (2005): the Wald interval after adding half an example to
+    /// each cell.
     pub fn agresti_min(&self, tail: f64) -> Interval {
         let n = self.n() as f64 + 2.0;
         let (b, c) = (self.only_candidate as f64 + 0.5, self.only_champion as f64 + 0.5);

@@ -3,23 +3,24 @@
 use super::bootstrap::stream;
 use rand_chacha::rand_core::Rng;
 
-/// All 2ⁿ sign patterns are enumerated up to this many differences.
+/// Maximum number of differences for which all 2ⁿ sign patterns are enumerated.
 const EXACT_UP_TO: usize = 20;
 
 /// The outcome of a sign-flip test.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct SignFlip {
-    /// Two-sided p of a symmetric distribution about 0.
+    /// The two-sided p-value for the null hypothesis that the distribution is symmetric about 0.
     pub p: f64,
     /// Whether all patterns were enumerated.
     pub exact: bool,
 }
 
-/// Tests whether `differences` are symmetric about 0, by the absolute sum. With more than twenty of
-/// them it draws `draws` patterns and answers (hits + 1)/(draws + 1) (Phipson and Smyth 2010).
+/// Tests whether `differences` are symmetric about 0, using their absolute sum as the statistic.
+/// With more than 20 differences, it samples `draws` sign patterns and returns (hits +
+/// 1)/(draws + 1) (Phipson and Smyth 2010).
 pub fn sign_flip(differences: &[f64], draws: u32, seed: u64) -> SignFlip {
     let observed = differences.iter().sum::<f64>().abs();
-    // Sums that are equal in arithmetic differ in floating point; the guard counts them as ties.
+    // Mathematically equal sums can differ in floating point; the tolerance counts them as ties.
     let scale: f64 = differences.iter().map(|d| d.abs()).sum();
     let threshold = observed - 1e-12 * scale;
     if differences.len() <= EXACT_UP_TO {

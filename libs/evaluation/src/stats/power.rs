@@ -1,13 +1,13 @@
-//! What an evaluation set can and cannot show.
+//! Power analysis: minimum detectable effects and required sample sizes.
 //!
-//! Both kinds of answer take the level of the *two-sided* test (0.05) and the power (0.8), as
-//! planning figures usually do.
+//! By convention, these functions take the significance level of the *two-sided* test (such as
+//! 0.05) and the power (such as 0.8).
 
 use super::dist::{normal_quantile_upper, student_quantile_upper};
 
-/// The examples that McNemar's test needs to find a true difference of `delta` when a share
-/// `discordance` of the examples is discordant (Connor 1987). None when it cannot be: `delta` is
-/// zero or larger than the discordance.
+/// Returns the number of examples that McNemar's test needs to detect a true difference of `delta`
+/// when a fraction `discordance` of the examples is discordant (Connor 1987). Returns `None` if
+/// that is impossible: `delta` is zero or exceeds the discordance.
 pub fn mcnemar_examples(delta: f64, discordance: f64, level: f64, power: f64) -> Option<u64> {
     let squared = delta * delta;
     if !(squared > 0.0 && delta.abs() <= discordance) {
@@ -19,10 +19,12 @@ pub fn mcnemar_examples(delta: f64, discordance: f64, level: f64, power: f64) ->
     (needed < 1e15).then_some(needed as u64)
 }
 
-/// The smallest true difference of accuracies that McNemar's test finds with the given power among
-/// `n` examples: Connor's formula solved for the difference. A difference cannot exceed the share of
-/// discordant examples; where the observed share is too small for any to be found, the answer is the
-/// smallest one that would bring its own discordance. None when not even a difference of 1 is found.
+/// Returns the smallest true difference in accuracy that McNemar's test detects with the given
+/// power on `n` examples, by solving Connor's formula for the difference.
+///
+/// A difference cannot exceed the discordance. If the observed discordance is too small for any
+/// difference to be detected, the result assumes a discordance equal to the difference itself.
+/// Returns `None` if even a difference of 1 is undetectable.
 pub fn mcnemar_mde(n: u64, discordance: f64, level: f64, power: f64) -> Option<f64> {
     let n = n as f64;
     let (za, zb) = (normal_quantile_upper(level / 2.0), normal_quantile_upper(1.0 - power));
@@ -34,7 +36,8 @@ pub fn mcnemar_mde(n: u64, discordance: f64, level: f64, power: f64) -> Option<f
             return Some(delta);
         }
     }
-    // ψ = δ: δ = (za + zb√(1 − δ))² / n has one root, because the right side falls in δ.
+    // With ψ = δ, the equation δ = (za + zb√(1 − δ))² / n has one root, because the right side
+    // decreases with δ.
     let excess = |delta: f64| {
         let root = za + zb * (1.0 - delta).sqrt();
         delta - root * root / n
@@ -50,9 +53,9 @@ pub fn mcnemar_mde(n: u64, discordance: f64, level: f64, power: f64) -> Option<f
     Some(high)
 }
 
-/// The smallest true mean that a t test finds with the given power, from the standard error and its
-/// degrees of freedom. The non-central t is replaced by shifted central quantiles, which is right to
-/// the second digit from ten examples on.
+/// Returns the smallest true mean that a t-test detects with the given power, from the standard
+/// error and its degrees of freedom. Shifted central quantiles approximate the non-central t
+/// distribution, which is accurate to two digits for ten or more examples.
 pub fn mean_mde(se: f64, df: f64, level: f64, power: f64) -> f64 {
     let quantile = |tail| {
         if df < 30.0 { student_quantile_upper(tail, df) } else { normal_quantile_upper(tail) }

@@ -1,15 +1,15 @@
-//! Intervals for one proportion.
+//! Confidence intervals for a single proportion.
 
 use super::dist::{beta_quantile, normal_quantile_upper};
 use super::interval::Interval;
 
-/// Wilson's score interval (Wilson 1927) for `successes` out of `n` ≥ 1. Its ends lie in [0, 1] and
-/// it stays honest at 0 and n successes, where the textbook interval has no width.
+/// Returns Wilson's score interval (Wilson 1927) for `successes` out of `n` ≥ 1. Its bounds lie in
+/// `[0, 1]`, and it remains valid at 0 and n successes, where the Wald interval has zero width.
 pub fn wilson(successes: u64, n: u64, tail: f64) -> Interval {
     wilson_at(successes, n, normal_quantile_upper(tail))
 }
 
-/// As [`wilson`], for a given z.
+/// Returns the [`wilson`] interval for a given z value.
 pub(crate) fn wilson_at(successes: u64, n: u64, z: f64) -> Interval {
     let (n, p) = (n as f64, successes as f64 / n as f64);
     if z.is_infinite() {
@@ -18,14 +18,14 @@ pub(crate) fn wilson_at(successes: u64, n: u64, z: f64) -> Interval {
     let denominator = 1.0 + z * z / n;
     let centre = (p + z * z / (2.0 * n)) / denominator;
     let half = z * (p * (1.0 - p) / n + z * z / (4.0 * n * n)).sqrt() / denominator;
-    // The limits at 0 and n successes are exact; rounding must not leave them at 1e-17.
+    // The bounds at 0 and n successes are exact; do not let rounding leave them off by 1e-17.
     let low = if successes == 0 { 0.0 } else { (centre - half).max(0.0) };
     let high = if p == 1.0 { 1.0 } else { (centre + half).min(1.0) };
     Interval { low, high }
 }
 
-/// Clopper and Pearson's exact interval (1934) for `successes` out of `n` ≥ 1: never below its
-/// nominal coverage, therefore wider. For safety gates with few or no failures.
+/// Returns the exact Clopper-Pearson interval (1934) for `successes` out of `n` ≥ 1. Its coverage
+/// is never below nominal, so it is wider. Suited to safety gates with few or no failures.
 pub fn clopper_pearson(successes: u64, n: u64, tail: f64) -> Interval {
     let (x, rest) = (successes as f64, (n - successes) as f64);
     let low = if successes == 0 { 0.0 } else { beta_quantile(tail, x, rest + 1.0) };

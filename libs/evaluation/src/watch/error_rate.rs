@@ -1,24 +1,27 @@
-//! Is a revision's error rate above a limit?
+//! A sequential test of whether a revision's error rate exceeds a limit.
 
 use serde::{Deserialize, Serialize};
 
-/// The bet remembers about this many requests, so that a revision that goes bad after a long healthy
-/// time is noticed at once.
+/// The approximate number of recent requests that determine the stake, so that a revision that
+/// degrades after a long healthy period is detected quickly.
 const MEMORY_REQUESTS: f64 = 500.0;
-/// Before any request the rate is taken as this multiple of the limit…
+/// The prior error rate, as a multiple of the limit.
 const PRIOR_RATIO: f64 = 5.0;
-/// …with the weight of this many requests.
+/// The weight of the prior, in requests.
 const PRIOR_REQUESTS: f64 = 20.0;
 
-/// A betting e-process against "at most p₀ of the requests fail": E = ∏(1 + λᵢ(xᵢ − p₀)), where xᵢ is
-/// 1 for an error and 0 ≤ λᵢ < 1/p₀ is fixed before request i. The stake is Kelly's for the lower end
-/// of the recent error rate, and 0 while that is below p₀, so that health costs nothing.
+/// A sequential test (a betting e-process) of the null hypothesis that at most a fraction p₀ of
+/// requests fail.
+///
+/// The e-value is E = ∏(1 + λᵢ(xᵢ − p₀)), where xᵢ is 1 for an error and the stake `0 ≤ λᵢ < 1/p₀`
+/// is fixed before request i. The stake is the Kelly bet for a lower bound on the recent error
+/// rate. It is 0 while that bound is below p₀, so healthy periods do not reduce the e-value.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ErrorRate {
     alpha: f64,
     limit: f64,
     ln_e: f64,
-    /// Exponentially forgotten counts.
+    /// Exponentially decayed counts.
     recent_errors: f64,
     recent_requests: f64,
     errors: u64,
@@ -27,7 +30,7 @@ pub struct ErrorRate {
 }
 
 impl ErrorRate {
-    /// A watch at level `alpha` of the limit p₀, which is kept within [1e-6, 0.999].
+    /// Creates a test at level `alpha` for the limit p₀, which is clamped to `[1e-6, 0.999]`.
     pub fn new(limit: f64, alpha: f64) -> Self {
         let limit = if limit.is_finite() { limit.clamp(1e-6, 0.999) } else { 0.999 };
         Self {
@@ -42,13 +45,14 @@ impl ErrorRate {
         }
     }
 
-    /// The watch of a revision that serves alone: p₀ is the larger of 1 % and the old revision's rate.
+    /// Creates the test for a revision that serves all traffic: p₀ is the larger of 1% and the old
+    /// revision's error rate.
     pub fn alone(old_errors: u64, old_requests: u64, alpha: f64) -> Self {
         let old = if old_requests == 0 { 0.0 } else { old_errors as f64 / old_requests as f64 };
         Self::new(old.max(0.01), alpha)
     }
 
-    /// Counts one request; answers whether the watch has crossed.
+    /// Records one request and returns whether the e-value has ever reached 1/alpha.
     pub fn observe(&mut self, is_error: bool) -> bool {
         let stake = self.stake();
         let x = f64::from(u8::from(is_error));
@@ -62,35 +66,37 @@ impl ErrorRate {
         self.crossed
     }
 
-    /// The evidence that the rate is above the limit: 1 at the start, at least 1/alpha to act on.
+    /// Returns the evidence that the rate exceeds the limit. It starts at 1 and is significant at
+    /// 1/alpha.
     pub fn e_value(&self) -> f64 {
         self.ln_e.exp()
     }
 
-    /// Whether the evidence ever reached 1/alpha.
+    /// Returns whether the e-value has ever reached 1/alpha.
     pub fn crossed(&self) -> bool {
         self.crossed
     }
 
-    /// The limit p₀.
+    /// Returns the limit p₀.
     pub fn limit(&self) -> f64 {
         self.limit
     }
 
-    /// Errors and requests seen.
+    /// Returns the numbers of errors and requests observed.
     pub fn counts(&self) -> (u64, u64) {
         (self.errors, self.requests)
     }
 
-    /// λ for the next request, from the past only.
+    /// Returns the stake λ for the next request, using only past observations.
     fn stake(&self) -> f64 {
         let p0 = self.limit;
         let prior = (PRIOR_RATIO * p0).min((1.0 + p0) / 2.0);
         let n = self.recent_requests + PRIOR_REQUESTS;
         let rate = (self.recent_errors + prior * PRIOR_REQUESTS) / n;
-        // One standard error is taken off, because a bet on noise loses at every look.
+        // Subtract one standard error, because betting on noise loses evidence at every
+        // observation.
         let cautious = rate - (p0 * (1.0 - p0) / n).sqrt();
-        // Kelly's stake for the rate p is (p − p₀)/(p₀(1−p₀)); p < 1 keeps it under 1/p₀.
+        // The Kelly stake for rate p is (p − p₀)/(p₀(1−p₀)); `p < 1` keeps it below 1/p₀.
         (cautious.min(0.999_999) - p0).max(0.0) / (p0 * (1.0 - p0))
     }
 }
@@ -123,7 +129,7 @@ mod tests {
                 (0..10_000).any(|_| state.observe(random.chance(0.01)))
             })
             .count();
-        // 1 % and three standard errors of 400 canaries.
+        // Allow 1% plus three standard errors for 400 canaries.
         assert!(crossed <= 9, "{crossed} of 400 at alpha 0.01");
     }
 
@@ -142,7 +148,7 @@ mod tests {
                 })
                 .collect();
             needed.sort_unstable();
-            // Half a second of traffic at 200 requests a second.
+            // That is half a second of traffic at 200 requests per second.
             assert!(needed[25] <= 100, "after {healthy}: {} requests", needed[25]);
         }
     }

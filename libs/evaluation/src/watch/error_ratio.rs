@@ -1,10 +1,12 @@
-//! Does the canary err more than its share, while both revisions serve?
+//! A sequential test of whether a canary causes more than its share of errors while both revisions
+//! serve traffic.
 
 use serde::{Deserialize, Serialize};
 
 use super::tail::ln_beta_upper;
 
-/// A traffic share at which errors tell nothing.
+/// The error returned for a traffic share that is not strictly between 0 and 1, where errors carry
+/// no information.
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
 #[error(
     "a canary's share of the traffic lies between 0 and 1, not {0}: with one revision serving, \
@@ -12,15 +14,17 @@ use super::tail::ln_beta_upper;
 )]
 pub struct WeightError(pub f64);
 
-/// Conditions on each error: came it from the canary? If both revisions err equally often, it did
-/// with probability w, the canary's share of the traffic. The evidence against "at most w" is a
-/// uniform mixture over the shares above w of their likelihood ratios to w (a truncated Beta with
-/// a = b = 1). It needs no traffic counts and no estimate of the base rate. A new weight starts a new
-/// factor; the evidence is the product.
+/// A sequential test of whether the canary's error rate exceeds the stable revision's.
+///
+/// The test conditions on each error and asks whether the canary produced it. If both revisions
+/// have the same error rate, that has probability w, the canary's traffic share. The evidence
+/// against "at most w" is a uniform mixture, over all shares above w, of their likelihood ratios to
+/// w (a truncated Beta with a = b = 1). It needs neither request counts nor an estimate of the base
+/// rate. Each new weight starts a new factor, and the e-value is the product of the factors.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ErrorRatio {
     alpha: f64,
-    /// ln of the product of the factors of earlier weights.
+    /// The natural logarithm of the product of the factors for earlier weights.
     ln_before: f64,
     weight: f64,
     canary_errors: u64,
@@ -29,13 +33,14 @@ pub struct ErrorRatio {
 }
 
 impl ErrorRatio {
-    /// A watch at level `alpha` for a canary that gets the share `weight` of the requests.
+    /// Creates a test at level `alpha` for a canary that receives the fraction `weight` of
+    /// requests.
     pub fn new(weight: f64, alpha: f64) -> Result<Self, WeightError> {
         let weight = checked(weight)?;
         Ok(Self { alpha, ln_before: 0.0, weight, canary_errors: 0, errors: 0, crossed: false })
     }
 
-    /// Changes the share from the next request on.
+    /// Changes the canary's traffic share, starting with the next request.
     pub fn set_weight(&mut self, weight: f64) -> Result<(), WeightError> {
         let weight = checked(weight)?;
         if weight != self.weight {
@@ -45,31 +50,33 @@ impl ErrorRatio {
         Ok(())
     }
 
-    /// Counts one error; answers whether the watch has crossed.
+    /// Records one error and returns whether the e-value has ever reached 1/alpha.
     pub fn observe(&mut self, from_canary: bool) -> bool {
         self.observe_many(u64::from(from_canary), u64::from(!from_canary))
     }
 
-    /// Counts the errors of both revisions since the last call, as one look.
+    /// Records both revisions' errors since the last call as a single observation, and returns
+    /// whether the e-value has ever reached 1/alpha.
     pub fn observe_many(&mut self, canary: u64, stable: u64) -> bool {
         self.canary_errors += canary;
         self.errors += canary + stable;
-        // A revision that was caught once stays caught, however the evidence goes on.
+        // The flag latches: once set, it stays set even if the e-value falls again.
         self.crossed |= self.ln_e_value() >= -self.alpha.ln();
         self.crossed
     }
 
-    /// The evidence that the canary errs more often: 1 at the start, at least 1/alpha to act on.
+    /// Returns the evidence that the canary fails more often. It starts at 1 and is significant at
+    /// 1/alpha.
     pub fn e_value(&self) -> f64 {
         self.ln_e_value().exp()
     }
 
-    /// Whether the evidence ever reached 1/alpha.
+    /// Returns whether the e-value has ever reached 1/alpha.
     pub fn crossed(&self) -> bool {
         self.crossed
     }
 
-    /// Errors under the current weight: the canary's, and all.
+    /// Returns the canary's errors and the total errors under the current weight.
     pub fn counts(&self) -> (u64, u64) {
         (self.canary_errors, self.errors)
     }
@@ -78,7 +85,7 @@ impl ErrorRatio {
         self.ln_before + self.ln_factor()
     }
 
-    /// ln of ∫_w¹ pᵏ(1−p)ⁿ⁻ᵏ dp / (1−w) / (wᵏ(1−w)ⁿ⁻ᵏ).
+    /// Returns the natural logarithm of ∫_w¹ pᵏ(1−p)ⁿ⁻ᵏ dp / (1−w) / (wᵏ(1−w)ⁿ⁻ᵏ).
     fn ln_factor(&self) -> f64 {
         if self.errors == 0 {
             return 0.0;
@@ -104,7 +111,8 @@ mod tests {
 
     #[test]
     fn is_the_integral_it_says() {
-        // One error of the canary: ∫_w¹ p dp/(1−w)/w = (1+w)/(2w); one of the other: ½.
+        // One canary error gives ∫_w¹ p dp/(1−w)/w = (1+w)/(2w); one error of the stable revision
+        // gives ½.
         let mut one = watch(0.2);
         one.observe(true);
         assert!((one.e_value() - 3.0).abs() < 1e-12);
@@ -140,8 +148,8 @@ mod tests {
 
     #[test]
     fn equal_revisions_are_rarely_rolled_back() {
-        // 1,000 canaries at 10 % of the traffic, each watched over 500 errors (100,000 requests at
-        // 0.5 %), looked at after every one.
+        // Simulate 1,000 canaries at 10% of the traffic, each over 500 errors (100,000 requests at
+        // 0.5%), checking after every error.
         let mut random = Random::new(11);
         let crossed = (0..1000)
             .filter(|_| {
@@ -154,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_tenfold_error_rate_is_found_in_seconds() {
-        // 5 % against 0.5 % at 10 % of 200 requests a second.
+        // Error rates of 5% and 0.5%, with the canary receiving 10% of 200 requests per second.
         let mut random = Random::new(5);
         let mut seconds: Vec<f64> = (0..301)
             .map(|_| {

@@ -1,8 +1,9 @@
-//! The upper tail of the Beta integral in logarithms, for counts at which it underflows.
+//! Computes the upper tail of the Beta integral in log space, because it underflows for large
+//! counts.
 
 use statrs::function::beta::ln_beta;
 
-/// ln ∫ₓ¹ pᵃ⁻¹ (1−p)ᵇ⁻¹ dp, for positive a and b and 0 < x < 1.
+/// Returns ln ∫ₓ¹ pᵃ⁻¹ (1−p)ᵇ⁻¹ dp, for positive a and b and `0 < x < 1`.
 pub(crate) fn ln_beta_upper(a: f64, b: f64, x: f64) -> f64 {
     let ln_front = a * x.ln() + b * (-x).ln_1p();
     // The continued fraction converges fast on the side of the mode where the integral is small.
@@ -14,7 +15,8 @@ pub(crate) fn ln_beta_upper(a: f64, b: f64, x: f64) -> f64 {
     whole + (-(lower - whole).exp().min(1.0)).ln_1p()
 }
 
-/// The continued fraction of the incomplete Beta function (DLMF 8.17.22) by Lentz's method.
+/// Evaluates the continued fraction of the incomplete Beta function (DLMF 8.17.22) by Lentz's
+/// method.
 fn fraction(a: f64, b: f64, x: f64) -> f64 {
     const TINY: f64 = 1e-300;
     // The number of terms grows with the square root of the counts.
@@ -45,7 +47,7 @@ fn fraction(a: f64, b: f64, x: f64) -> f64 {
 mod tests {
     use super::*;
 
-    /// Simpson's rule on the logarithmic scale: the check by quadrature.
+    /// Computes the integral independently, by Simpson's rule in log space.
     fn quadrature(a: f64, b: f64, x: f64) -> f64 {
         let ln_f = |p: f64| (a - 1.0) * p.ln() + (b - 1.0) * (-p).ln_1p();
         let n = 200_000;

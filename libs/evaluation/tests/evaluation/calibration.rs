@@ -1,4 +1,4 @@
-//! Simulated evaluations: errors of the gates' methods at their stated levels.
+//! Checks by simulation that the gates' statistical methods achieve their stated error rates.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
@@ -23,7 +23,8 @@ impl Random {
         radius * (std::f64::consts::TAU * self.uniform()).cos()
     }
 
-    /// A pair of models with the given shares of one-sided successes, 80 % of the rest both right.
+    /// Simulates two models with the given probabilities that only one is right. Both are right on
+    /// 80% of the remaining examples.
     fn pair(&mut self, n: u64, only_candidate: f64, only_champion: f64) -> PairedCounts {
         PairedCounts::of((0..n).map(|_| {
             let u = self.uniform();
@@ -39,13 +40,13 @@ impl Random {
     }
 }
 
-/// How many simulations to run: a few seconds' worth, times RUNYARD_TEST_SCALE.
+/// Returns the number of simulations: `base` (a few seconds' worth) times `RUNYARD_TEST_SCALE`.
 fn runs(base: u32) -> u32 {
     let scale = std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok());
     (f64::from(base) * scale.unwrap_or(1.0_f64)) as u32
 }
 
-/// The largest count that a true rate `p` explains, at three standard errors.
+/// Returns the largest count within three standard errors of a true rate `p`.
 fn at_most(p: f64, runs: u32) -> u32 {
     let runs = f64::from(runs);
     (runs * p + 3.0 * (runs * p * (1.0 - p)).sqrt()).floor() as u32
@@ -69,7 +70,7 @@ fn equal_models_are_rarely_called_worse() {
 
 #[test]
 fn a_model_at_the_margin_rarely_passes() {
-    // The false promotion: the candidate is worse by exactly the margin of 2 points.
+    // Measures false promotions: the candidate is worse by exactly the margin of 2 points.
     let runs = runs(1000);
     let mut random = Random::new(2);
     for n in [200, 899] {
@@ -94,7 +95,8 @@ fn numbers_of_equal_models_are_rarely_called_worse() {
         by_bca += u32::from(bootstrap.interval(0.05).interval.high < 0.0);
     }
     assert!(by_t <= at_most(0.05, runs), "t: {by_t} of {runs}");
-    // 999 resamples are fewer than a gate takes; with 399 of 60 values the rate was 5.4 to 5.8 %.
+    // Gates use more than 999 resamples by default. Fewer are not enough here: 399 resamples of 60
+    // values give a rate of 5.4 to 5.8%.
     assert!(by_bca <= at_most(0.05, runs), "bca: {by_bca} of {runs}");
 }
 
@@ -124,7 +126,7 @@ fn intervals_cover_what_they_say() {
 #[test]
 fn the_printed_difference_is_found_four_times_in_five() {
     let runs = runs(1500);
-    // Two points, and three standard errors of the simulation.
+    // Allow two points plus three standard errors of the simulation.
     let tolerance = 0.02 + 3.0 * (0.16 / f64::from(runs)).sqrt();
     let mut random = Random::new(5);
     for n in [500, 1000] {

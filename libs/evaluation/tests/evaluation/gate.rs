@@ -1,4 +1,4 @@
-//! Gates over real results: verdicts, reasons, records.
+//! Tests gate verdicts, reasons and records on parsed results files.
 
 use runyard_evaluation::gate::{
     Against, CheckSpec, Correction, DecisionRecord, GateInput, GateSpec, Goal, IfNone, MethodName,
@@ -6,7 +6,7 @@ use runyard_evaluation::gate::{
 };
 use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions, parse};
 
-/// The results of a model, as a csv file would give them.
+/// Builds a model's results from CSV text.
 fn side(label: &str, csv: &str) -> Side {
     side_with(label, csv, &ResultsOptions::default())
 }
@@ -21,12 +21,12 @@ fn side_with(label: &str, csv: &str, options: &ResultsOptions) -> Side {
     }
 }
 
-/// Another model that did just the same.
+/// Returns a different model with identical results.
 fn twin(side: &Side) -> Side {
     Side { model: format!("another than {}", side.model), ..side.clone() }
 }
 
-/// 0/1 results of `n` examples of which `wrong` says which are wrong.
+/// Returns CSV predictions for `n` examples; `wrong` selects the incorrect ones.
 fn rows(n: usize, wrong: impl Fn(usize) -> bool) -> String {
     let rows: String = (0..n)
         .map(|i| format!("e{i:04},{},{}\n", i % 10, if wrong(i) { 99 } else { i % 10 }))
@@ -71,7 +71,7 @@ fn reason(record: &DecisionRecord) -> &str {
     &record.reasons[0]
 }
 
-/// The demo's four models on 899 examples.
+/// This function and the next two mimic the demo's models, on 899 examples.
 fn first() -> Side {
     side("digits@1", &rows(899, |i| i % 20 == 0))
 }
@@ -130,7 +130,8 @@ fn the_champion_itself_is_no_worse_however_few_examples_there_are() {
         let record = judge(&spec, &same, &Against::Model(champion.clone()));
         assert_eq!(record.verdict, Verdict::Pass, "{:?}", record.reasons);
         assert!(record.checks[0].conditions[1].reason.contains("the champion itself"));
-        // Its own bound is another matter: the rule may have been raised since.
+        // Absolute bounds still apply, because they may have been raised since the champion was
+        // promoted.
         let raised = gate([CheckSpec { min: Some(0.99), margin: Some(margin), ..accuracy() }]);
         let record = judge(&raised, &same, &Against::Model(champion.clone()));
         assert_ne!(record.verdict, Verdict::Pass, "{:?}", record.reasons);
@@ -139,7 +140,8 @@ fn the_champion_itself_is_no_worse_however_few_examples_there_are() {
 
 #[test]
 fn not_significantly_worse_is_no_pass() {
-    // 50 examples and a candidate that is 4 points worse: no test finds it, and no margin is kept.
+    // With 50 examples, a candidate that is 4 points worse is neither significantly worse nor
+    // provably within the margin.
     let champion = Against::Model(side("a", &rows(50, |i| i < 2)));
     let candidate = side("b", &rows(50, |i| i < 4));
     let record =
@@ -195,7 +197,8 @@ fn other_targets_or_another_evaluation_cannot_be_tested() {
     let told = "compared with stored results of an older test";
     assert!(record.reasons.iter().any(|reason| reason.starts_with(told)), "{:?}", record.reasons);
     assert!(record.render_text().contains(told) && record.render_markdown().contains(told));
-    // The same test needs no word; other targets are another test, other examples none at all.
+    // Results of the same evaluation need no note. Different targets make it a different
+    // evaluation, and different examples cannot be compared at all.
     let same = judge(&stored, &better(), &Against::Model(first()));
     assert!(!same.reasons.iter().any(|reason| reason.starts_with(told)), "{:?}", same.reasons);
     let relabelled = side("old", "id,y_true,y_pred\na,1,1\nb,5,2\nc,3,1\n");
@@ -237,7 +240,7 @@ fn a7_nan_and_infinite_metrics_cannot_be_tested() {
     let record = judge(&spec, &side_with("m", &bad("NaN"), &one_percent), &Against::Nothing);
     assert_eq!(record.verdict, Verdict::Pass, "{:?}", record.reasons);
     assert_eq!(record.checks[0].conditions[0].left_out, 1);
-    // An infinite value is not a missing one.
+    // An infinite value does not count as missing.
     let record = judge(&spec, &side_with("m", &bad("inf"), &one_percent), &Against::Nothing);
     assert_eq!(record.verdict, Verdict::CannotTest);
     let many = numbers(200, |i| if i < 5 { f64::NAN } else { i as f64 });
@@ -272,7 +275,7 @@ fn a_metric_is_asked_of_the_files_that_have_it() {
     let bound = |check: CheckSpec| gate([CheckSpec { min: Some(0.80), ..check }]);
     let alone = judge(&bound(accuracy()), &one, &Against::Nothing);
     assert_eq!((alone.verdict, alone.checks[0].conditions[0].n), (Verdict::Pass, 200));
-    // It must be the same examples that have it on either side.
+    // Both sides must have the metric for the same examples.
     let other = side("digits@2", &numbers(50, |i| i as f64).replace("ms", "correct"));
     let paired = gate([CheckSpec { margin: Some(0.02), ..accuracy() }]);
     let paired = judge(&paired, &one, &Against::Model(other));
@@ -308,7 +311,7 @@ fn numeric_pairs_take_the_bootstrap_and_show_t_beside() {
     let [low, _] = condition.t_interval.expect("beside");
     assert!((low - condition.low.expect("finite")).abs() < 0.1);
     assert!(condition.estimate.expect("there") < 0.0, "faster is a negative difference");
-    // For `goal: min` a rise is a loss.
+    // With `goal: min`, an increase is a regression.
     let slower = side("c", &numbers(300, |i| 24.0 + noise(i + 3)));
     let record = judge(&spec, &slower, &champion);
     assert_eq!(record.verdict, Verdict::Fail);
@@ -332,7 +335,7 @@ fn percentiles_take_order_statistics() {
     let condition = &record.checks[0].conditions[0];
     assert_eq!(condition.method.as_deref(), Some("order-statistics/1"));
     assert_eq!(record.verdict, Verdict::Pass);
-    // Fewer than 59 values give no upper bound for it.
+    // Fewer than 59 values give no upper bound for the 95th percentile.
     let record =
         judge(&gate([p95.clone()]), &side("m", &numbers(58, |i| i as f64)), &Against::Nothing);
     assert_eq!(record.verdict, Verdict::Inconclusive);
@@ -374,7 +377,8 @@ fn slices_are_judged_one_by_one_and_failures_are_corrected() {
     };
     let champion = Against::Model(side("a", &sliced(&|i| i % 25 == 0)));
     let by = CheckSpec { by: Some("country".into()), margin: Some(0.02), ..accuracy() };
-    // Country c3 loses 14 points: significant alone, and after Holm over ten countries no more.
+    // Country c3 loses 9 points: significant by itself, but not after Holm's correction over ten
+    // countries.
     let candidate = side("b", &sliced(&|i| i % 25 == 0 || (i % 10 == 3 && i < 90)));
     let with = |correct| {
         let spec = GateSpec { correct, ..gate([by.clone()]) };

@@ -1,4 +1,4 @@
-//! What holds for any data.
+//! Property tests of the statistics and parsers on arbitrary data.
 
 use proptest::prelude::*;
 use runyard_evaluation::results::{ResultsOptions, parse};

@@ -1,4 +1,5 @@
-//! Values of scipy and statsmodels (tests/reference/generate.py), to 1e-9.
+//! Compares the statistics with reference values from scipy and statsmodels
+//! (tests/reference/generate.py), to within 1e-9.
 
 use runyard_evaluation::stats::{
     Bootstrap, ClusteredMean, Interval, MeanSummary, PairedCounts, RatioOfSums, Resamples,

@@ -1,4 +1,4 @@
-//! The results contract: what a file is understood as, and what is refused.
+//! Tests how results files are interpreted and which ones are rejected.
 
 use runyard_evaluation::results::{
     ErrorRows, Missing, Results, ResultsError, ResultsOptions, Table, parse,
@@ -96,7 +96,7 @@ fn derived_metrics_follow_the_kind_of_prediction() {
     assert_eq!(values(&classes, "correct")[..2], [1.0, 0.0]);
     assert!(values(&classes, "correct")[2].is_nan(), "class c has no column");
     assert!((values(&classes, "brier")[0] - 0.18).abs() < 1e-12);
-    // What the file says wins over what could be derived.
+    // A column in the file takes precedence over a derived metric of the same name.
     let own = table("r.csv", "id,y_true,y_pred,correct\n1,1,1,0\n2,1,1,0\n");
     assert_eq!(values(&own, "correct"), [0.0, 0.0]);
 }
@@ -116,7 +116,7 @@ fn error_rows_are_zero_dropped_or_refused() {
     assert!(values(&dropped, "correct")[1].is_nan());
     let message = with(ErrorRows::Fail).expect_err("refused").to_string();
     assert_eq!(message, "1 rows have no answer (b), and `error-rows: fail` refuses them");
-    // No answer is a wrong answer, but never an error of 0.
+    // An error row counts as a wrong answer, but must never be scored as zero loss.
     let numbers = table("r.csv", "id,y_true,y_pred,error\na,1.5,1,\nb,2.5,,timeout\n");
     assert!(values(&numbers, "mae")[1].is_nan());
 }
@@ -186,7 +186,7 @@ fn mlflow_tables_and_flat_metrics() {
         }
         Results::Rows(_) => panic!("numbers only"),
     }
-    // Rows beside a flat file say more.
+    // Per-example rows take precedence over a flat metrics file.
     let files: [(&str, &[u8]); 2] =
         [("metrics.json", b"{\"acc\":0.9}"), ("r.csv", b"id,correct\na,1\nb,0\n")];
     assert_eq!(rows_of(parse(&files, &ResultsOptions::default())).len(), 2);

@@ -1,4 +1,4 @@
-//! Names that become one variable, and paths that lie in each other.
+//! Detects names that map to the same environment variable, and overlapping paths.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -41,7 +41,7 @@ fn variables<'d>(
         let suffix = variable_suffix(name.as_str());
         if let Some((other, place)) = seen.get(&suffix) {
             let message = format!("the {what} `{other}` and `{name}` are both `${prefix}{suffix}`");
-            // The later of the two in the file is the place.
+            // Report the error at whichever name comes later in the file.
             let (first, second) =
                 if place.start < span.start { (place, &span) } else { (&span, place) };
             let (first, second) = (first.clone(), second.clone());
@@ -66,7 +66,8 @@ fn paths(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     checkpoints(cx, stage);
 }
 
-/// What lies where checkpoints do would be taken for one, and a `mount:` can't be written to.
+/// Rejects inputs that overlap the checkpoint directory: their files would be mistaken for
+/// checkpoints, and a `mount:` is read-only.
 fn checkpoints(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     let Some(checkpoint) = &stage.stage.checkpoint else { return };
     let holds = |outer: &str, inner: &str| {
@@ -85,8 +86,8 @@ fn checkpoints(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     }
 }
 
-/// Two equal paths, or one inside the other. Sorted by their parts, an outer path stands directly
-/// before those inside it.
+/// Reports paths that are equal or nested. When paths are sorted by component, a parent comes
+/// directly before its descendants.
 fn overlaps(cx: &mut ReadContext<'_>, what: &str, mut paths: Vec<(&str, &Name, Range<usize>)>) {
     paths.sort_by(|a, b| a.0.split('/').cmp(b.0.split('/')).then(a.2.start.cmp(&b.2.start)));
     let mut outer: Option<(&str, &Name, Range<usize>)> = None;

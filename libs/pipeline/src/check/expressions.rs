@@ -1,5 +1,5 @@
-//! Conditions and the values of `env`: their form, their names, their types. A mention of another
-//! stage becomes a need.
+//! Checks the syntax, names and types of `if:` conditions and `env` values. A reference to another
+//! stage adds a dependency on it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use crate::expr::{Expr, ExprError, ExprErrorKind, Reference, Template, Type};
 use crate::model::Param;
 use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft, StageLink, StagePart};
 
-/// What `git.` knows. All of them are empty outside git.
+/// The fields of `git.` in expressions. All are empty outside a Git repository.
 pub(crate) const GIT_NAMES: &[&str] = &["author", "branch", "commit", "message", "tag"];
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {

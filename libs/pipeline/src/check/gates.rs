@@ -1,4 +1,4 @@
-//! A gate judges an evaluation, and promotes what this evaluation judged.
+//! Checks that each gate refers to an evaluation and promotes only the model that was evaluated.
 
 use crate::codes::Code;
 use crate::model::{Against, Check, Gate, IfNone, OnFail, Source, StageKind};
@@ -30,7 +30,8 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     }
 }
 
-/// A comparison runs the same evaluation on the other model, in place of the one it names.
+/// Checks that the evaluation can be rerun with the baseline model substituted for the one it
+/// names, as a comparison requires.
 fn comparable(
     cx: &mut ReadContext<'_>,
     stage: &StageDraft,
@@ -53,7 +54,7 @@ fn comparable(
     if judged.stage.evaluates.len() == 1 {
         return;
     }
-    // `evaluates` that could not be read has its own finding.
+    // An `evaluates` block that failed to parse has already been reported.
     if judged.stage.evaluates.is_empty() && judged.stage.inputs.len() < input_spots(judged) {
         return;
     }
@@ -100,7 +101,7 @@ fn promoted(cx: &mut ReadContext<'_>, stage: &StageDraft, judged: &StageDraft, g
     let judged_it = judged.stage.inputs.iter().any(|(name, input)| {
         is_it(&input.source) && (evaluates.is_empty() || evaluates.contains(name))
     });
-    // Inputs that could not be read have their own findings.
+    // Inputs that failed to parse have already been reported.
     if judged_it || judged.stage.inputs.len() < input_spots(judged) {
         return;
     }
@@ -113,8 +114,8 @@ fn promoted(cx: &mut ReadContext<'_>, stage: &StageDraft, judged: &StageDraft, g
     cx.help("only what was tested may pass: promote an input of the evaluation");
 }
 
-/// A matrix leaves as many models as it has tasks. Which of them was judged, and is to be promoted or compared,
-/// only the user's own code can tell.
+/// Rejects gates that promote or compare the output of a matrix stage. A matrix produces one model
+/// per task, and only the user's code knows which one was evaluated.
 fn one_model(
     cx: &mut ReadContext<'_>,
     draft: &PipelineDraft,

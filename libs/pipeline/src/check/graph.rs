@@ -1,5 +1,5 @@
-//! The order of the stages, or the circle that forbids one. Loops only: a file may have thousands of
-//! stages (RELIABILITY A2).
+//! Sorts stages topologically and reports dependency cycles. Uses no recursion, because a file may
+//! have thousands of stages (RELIABILITY A2).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -8,13 +8,14 @@ use crate::codes::Code;
 use crate::model::Stage;
 use crate::read::{PipelineDraft, ReadContext, StageDraft};
 
-/// A stage with the names of all that it waits for.
+/// Converts a draft into a stage whose `needs` lists all its explicit and implicit dependencies.
 pub(super) fn with_needs(draft: StageDraft) -> Stage {
     let needs: BTreeSet<_> = draft.links.into_iter().map(|link| link.to).collect();
     Stage { needs: needs.into_iter().collect(), ..draft.stage }
 }
 
-/// The indexes of the stages, each behind what it needs, else in the order of the file.
+/// Returns the stage indices in dependency order, with ties in file order. Reports a cycle and
+/// returns `None` if there is one.
 pub(super) fn order(cx: &mut ReadContext<'_>, draft: &PipelineDraft) -> Option<Vec<usize>> {
     let index: BTreeMap<_, _> =
         draft.stages.iter().enumerate().map(|(i, s)| (s.stage.name.as_str(), i)).collect();
@@ -35,7 +36,7 @@ pub(super) fn order(cx: &mut ReadContext<'_>, draft: &PipelineDraft) -> Option<V
     }
 }
 
-/// The path of the circle, each edge with its place.
+/// Reports a dependency cycle, with the source location of each edge.
 fn report(cx: &mut ReadContext<'_>, draft: &PipelineDraft, circle: &[usize]) {
     let name = |index: usize| &draft.stages[index].stage.name;
     let path: Vec<_> = circle.iter().chain(circle.first()).map(|i| name(*i).as_str()).collect();
@@ -57,7 +58,7 @@ fn report(cx: &mut ReadContext<'_>, draft: &PipelineDraft, circle: &[usize]) {
     cx.help("remove one of these needs");
 }
 
-/// The most edges of a circle that are shown, each with its place.
+/// Maximum number of a cycle's edges to show with their source locations.
 const EDGES_SHOWN: usize = 10;
 
 fn shorten(path: &[&str]) -> String {
@@ -69,8 +70,9 @@ fn shorten(path: &[&str]) -> String {
     format!("{} -> ({left_out} more) -> {}", head.join(" -> "), tail.join(" -> "))
 }
 
-/// Orders `0..needs.len()` so that each stands behind its needs, the smallest first where there is a
-/// choice; or gives a circle, each of whose members needs the next. O((V + E) log V), no recursion.
+/// Sorts `0..needs.len()` topologically, taking the smallest index first when there is a choice. On
+/// failure, returns a cycle in which each member depends on the next. Runs in O((V + E) log V)
+/// without recursion.
 pub(crate) fn topological(needs: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
     let mut waiting: Vec<usize> = needs.iter().map(Vec::len).collect();
     let mut dependants: Vec<Vec<usize>> = vec![Vec::new(); needs.len()];
@@ -97,7 +99,8 @@ pub(crate) fn topological(needs: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>
     Err(circle(needs, &waiting))
 }
 
-/// Follows unmet needs until a stage comes again. Each stage left over has one.
+/// Finds a cycle by following unmet dependencies until a stage repeats. Every unsorted stage has an
+/// unmet dependency.
 fn circle(needs: &[Vec<usize>], waiting: &[usize]) -> Vec<usize> {
     let mut position: BTreeMap<usize, usize> = BTreeMap::new();
     let mut path = Vec::new();
@@ -105,7 +108,7 @@ fn circle(needs: &[Vec<usize>], waiting: &[usize]) -> Vec<usize> {
     while let Some(index) = next {
         if let Some(start) = position.get(&index) {
             let mut circle = path.split_off(*start);
-            // From the stage that stands first in the file.
+            // Start the cycle at the stage that comes first in the file.
             let first = circle.iter().enumerate().min_by_key(|(_, i)| **i).map_or(0, |(p, _)| p);
             circle.rotate_left(first);
             return circle;
@@ -131,7 +134,7 @@ mod tests {
 
     #[test]
     fn a2_a_circle_is_named_from_its_first_stage() {
-        // 3 only leads into the circle 0 -> 2 -> 1 -> 0.
+        // Stage 3 depends on the cycle `0 -> 2 -> 1 -> 0` but is not part of it.
         let needs = [vec![2], vec![0], vec![1], vec![2]];
         assert_eq!(topological(&needs), Err(vec![0, 2, 1]));
         assert_eq!(topological(&[vec![], vec![1]]), Err(vec![1]));

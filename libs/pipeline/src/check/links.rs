@@ -1,4 +1,4 @@
-//! Every stage and output that is mentioned must exist.
+//! Checks that every referenced stage and output exists.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ fn known_output(
     output: &Name,
     span: &std::ops::Range<usize>,
 ) {
-    // Outputs that were refused are declared all the same.
+    // An output that failed to parse still counts as declared.
     let spot = crate::read::StagePart::Output(output.clone());
     if target.stage.outputs.contains_key(output) || target.spans.contains_key(&spot) {
         return;

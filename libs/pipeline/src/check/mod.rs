@@ -1,4 +1,5 @@
-//! Second pass: references are followed, the graph is ordered, names and expressions are checked.
+//! The second pass over a pipeline file: resolves references, orders the stage graph, and checks
+//! names and expressions.
 
 mod collisions;
 mod expressions;
@@ -14,8 +15,8 @@ use runyard_types::PipelineName;
 use crate::model::{Pipeline, Stage};
 use crate::read::{PipelineDraft, ReadContext};
 
-/// Checks what the first pass left. `None` where the graph has no order or the name is missing; the
-/// findings say why.
+/// Validates the draft from the first pass and builds the pipeline. Returns `None` if the graph has
+/// a cycle or the name is missing; the diagnostics give the reason.
 pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Option<Pipeline> {
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);

@@ -1,4 +1,5 @@
-//! Secrets that stages are given: named at the top, and in no variable that the stage has already.
+//! Checks that each secret a stage uses is declared at the top level and does not collide with one
+//! of the stage's variables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use crate::model::SecretName;
 use crate::read::{PipelineDraft, ReadContext, StagePart};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
-    // Nearness is measured in lower case.
+    // Suggestions are matched in lower case.
     let known: BTreeMap<String, &SecretName> =
         draft.secrets.keys().map(|name| (name.as_str().to_lowercase(), name)).collect();
     let mut given: BTreeSet<&SecretName> = BTreeSet::new();

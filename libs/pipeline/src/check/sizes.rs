@@ -1,4 +1,4 @@
-//! How many tasks a run would have, counted before anything is expanded (RELIABILITY A3).
+//! Enforces the task limits per stage and per run before any matrix is expanded (RELIABILITY A3).
 
 use crate::codes::Code;
 use crate::matrix::{MatrixError, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand, points_before_exclude};
@@ -14,7 +14,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
         };
         match tasks.filter(|tasks| *tasks <= STAGE_TASKS_MAX) {
             Some(tasks) => {
-                // At most 20,000 stages of 4,096 tasks.
+                // Cannot overflow: there are at most 20,000 stages of 4,096 tasks.
                 total += tasks;
                 if let Some(Err(MatrixError::Empty)) = stage.stage.matrix.as_ref().map(expand) {
                     let message = format!("`exclude` leaves no task of `{}`", stage.stage.name);

@@ -1,5 +1,5 @@
-//! What commands read: parameters that nobody does, and variables that nobody sets. Warnings only,
-//! because a program may read its environment unseen.
+//! Warns about unused parameters, variables that will not be set, and `torchrun` in commands. These
+//! are only warnings, because a script can read its environment in ways that are not visible here.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ fn unused(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             used.extend(template.references().filter_map(|(reference, _)| parameter(reference)));
         }
     }
-    // An escape such as `os.environ["RUNYARD_PARAM_LR"]` in a command counts as well.
+    // Also count mentions without `$`, such as `os.environ["RUNYARD_PARAM_LR"]`.
     let read: BTreeSet<_> =
         stages().filter_map(Stage::command).flat_map(|run| mentions(run, false)).collect();
     for (name, span) in &draft.param_names {
@@ -56,7 +56,8 @@ fn parameter(reference: &Reference) -> Option<String> {
     }
 }
 
-/// The `RUNYARD_…` words of a command; only those behind a `$` where `expanded` is set.
+/// Returns the `RUNYARD_…` words in a command. If `expanded` is set, returns only those preceded by
+/// `$` or `${`.
 fn mentions(run: &str, expanded: bool) -> impl Iterator<Item = &str> {
     run.match_indices("RUNYARD_").filter_map(move |(at, _)| {
         let before = &run[..at];
@@ -90,7 +91,8 @@ fn unknown(cx: &mut ReadContext<'_>, stage: &StageDraft, params: &[String]) {
         let place = cx.inner(&stage.spot(&StagePart::Run), run, &(at..at + word.len()));
         cx.warn(Code::UnknownVariable, &place, message);
         let near = crate::diagnostic::nearest(word, known.iter().map(String::as_str));
-        // All of them begin alike, so nearness needs the end to be near too.
+        // All candidates share a prefix, which inflates their similarity, so also require a small
+        // edit distance.
         match near.filter(|near| strsim::levenshtein(near, word) <= 3) {
             Some(near) => cx.help(format!("did you mean `${near}`?")),
             None => cx.help("declare the input, parameter or axis that it stands for"),

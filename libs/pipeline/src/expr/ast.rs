@@ -1,23 +1,23 @@
-//! The tree of an expression, kept in a list: children before parents, so that dropping, walking and
-//! comparing it never recurse.
+//! The syntax tree of an expression. Nodes are stored in a flat list, children before parents, so
+//! that dropping, iterating and comparing a tree never recurse.
 
 use std::fmt;
 use std::ops::Range;
 
 use crate::expr::{DEPTH_MAX, ExprError, ExprErrorKind, Value};
 
-/// A name that an expression mentions.
+/// A name that an expression refers to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reference {
     /// `params.NAME`
     Param(String),
-    /// `git.NAME`; empty outside git.
+    /// `git.NAME`; empty outside a Git repository.
     Git(String),
     /// `matrix.AXIS`
     Matrix(String),
     /// `stage.metrics["NAME"]`
     Metric { stage: String, name: String },
-    /// `stage.values.KEY`, a line `KEY=…` of the stage's `$RUNYARD_OUTPUT`.
+    /// `stage.values.KEY`, set by a `KEY=…` line in the stage's `$RUNYARD_OUTPUT`.
     StageValue { stage: String, key: String },
 }
 
@@ -33,12 +33,12 @@ impl fmt::Display for Reference {
     }
 }
 
-/// A question about the stages that this one needs.
+/// A status function, which tests the outcome of a stage's dependencies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// All of them succeeded.
+    /// All dependencies succeeded.
     Success,
-    /// At least one failed.
+    /// At least one dependency failed.
     Failure,
 }
 
@@ -51,7 +51,7 @@ pub(super) enum ExprNode {
     Literal(Value),
     Name(Reference),
     Status(Status),
-    /// `always()`: true, and a status function.
+    /// `always()`: evaluates to true and counts as a status function.
     Always,
     Not(NodeId),
     Negate(NodeId),
@@ -66,7 +66,7 @@ pub(super) enum ExprNode {
     Call(Function, Vec<NodeId>),
 }
 
-/// Operators with two operands.
+/// A binary operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BinaryOp {
     Or,
@@ -106,7 +106,8 @@ impl BinaryOp {
     }
 }
 
-/// Functions; those on strings are also written `text.startsWith("x")`.
+/// A built-in function. String functions can also be called as methods, as in
+/// `text.startsWith("x")`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Function {
     Size,
@@ -151,19 +152,20 @@ pub(super) struct Ast {
 struct AstItem {
     node: ExprNode,
     span: Range<usize>,
-    /// How deep a walk below this node recurses.
+    /// The recursion depth needed to walk this node's subtree.
     height: usize,
 }
 
 impl Ast {
-    /// Adds a node whose children are there already; refused where the tree would grow too high.
+    /// Appends a node whose children have already been added. Fails if the tree would be deeper
+    /// than `DEPTH_MAX`.
     pub(super) fn push(&mut self, node: ExprNode, span: Range<usize>) -> Result<NodeId, ExprError> {
         let below =
             |ids: &[NodeId]| ids.iter().map(|id| self.item(*id).height + 1).max().unwrap_or(0);
         let height = match &node {
             ExprNode::Literal(_) | ExprNode::Name(_) | ExprNode::Status(_) | ExprNode::Always => 0,
             ExprNode::Not(operand) | ExprNode::Negate(operand) => below(&[*operand]),
-            // The left side of a chain is walked in a loop.
+            // The left side of an operator chain is walked in a loop, so it adds no depth.
             ExprNode::Binary(_, left, right) => self.item(*left).height.max(below(&[*right])),
             ExprNode::Choose { condition, yes, no } => below(&[*condition, *yes, *no]),
             ExprNode::List(items) => below(items),
@@ -192,7 +194,7 @@ impl Ast {
         self.item(id).span.clone()
     }
 
-    /// The last node, which is the parent of all; a parsed tree has one.
+    /// Returns the root, which is the last node. A parsed tree always has one.
     pub(super) fn root(&self) -> Option<NodeId> {
         Some(NodeId(u32::try_from(self.items.len().checked_sub(1)?).ok()?))
     }

@@ -1,5 +1,5 @@
-//! The value of a tree. Recursion is bounded by the nesting that the parser allowed: chains of
-//! operators lean to the left, and their left side is walked in a loop.
+//! Evaluates a syntax tree. Recursion is bounded by the parser's nesting limit: operator chains are
+//! left-associative, and their left side is walked in a loop.
 
 use std::ops::Range;
 
@@ -66,7 +66,7 @@ impl Evaluator<'_> {
         }
     }
 
-    /// A chain of operators, from its leftmost operand on.
+    /// Evaluates a chain of binary operators iteratively, starting with the leftmost operand.
     fn chain(&mut self, id: NodeId) -> Result<Value, ExprError> {
         let mut pending: Vec<(BinaryOp, NodeId, Range<usize>)> = Vec::new();
         let mut leftmost = id;

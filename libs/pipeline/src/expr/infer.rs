@@ -1,4 +1,4 @@
-//! The type of a tree, before there are values.
+//! Infers the type of an expression without evaluating it.
 
 use crate::expr::ast::{Ast, ExprNode, NodeId};
 use crate::expr::ops::{binary_type, call_type};
@@ -23,7 +23,7 @@ fn demand(
     Err(ExprError::new(ExprErrorKind::Type, ast.span(id), message))
 }
 
-/// Recursion is bounded as in the evaluator.
+/// Infers the type of a node. As in the evaluator, the parser's nesting limit bounds the recursion.
 fn kind(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: NodeId) -> Result<Type, ExprError> {
     let of = |id: NodeId| kind(ast, types, id);
     match ast.node(id) {

@@ -1,4 +1,4 @@
-//! Text to tokens.
+//! Splits an expression into tokens.
 
 use std::ops::Range;
 
@@ -15,13 +15,13 @@ pub(super) enum Token {
     Symbol(&'static str),
 }
 
-/// Longer symbols stand before those that begin them.
+/// Matched in order, so each symbol must come before any symbol that is a prefix of it.
 const SYMBOLS: &[&str] = &[
     "||", "&&", "==", "!=", "<=", ">=", "<", ">", "!", "+", "-", "*", "/", "%", "(", ")", "[", "]",
     ",", ".", "?", ":",
 ];
 
-/// All tokens of `source` with their bytes.
+/// Returns all tokens of `source` with their byte ranges.
 pub(super) fn tokens(source: &str) -> Result<Vec<(Token, Range<usize>)>, ExprError> {
     let mut tokens = Vec::new();
     let mut at = 0;
@@ -60,7 +60,7 @@ fn number(rest: &str, at: usize) -> Result<(Token, usize), ExprError> {
     let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
     let mut len = digits(0);
     let mut is_float = false;
-    // `1.size()` is no number with a fraction.
+    // A dot starts a fraction only if a digit follows, so `1.size()` is a method call.
     if bytes.get(len) == Some(&b'.') && bytes.get(len + 1).is_some_and(u8::is_ascii_digit) {
         len += 1;
         len += digits(len);

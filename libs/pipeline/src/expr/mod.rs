@@ -1,8 +1,9 @@
-//! Expressions: a subset of CEL for `if:` and `${{ }}`, typed, without loops and without recursion
-//! that input could deepen.
+//! The expression language for `if:` and `${{ }}`: a typed subset of CEL, with no loops and no
+//! unbounded recursion.
 //!
-//! Invariant: neither parsing nor evaluating panics or overflows the stack, whatever the text: at most
-//! [`SOURCE_BYTES_MAX`] bytes, [`DEPTH_MAX`] levels of nesting, [`STEPS_MAX`] steps (RELIABILITY A4).
+//! Invariant: no input makes parsing or evaluation panic or overflow the stack. Expressions are
+//! limited to [`SOURCE_BYTES_MAX`] bytes, [`DEPTH_MAX`] levels of nesting and [`STEPS_MAX`] steps
+//! (RELIABILITY A4).
 
 mod ast;
 mod eval;
@@ -21,37 +22,37 @@ pub use value::{Type, Value};
 
 use ast::Ast;
 
-/// The longest expression, in bytes.
+/// Maximum length of an expression, in bytes.
 pub const SOURCE_BYTES_MAX: usize = 4_096;
-/// The deepest nesting of parentheses, lists, calls, indexes, unary operators and `? :`.
+/// Maximum nesting depth of parentheses, lists, calls, indexes, unary operators and `? :`.
 pub const DEPTH_MAX: usize = 32;
-/// The most nodes that one evaluation visits.
+/// Maximum number of nodes visited in one evaluation.
 pub const STEPS_MAX: usize = 10_000;
-/// The longest string that an expression makes, in bytes.
+/// Maximum length of a string that an expression produces, in bytes.
 pub const STRING_BYTES_MAX: usize = 64 * 1024;
 
-/// What kind of fault an [`ExprError`] is.
+/// The category of an [`ExprError`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExprErrorKind {
-    /// The text is no expression.
+    /// The text is not a valid expression.
     Syntax,
-    /// It is larger or deeper than allowed, or took too many steps.
+    /// The expression is too large, too deeply nested, or took too many steps.
     Limit,
-    /// Values of these types do not go together.
+    /// The operand types are incompatible.
     Type,
     /// A name has no value.
     Undefined,
-    /// A number does not fit, or a division by zero.
+    /// Numeric overflow or division by zero.
     Arithmetic,
 }
 
-/// Why an expression could not be read or has no value.
+/// An error from parsing, type-checking or evaluating an expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ExprError {
     pub kind: ExprErrorKind,
     pub message: String,
-    /// Bytes of the expression's source.
+    /// The byte range in the expression's source.
     pub span: Range<usize>,
 }
 
@@ -61,11 +62,12 @@ impl ExprError {
     }
 }
 
-/// Where an expression's names get their values.
+/// Supplies the values of the names in an expression.
 pub trait Env {
-    /// The value of a reference; `None` is an error of the evaluation, never a false.
+    /// Returns the value of a reference. `None` causes an evaluation error; it is never treated as
+    /// false.
     fn get(&self, reference: &Reference) -> Option<Value>;
-    /// What `success()` and `failure()` answer about the stages that this one needs.
+    /// Returns the result of `success()` or `failure()` for the stage's dependencies.
     fn status(&self, status: Status) -> bool;
 }
 
@@ -79,41 +81,43 @@ impl Expr {
     /// Parses `source`.
     ///
     /// # Errors
-    /// [`ExprErrorKind::Syntax`] and [`ExprErrorKind::Limit`], with the place in `source`.
+    /// Returns [`ExprErrorKind::Syntax`] or [`ExprErrorKind::Limit`], with a span in `source`.
     pub fn parse(source: &str) -> Result<Self, ExprError> {
         parser::parse(source).map(|ast| Self { ast })
     }
 
-    /// Every name the expression mentions, with its place, in the order of the source.
+    /// Returns every name that the expression refers to, with its span, in source order.
     pub fn references(&self) -> impl Iterator<Item = (&Reference, Range<usize>)> {
         self.ast.references()
     }
 
-    /// Whether it calls a status function, which replaces the implied `success()`.
+    /// Returns whether the expression calls a status function, which replaces the implicit
+    /// `success()`.
     pub fn asks_status(&self) -> bool {
         self.ast.asks_status()
     }
 
-    /// The type of the expression, where `types` says those of its names.
+    /// Infers the expression's type, using `types` for the types of its names.
     ///
     /// # Errors
-    /// [`ExprErrorKind::Type`] with the place of the operands that do not go together.
+    /// Returns [`ExprErrorKind::Type`] with the span of the incompatible operands.
     pub fn infer(&self, types: &dyn Fn(&Reference) -> Type) -> Result<Type, ExprError> {
         infer::infer(&self.ast, types)
     }
 
-    /// The value of the expression.
+    /// Evaluates the expression.
     ///
     /// # Errors
-    /// Any kind but `Syntax`; names without a value are `Undefined`.
+    /// May return any error kind except `Syntax`. A name without a value gives `Undefined`.
     pub fn eval(&self, env: &dyn Env) -> Result<Value, ExprError> {
         eval::eval(&self.ast, env)
     }
 
-    /// The value of a condition. Without a status function it also asks for `success()`.
+    /// Evaluates the expression as a condition. Unless it calls a status function, `success()` must
+    /// also hold.
     ///
     /// # Errors
-    /// As [`Expr::eval`]; a value that is no bool is a `Type` error.
+    /// Fails like [`Expr::eval`], and with a `Type` error if the result is not a bool.
     pub fn holds(&self, env: &dyn Env) -> Result<bool, ExprError> {
         if !self.asks_status() && !env.status(Status::Success) {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! What operators and functions do with values.
+//! Typing rules and implementations of the operators and built-in functions.
 
 use std::cmp::Ordering;
 
@@ -6,14 +6,14 @@ use crate::expr::ast::{BinaryOp, Function};
 use crate::expr::{ExprErrorKind, STRING_BYTES_MAX, Type, Value};
 use crate::params::{TWO_63, compare_int};
 
-/// A fault without its place, which the caller knows.
+/// An error without a span, which the caller adds.
 pub(super) type OpError = (ExprErrorKind, String);
 
 fn mismatch(op: BinaryOp, left: Type, right: Type) -> OpError {
     (ExprErrorKind::Type, format!("`{}` between {left} and {right}", op.symbol()))
 }
 
-/// The type of `left op right`; `Any` goes with everything.
+/// Returns the type of `left op right`. `Any` is compatible with every type.
 pub(super) fn binary_type(op: BinaryOp, left: Type, right: Type) -> Result<Type, OpError> {
     use Type::{Any, Bool, Float, Int, List, String};
     let numeric = |t: Type| matches!(t, Int | Float | Any);
@@ -43,7 +43,7 @@ pub(super) fn binary_type(op: BinaryOp, left: Type, right: Type) -> Result<Type,
     result.ok_or_else(|| mismatch(op, left, right))
 }
 
-/// The order of two values; `None` beside NaN.
+/// Compares two values. Returns `None` if either is NaN or their types have no ordering.
 fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     match (left, right) {
         (Value::Int(a), Value::Int(b)) => Some(a.cmp(b)),
@@ -65,7 +65,7 @@ fn equal(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// `left op right`. `&&` and `||` are decided by the evaluator, which may skip the right side.
+/// Evaluates `left op right`. The evaluator handles the short-circuiting of `&&` and `||`.
 pub(super) fn binary(op: BinaryOp, left: Value, right: Value) -> Result<Value, OpError> {
     binary_type(op, left.kind(), right.kind())?;
     let order =
@@ -127,7 +127,8 @@ fn arithmetic(op: BinaryOp, left: Value, right: Value) -> Result<Value, OpError>
                 BinaryOp::Divide => a / b,
                 _ => return Err(mismatch(op, kinds.0, kinds.1)),
             };
-            // A metric may be NaN or infinite; a calculation does not become so by itself.
+            // A metric may be NaN or infinite, but a non-finite result from finite operands is an
+            // overflow error.
             if !result.is_finite() && a.is_finite() && b.is_finite() {
                 return Err(arithmetic_fault(op, false));
             }
@@ -150,7 +151,7 @@ fn too_long() -> String {
     format!("a string grew beyond {STRING_BYTES_MAX} bytes")
 }
 
-/// The nearest float.
+/// Converts a number to the nearest float.
 fn as_float(value: &Value) -> Option<f64> {
     match value {
         Value::Int(value) => Some(*value as f64),
@@ -159,7 +160,7 @@ fn as_float(value: &Value) -> Option<f64> {
     }
 }
 
-/// The type of a call, its arguments counted by the parser.
+/// Returns the result type of a call. The parser has already checked the number of arguments.
 pub(super) fn call_type(function: Function, arguments: &[Type]) -> Result<Type, OpError> {
     use Type::{Any, Bool, Float, Int, List, String};
     let (allowed, result): (&[Type], Type) = match function {
@@ -178,7 +179,7 @@ pub(super) fn call_type(function: Function, arguments: &[Type]) -> Result<Type, 
     }
 }
 
-/// The value of a call.
+/// Evaluates a function call.
 pub(super) fn call(function: Function, arguments: &[Value]) -> Result<Value, OpError> {
     let kinds: Vec<_> = arguments.iter().map(Value::kind).collect();
     call_type(function, &kinds)?;
@@ -197,7 +198,7 @@ pub(super) fn call(function: Function, arguments: &[Value]) -> Result<Value, OpE
         }
         (Function::ToInt, [Value::Int(value)]) => Value::Int(*value),
         (Function::ToInt, [Value::Float(value)]) => {
-            // Truncates; what lies within the bounds fits.
+            // The cast truncates, and any value within these bounds fits in an `i64`.
             if !(-TWO_63..TWO_63).contains(value) {
                 return Err(convert(format!("`{value}` does not fit an int")));
             }
@@ -224,7 +225,7 @@ fn count(value: usize) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-/// A value as text, as `string()` and `${{ }}` write it.
+/// Formats a value as `string()` and `${{ }}` do.
 pub(super) fn text_of(value: &Value) -> Result<String, OpError> {
     Ok(match value {
         Value::Bool(value) => value.to_string(),

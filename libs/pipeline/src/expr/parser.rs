@@ -1,5 +1,5 @@
-//! Tokens to a tree, by precedence climbing. Nesting is counted; the chains of one level
-//! (`a + b + c`) are loops.
+//! Parses tokens into a syntax tree by precedence climbing. Nesting depth is limited, and chains at
+//! one precedence level (`a + b + c`) are parsed in a loop.
 
 use std::ops::Range;
 
@@ -39,7 +39,7 @@ struct Parser {
     ast: Ast,
 }
 
-/// The binding power of `? :`, the weakest.
+/// The binding power of `? :`, which has the lowest precedence.
 const CHOOSE_POWER: u8 = 1;
 
 fn operator(token: &Token) -> Option<(BinaryOp, u8)> {
@@ -67,7 +67,7 @@ impl Parser {
         self.tokens.get(self.at).map(|(token, _)| token)
     }
 
-    /// The bytes of the next token, or the end of the source.
+    /// Returns the span of the next token, or an empty span at the end of the source.
     fn here(&self) -> Range<usize> {
         self.tokens.get(self.at).map_or(self.end..self.end, |(_, span)| span.clone())
     }
@@ -85,7 +85,7 @@ impl Parser {
         Err(syntax(self.here(), format!("`{symbol}` is missing here")))
     }
 
-    /// Runs `parse` one level deeper.
+    /// Runs `parse` one nesting level deeper, enforcing the depth limit.
     fn nested<T>(
         &mut self,
         parse: impl FnOnce(&mut Self) -> Result<T, ExprError>,
@@ -100,7 +100,7 @@ impl Parser {
         result
     }
 
-    /// Operators that bind more strongly than `power`.
+    /// Parses an expression whose operators bind more tightly than `power`.
     fn expression(&mut self, power: u8) -> Result<NodeId, ExprError> {
         let mut left = self.unary()?;
         while let Some((op, op_power)) = self.peek().and_then(operator) {
@@ -136,7 +136,7 @@ impl Parser {
         self.ast.push(node, span)
     }
 
-    /// `x[i]` and `x.method(…)`.
+    /// Parses the postfix forms `x[i]` and `x.method(…)`.
     fn postfix(&mut self) -> Result<NodeId, ExprError> {
         let mut value = self.primary()?;
         loop {
@@ -200,7 +200,7 @@ impl Parser {
         self.ast.push(ExprNode::Literal(value), span)
     }
 
-    /// Items up to `close`, which is eaten.
+    /// Parses comma-separated items up to and including `close`.
     fn list(&mut self, close: &str) -> Result<Vec<NodeId>, ExprError> {
         let mut items = Vec::new();
         if self.eat(close) {
@@ -232,7 +232,8 @@ impl Parser {
         self.ast.push(node, span.start..end)
     }
 
-    /// The arguments behind `(`, after the receiver where there is one.
+    /// Parses the arguments after `(` and appends them to `arguments`, which holds the receiver of
+    /// a method call.
     fn call(
         &mut self,
         function: Function,
@@ -250,7 +251,8 @@ impl Parser {
         self.ast.push(ExprNode::Call(function, arguments), start..end)
     }
 
-    /// `params.x`, `git.x`, `matrix.x`, `stage.metrics["x"]`, `stage.values.x`, `stages["s"].…`
+    /// Parses a reference: `params.x`, `git.x`, `matrix.x`, `stage.metrics["x"]`, `stage.values.x`
+    /// or `stages["s"].…`.
     fn reference(&mut self, root: String, span: Range<usize>) -> Result<NodeId, ExprError> {
         let reference = match root.as_str() {
             "params" => Reference::Param(self.member("params.lr")?),
@@ -285,7 +287,7 @@ impl Parser {
         self.ast.push(ExprNode::Name(reference), span.start..end)
     }
 
-    /// `.name` or `["name"]`.
+    /// Parses a member access: `.name` or `["name"]`.
     fn member(&mut self, example: &str) -> Result<String, ExprError> {
         if self.eat(".") {
             return self.word("a name").map(|(word, _)| word);

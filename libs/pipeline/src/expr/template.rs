@@ -1,12 +1,12 @@
-//! Text with `${{ expressions }}` in it. What an expression gives is inserted as it is and never
-//! read again (RELIABILITY A4).
+//! String templates containing `${{ expressions }}`. An expression's result is inserted verbatim
+//! and never expanded again (RELIABILITY A4).
 
 use std::ops::Range;
 
 use crate::expr::ops::text_of;
 use crate::expr::{Env, Expr, ExprError, ExprErrorKind, Reference, STRING_BYTES_MAX};
 
-/// A parsed text.
+/// A parsed string template.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Template {
     parts: Vec<TemplateSegment>,
@@ -15,15 +15,15 @@ pub struct Template {
 #[derive(Debug, Clone, PartialEq)]
 enum TemplateSegment {
     Text(String),
-    /// With the place of its source in the text.
+    /// An expression and its byte offset in the template.
     Expression(Expr, usize),
 }
 
 impl Template {
-    /// Parses `text`.
+    /// Parses `text` as a template.
     ///
     /// # Errors
-    /// As [`Expr::parse`], with places in `text`; also for a `${{` that is not closed.
+    /// Fails like [`Expr::parse`], with spans in `text`, and also on an unclosed `${{`.
     pub fn parse(text: &str) -> Result<Self, ExprError> {
         let mut parts = Vec::new();
         let mut at = 0;
@@ -46,7 +46,7 @@ impl Template {
         Ok(Self { parts })
     }
 
-    /// The expressions with their offset in the text.
+    /// Returns the expressions with their byte offsets in the template.
     pub fn expressions(&self) -> impl Iterator<Item = (&Expr, usize)> {
         self.parts.iter().filter_map(|part| match part {
             TemplateSegment::Text(_) => None,
@@ -54,17 +54,18 @@ impl Template {
         })
     }
 
-    /// Every name that the text mentions, with its place in it.
+    /// Returns every name that the template refers to, with its span in the template.
     pub fn references(&self) -> impl Iterator<Item = (&Reference, Range<usize>)> {
         self.expressions().flat_map(|(expr, at)| {
             expr.references().map(move |(name, span)| (name, span.start + at..span.end + at))
         })
     }
 
-    /// The text with the value of each expression in its place.
+    /// Renders the template, replacing each expression with its value.
     ///
     /// # Errors
-    /// As [`Expr::eval`], with places in the text; a list has no text.
+    /// Fails like [`Expr::eval`], with spans in the template, and also if an expression evaluates
+    /// to a list.
     pub fn render(&self, env: &dyn Env) -> Result<String, ExprError> {
         let mut out = String::new();
         for part in &self.parts {
@@ -91,7 +92,7 @@ fn shift(mut error: ExprError, by: usize) -> ExprError {
     error
 }
 
-/// The next `}}` that is not inside a quoted text.
+/// Finds the next `}}` outside a quoted string.
 fn closing(text: &str, start: usize) -> Option<usize> {
     let bytes = text.as_bytes();
     let mut quote = None;

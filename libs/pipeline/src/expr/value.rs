@@ -1,4 +1,4 @@
-//! Values and their types.
+//! Expression values and their types.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ pub enum Value {
     List(Vec<Value>),
 }
 
-/// The type of a value, or [`Type::Any`] where only the evaluation can tell.
+/// The type of a value, or [`Type::Any`] if it is known only at evaluation time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Type {
     Bool,
@@ -42,7 +42,7 @@ impl fmt::Display for Type {
 }
 
 impl Value {
-    /// The value's type.
+    /// Returns the value's type.
     pub fn kind(&self) -> Type {
         match self {
             Self::Bool(_) => Type::Bool,

@@ -1,32 +1,36 @@
-//! What a stage leaves while it runs, so that another attempt can go on from there.
+//! Checkpoint settings, which let a later attempt of a stage resume from saved progress.
 
 use runyard_types::DurationMs;
 use serde::{Deserialize, Serialize};
 
 use crate::model::Collect;
 
-/// How a stage saves its checkpoints, and how it is asked for a last one.
+/// How a stage saves checkpoints, and how it is asked for a final one before it is stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// The folder whose entries are checkpoints, relative to the workspace, without a trailing `/`.
+    /// The directory whose entries are checkpoints, relative to the workspace and without a
+    /// trailing `/`.
     pub path: String,
-    /// So many of the newest are kept.
+    /// The number of most recent checkpoints to retain.
     pub keep: u32,
-    /// What the stage's processes get before they are stopped.
+    /// The signal sent to the stage's processes before they are stopped.
     pub signal: Notice,
-    /// How long they may take then to save and leave.
+    /// The grace period after the signal, in which the processes can save a checkpoint and exit.
     pub grace: DurationMs,
-    /// Of a gang: whether a checkpoint has a part of every worker, or is the first one's alone.
+    /// For a gang, whether a checkpoint consists of a part from every worker or comes from the
+    /// first worker only.
     #[serde(default = "of_all")]
     pub from: Collect,
 }
 
 impl Checkpoint {
-    /// The folder where the file names none.
+    /// The default checkpoint directory.
     pub const PATH: &str = "checkpoints";
-    /// Bounds what a task holds in the state and in the store.
+    /// The maximum for `keep`. It bounds what a task occupies in the replicated state and the blob
+    /// store.
     pub const KEEP_MAX: u32 = 20;
-    /// A node that is drained waits for it, and so does whoever wants its devices.
+    /// The maximum for `grace`. Draining the node and preempting the task both wait for the grace
+    /// period.
     pub const GRACE_MAX: DurationMs = DurationMs(3_600_000);
 }
 
@@ -46,7 +50,7 @@ fn of_all() -> Collect {
     Collect::All
 }
 
-/// A signal that asks a stage to save and leave.
+/// A signal that asks a stage to save a checkpoint and exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Notice {
@@ -58,7 +62,7 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// Its name without `SIG`.
+    /// Returns the signal's name without the `SIG` prefix.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Usr1 => "USR1",

@@ -1,15 +1,15 @@
-//! Where inputs come from and what outputs are.
+//! The inputs and outputs of stages.
 
 use std::fmt;
 
 use runyard_types::{AliasName, ModelName, Name, StageName};
 use serde::{Deserialize, Serialize};
 
-/// A model version or a movable name for one.
+/// A model version, identified by number or by alias.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ModelAt {
-    /// The version of that number, from 1.
+    /// A version number, starting at 1.
     Version(u64),
     /// The version that the alias points to when the run starts.
     Alias(AliasName),
@@ -24,7 +24,7 @@ impl fmt::Display for ModelAt {
     }
 }
 
-/// A registered model at a version or alias, `digits@champion`.
+/// A registered model at a version or alias, such as `digits@champion`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ModelRef {
     pub name: ModelName,
@@ -37,18 +37,19 @@ impl fmt::Display for ModelRef {
     }
 }
 
-/// Where an input's content comes from.
+/// The source of an input's content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
     /// An output of another stage of the run.
     Output { stage: StageName, output: Name },
-    /// A file or folder beside the pipeline file, uploaded when the run is submitted.
+    /// A file or directory relative to the pipeline file, uploaded when the run is submitted.
     File(String),
-    /// An absolute path of the host, read-only, which the node must allow.
+    /// An absolute host path, mounted read-only. The node must allow it.
     Mount {
         path: String,
-        /// The content key takes the content, not a listing of path, size and mtime.
+        /// Whether the content key hashes the file contents instead of a listing of paths, sizes
+        /// and mtimes.
         #[serde(default)]
         digest: bool,
     },
@@ -67,32 +68,32 @@ impl fmt::Display for Source {
     }
 }
 
-/// An input of a stage; its path is in `$RUNYARD_INPUT_NAME`.
+/// An input of a stage. Its path is passed in `$RUNYARD_INPUT_NAME`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Input {
     pub source: Source,
-    /// Where in the workspace it is placed; a place of Runyard's choosing if absent.
+    /// The input's path in the workspace. If unset, Runyard chooses one.
     #[serde(default)]
     pub at: Option<String>,
 }
 
-/// Whose files make up the output of a gang.
+/// Selects the workers whose files make up a gang's output.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Collect {
-    /// Those of worker 0.
+    /// Only worker 0.
     #[default]
     First,
-    /// Those of all workers; two files of one name are an error.
+    /// All workers. Two files with the same name are an error.
     All,
 }
 
 /// An output of a stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Output {
-    /// Relative to the workspace, without a trailing `/`.
+    /// The output's path, relative to the workspace and without a trailing `/`.
     pub path: String,
-    /// `type:` of the file: `files` unless named; `model` and `dataset` are shown as such.
+    /// The output's `type:`, `files` by default. `model` and `dataset` are displayed as such.
     pub kind: String,
     #[serde(default)]
     pub from: Collect,

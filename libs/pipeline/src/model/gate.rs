@@ -1,4 +1,4 @@
-//! A gate: which results are judged, against what, by which checks, and what passes on.
+//! Gate settings: the results to check, the baseline model, the checks, and what to promote.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::ModelRef;
 
-/// The judgement of an evaluation.
+/// A gate, which checks the results of an evaluation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Gate {
-    /// The evaluation whose results are judged.
+    /// The evaluation stage whose results are checked.
     pub results: StageName,
     #[serde(default)]
     pub against: Option<Against>,
-    /// By name; never empty.
+    /// The checks by name; never empty.
     pub checks: BTreeMap<Name, Check>,
-    /// The correction for several checks.
+    /// The multiple-comparison correction.
     #[serde(default)]
     pub correct: Correction,
     #[serde(default)]
@@ -31,27 +31,28 @@ pub struct Against {
     pub model: ModelRef,
     #[serde(default)]
     pub if_none: IfNone,
-    /// The other model's earlier rows may be used though the test is not the same; recorded.
+    /// Whether the baseline's stored results may be used even if they come from a different
+    /// evaluation. The decision records this.
     #[serde(default)]
     pub stored_allow: bool,
 }
 
-/// What happens where there is nothing to compare with yet.
+/// A gate's behaviour when there is no baseline model yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IfNone {
-    /// The absolute bounds decide alone.
+    /// Only the absolute bounds decide.
     Absolute,
-    /// The gate answers `cannot_test`.
+    /// The gate's verdict is `cannot_test`.
     #[default]
     Block,
 }
 
-/// One check. Bounds and margin are in the metric's unit (`1pt` and `1%` are read as 0.01).
+/// One check of a gate. Bounds and margin are in the metric's unit (`1pt` and `1%` mean 0.01).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Check {
     pub metric: String,
-    /// `mean`, or a quantile `p1` to `p99`.
+    /// The statistic: `mean`, or a quantile from `p1` to `p99`.
     pub stat: String,
     #[serde(default)]
     pub goal: Goal,
@@ -59,22 +60,22 @@ pub struct Check {
     pub min: Option<f64>,
     #[serde(default)]
     pub max: Option<f64>,
-    /// The non-inferiority margin, at least 0; 0 asks for superiority.
+    /// The non-inferiority margin, at least 0. A margin of 0 requires superiority.
     #[serde(default)]
     pub margin: Option<f64>,
-    /// The text column whose slices are checked one by one.
+    /// A text column to slice by; each slice is checked separately.
     #[serde(default)]
     pub by: Option<String>,
-    /// One-sided, in (0, 0.5).
+    /// The one-sided significance level, in (0, 0.5).
     pub alpha: f64,
-    /// The statistical method; chosen by the data if absent.
+    /// The statistical method. If unset, it is selected from the data.
     #[serde(default)]
     pub method: Option<String>,
     #[serde(default)]
     pub on_fail: OnFail,
 }
 
-/// Which direction is better.
+/// Whether higher or lower values of a metric are better.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Goal {
@@ -83,7 +84,7 @@ pub enum Goal {
     Min,
 }
 
-/// What a failed check does.
+/// The effect of a failed check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnFail {
@@ -92,7 +93,7 @@ pub enum OnFail {
     Warn,
 }
 
-/// The correction for testing several checks.
+/// The multiple-comparison correction for a gate's checks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Correction {
@@ -103,7 +104,7 @@ pub enum Correction {
     None,
 }
 
-/// What an inconclusive gate does.
+/// The policy for an inconclusive gate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Inconclusive {
@@ -114,15 +115,15 @@ pub enum Inconclusive {
     Allow,
 }
 
-/// What becomes of the candidate that passed.
+/// How a candidate that passes the gate is promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promote {
-    /// The output that becomes a new version: of this stage,
+    /// The stage that produces the model.
     pub stage: StageName,
-    /// of this name,
+    /// The output of that stage that becomes a new model version.
     pub output: Name,
-    /// of this model,
+    /// The registered model that gets the new version.
     pub model: ModelName,
-    /// and to which this alias moves.
+    /// The alias that is moved to the new version.
     pub alias: AliasName,
 }

@@ -1,38 +1,38 @@
-//! What becomes of a stage that holds devices and leaves them idle.
+//! The policy for stages that hold GPUs but leave them idle.
 
 use runyard_types::DurationMs;
 use serde::{Deserialize, Serialize};
 
-/// When a stage's devices are idle, and what follows.
+/// Defines when a stage's devices count as idle and what action follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Idle {
-    /// One of its devices was hardly busy for so long.
+    /// How long one of the stage's devices must stay below the utilization threshold.
     pub after: DurationMs,
-    /// Hardly busy: for less than this part of the time, in thousandths.
+    /// The utilization threshold: the fraction of time that a device is busy, in thousandths.
     pub below_permille: u16,
     pub then: WhenIdle,
 }
 
 impl Idle {
-    /// Less is the time that a stage takes to read its data.
+    /// The minimum for `after`. A stage can spend a shorter time just loading its data.
     pub const AFTER_MIN: DurationMs = DurationMs(30_000);
 }
 
 impl Default for Idle {
-    /// Of a stage that says nothing of it.
+    /// Returns the policy for a stage without an `idle:` key.
     fn default() -> Self {
         Self { after: DurationMs(3_600_000), below_permille: 50, then: WhenIdle::Warn }
     }
 }
 
-/// What becomes of a stage whose devices are idle.
+/// The action taken when a stage's devices are idle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WhenIdle {
-    /// Nothing.
+    /// Do nothing.
     Allow,
-    /// It is told wherever the run is shown.
+    /// Show a warning wherever the run is displayed.
     Warn,
-    /// It is stopped, as a failure.
+    /// Stop the stage and count it as a failure.
     Stop,
 }

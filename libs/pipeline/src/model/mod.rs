@@ -1,4 +1,5 @@
-//! What a parsed file says: the types that runs keep. Growth is by optional fields.
+//! The data model of a parsed pipeline file. Runs store these types, so extend them only with
+//! optional fields.
 
 mod checkpoint;
 mod data;

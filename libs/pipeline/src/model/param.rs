@@ -25,13 +25,13 @@ impl fmt::Display for ParamType {
     }
 }
 
-/// A value of a parameter. Its text (`Display`) is what `$RUNYARD_PARAM_NAME` holds.
+/// A parameter's value. Its `Display` form is the content of `$RUNYARD_PARAM_NAME`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ParamValue {
     Bool(bool),
     Int(i64),
-    /// Always finite.
+    /// A float, which is always finite.
     Float(f64),
     String(String),
 }
@@ -41,7 +41,7 @@ impl fmt::Display for ParamValue {
         match self {
             Self::Bool(value) => write!(f, "{value}"),
             Self::Int(value) => write!(f, "{value}"),
-            // `{:?}` is the shortest text that reads back the same and marks a float as one.
+            // `{:?}` prints the shortest text that round-trips and is recognizable as a float.
             Self::Float(value) => write!(f, "{value:?}"),
             Self::String(value) => f.write_str(value),
         }
@@ -49,7 +49,7 @@ impl fmt::Display for ParamValue {
 }
 
 impl ParamValue {
-    /// The value's type.
+    /// Returns the value's type.
     pub fn kind(&self) -> ParamType {
         match self {
             Self::Bool(_) => ParamType::Bool,
@@ -64,16 +64,16 @@ impl ParamValue {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Param {
     pub kind: ParamType,
-    /// Absent where a value must be given at submission.
+    /// The default value; `None` if a value must be given at submission.
     #[serde(default)]
     pub default: Option<ParamValue>,
-    /// The least value allowed, of int and float.
+    /// The smallest value allowed, for int and float parameters.
     #[serde(default)]
     pub min: Option<f64>,
-    /// The greatest value allowed, of int and float.
+    /// The largest value allowed, for int and float parameters.
     #[serde(default)]
     pub max: Option<f64>,
-    /// The only values allowed, if there are any.
+    /// The allowed values; empty if any value is allowed.
     #[serde(default)]
     pub choices: Vec<ParamValue>,
     #[serde(default)]

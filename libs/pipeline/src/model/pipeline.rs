@@ -1,4 +1,4 @@
-//! A parsed pipeline.
+//! The top-level type of a parsed pipeline, and its canonical JSON form.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Param, Stage};
 
-/// A pipeline whose references, names and graph were checked.
+/// A pipeline whose references, names and graph have been validated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Pipeline {
-    /// The format of the file; 1.
+    /// The file format version; always 1.
     pub version: u32,
     pub name: PipelineName,
     #[serde(default)]
     pub params: BTreeMap<Name, Param>,
-    /// In topological order: a stage stands behind all that it needs, else in the file's order.
+    /// The stages in topological order: each follows its dependencies, with ties in file order.
     pub stages: Vec<Stage>,
 }
 
 impl Pipeline {
-    /// The stage of that name.
+    /// Returns the stage with the given name.
     pub fn stage(&self, name: &str) -> Option<&Stage> {
         self.stages.iter().find(|stage| stage.name.as_str() == name)
     }
 
-    /// The pipeline as JSON with sorted keys and no spaces: equal pipelines give equal bytes.
+    /// Serializes the pipeline as JSON with sorted keys and no whitespace, so that equal pipelines
+    /// give equal bytes.
     pub fn to_canonical_json(&self) -> String {
         let value = serde_json::to_value(self).expect("all keys are strings and all floats finite");
         let mut out = String::new();
@@ -34,7 +35,7 @@ impl Pipeline {
     }
 }
 
-/// Writes `value` with the keys of its objects sorted, whatever order the JSON library keeps them in.
+/// Writes `value` with object keys sorted, regardless of the JSON library's own order.
 fn write_canonical(value: &serde_json::Value, out: &mut String) {
     use serde_json::Value;
     match value {

@@ -1,35 +1,38 @@
-//! The names of secrets.
+//! Validated names of secrets.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The longest name, in bytes.
+/// Maximum length of a name, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 
-/// The name of a secret in its project, and of the variable in which a stage finds it.
+/// A secret's name within its project, which is also the name of the environment variable that
+/// passes it to a stage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SecretName(String);
 
-/// A text that names no secret. It is not repeated: what stands in the place of a name may be the secret itself.
+/// The error returned for an invalid secret name. It omits the text, because the user may have
+/// entered the secret itself by mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SecretNameError {
-    /// No shell could name the variable.
+    /// The name is not a valid shell variable name.
     #[error(
         "a secret is named like the variable that holds it, such as HF_TOKEN: up to 128 letters, digits and `_`, no digit first"
     )]
     Malformed,
-    /// Stages find their contract there.
+    /// The name starts with `RUNYARD_`, which is reserved for the variables that Runyard passes to
+    /// stages.
     #[error("names that begin with `RUNYARD_` are of variables that Runyard sets")]
     Reserved,
 }
 
 impl SecretName {
-    /// Checks a name.
+    /// Validates a secret name.
     ///
     /// # Errors
-    /// What a name has to be.
+    /// Fails if the name is malformed or reserved.
     pub fn new(text: &str) -> Result<Self, SecretNameError> {
         let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
         let begins_well = text.bytes().next().is_some_and(|b| !b.is_ascii_digit());
@@ -42,7 +45,7 @@ impl SecretName {
         Ok(Self(text.to_owned()))
     }
 
-    /// The name.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }

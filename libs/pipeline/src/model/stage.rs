@@ -1,4 +1,4 @@
-//! A stage: what runs, with what, where, and how often.
+//! The definition of a stage: its command, inputs, environment, resources and retry policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,23 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Checkpoint, Deploy, Gate, Idle, Input, Output, SecretName};
 
-/// What a stage is for; it follows from the block that the stage has.
+/// The kind of a stage, inferred from the keys that it has.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StageKind {
-    /// A command.
+    /// Runs a command.
     #[default]
     Task,
-    /// A command that hands over examples for a gate.
+    /// Runs a command that produces per-example results for a gate.
     Evaluation,
-    /// A judgement, made by the leader.
+    /// Checks an evaluation's results. Runs on the leader.
     Gate(Gate),
-    /// A change of a deployment.
+    /// Updates a deployment.
     Deploy(Deploy),
 }
 
 impl StageKind {
-    /// The kind in one word, for people.
+    /// Returns a one-word name for the kind, for display.
     pub fn noun(&self) -> &'static str {
         match self {
             Self::Task => "task",
@@ -34,77 +34,82 @@ impl StageKind {
     }
 }
 
-/// A node of a run's graph.
+/// A stage: one vertex of a run's dependency graph.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Stage {
     pub name: StageName,
     #[serde(default)]
     pub kind: StageKind,
-    /// All stages that must have ended before this one: written, and implied by inputs, gates and conditions. Sorted.
+    /// All stages that must finish before this one, whether listed explicitly or implied by inputs,
+    /// gates and conditions. Sorted.
     #[serde(default)]
     pub needs: Vec<StageName>,
-    /// The source of the `if:` expression, checked on parsing; `success()` if absent.
+    /// The source of the `if:` expression, validated during parsing. Defaults to `success()`.
     #[serde(default)]
     pub condition: Option<String>,
-    /// The shell command of a task or evaluation. (A deployment's is in [`Deploy::run`].)
+    /// The shell command of a task or evaluation. A deployment's command is in [`Deploy::run`].
     #[serde(default)]
     pub run: Option<String>,
     #[serde(default)]
     pub inputs: BTreeMap<Name, Input>,
-    /// The inputs that another model may take the place of. A subset of `inputs`.
+    /// The inputs for which another model may be substituted. A subset of `inputs`.
     #[serde(default)]
     pub evaluates: BTreeSet<Name>,
     #[serde(default)]
     pub outputs: BTreeMap<Name, Output>,
-    /// Of each worker.
+    /// The resources of each worker.
     #[serde(default)]
     pub resources: Resources,
-    /// Workers of the gang; 1 unless written.
+    /// The number of workers in the gang; 1 by default.
     pub nodes: u32,
     #[serde(default)]
     pub launch: Launch,
-    /// The network label that all nodes of the gang must state.
+    /// The network label that every node of the gang must have.
     #[serde(default)]
     pub network: Option<String>,
     #[serde(default)]
     pub matrix: Option<Matrix>,
     #[serde(default)]
     pub retry: Retry,
-    /// The time limit of an attempt.
+    /// The timeout for one attempt.
     #[serde(default)]
     pub timeout: Option<DurationMs>,
-    /// Whether an equal content key takes the earlier result.
+    /// Whether to reuse an earlier result with the same content key.
     pub cache: bool,
-    /// Patterns of the snapshot's files that count for the content key; all if empty.
+    /// Glob patterns for the snapshot files that count towards the content key. If empty, all files
+    /// count.
     #[serde(default)]
     pub code: Vec<String>,
     #[serde(default)]
     pub python: Option<Python>,
-    /// The image that it runs in; `None`: it is a process of its host.
+    /// The container image to run in; `None` runs the stage as a host process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageRef>,
-    /// Variables of the stage; values may hold `${{ }}`, see [`expr::Template`](crate::expr::Template).
+    /// The stage's environment variables. Values may contain `${{ }}`; see
+    /// [`expr::Template`](crate::expr::Template).
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// Secrets of the project that the stage gets as variables. Only their names are ever here.
+    /// The project secrets passed to the stage as environment variables. Only names are stored
+    /// here, never values.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub secrets: BTreeSet<SecretName>,
-    /// How the parameters are appended to the command, if they are.
+    /// How parameters are appended to the command, if at all.
     #[serde(default)]
     pub args: Option<Args>,
     #[serde(default)]
     pub results: Option<Results>,
-    /// How long an unreachable node keeps the attempt before it may be placed again.
+    /// How long an unreachable node keeps the attempt before the task may be rescheduled.
     #[serde(default)]
     pub lost_after: Option<DurationMs>,
-    /// Of an exclusive stage: no two attempts of a task of it ever live at one time. It stops by itself when its node
-    /// can't reach the group, and so long after the node was last heard another attempt may begin.
+    /// The lease of an exclusive stage, whose tasks never have two live attempts at once. An
+    /// attempt stops itself when its node cannot reach the cluster, and another may start once the
+    /// node has not been seen for this long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<DurationMs>,
-    /// What it leaves while it runs, for the next attempt to go on from.
+    /// The checkpoint settings, which let the next attempt resume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Checkpoint>,
-    /// What becomes of it when it leaves its devices idle; `None`: [`Idle::default`].
+    /// The policy for idle devices; `None` means [`Idle::default`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle: Option<Idle>,
     #[serde(default)]
@@ -114,57 +119,57 @@ pub struct Stage {
 /// A grid of tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Matrix {
-    /// Values by axis, in the order written.
+    /// The values of each axis, in file order.
     pub axes: BTreeMap<Name, Vec<String>>,
-    /// Points that match all values of an entry are left out.
+    /// Exclusions: a point is skipped if it matches all values of an entry.
     #[serde(default)]
     pub exclude: Vec<BTreeMap<Name, String>>,
-    /// The first failure cancels the rest. Off unless written.
+    /// Whether the first failure cancels the remaining tasks. Off by default.
     #[serde(default)]
     pub fail_fast: bool,
-    /// The most tasks of the stage at one time.
+    /// Maximum number of the stage's tasks that run concurrently.
     #[serde(default)]
     pub max_parallel: Option<u32>,
 }
 
-/// What is tried again.
+/// A kind of unsuccessful outcome that is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RetryOn {
-    /// The machine's or Runyard's fault.
+    /// An infrastructure error, caused by the machine or by Runyard.
     Error,
-    /// The code's: exit status, out of memory, time limit.
+    /// A failure of the user's code: a nonzero exit status, out of memory or a timeout.
     Failure,
 }
 
-/// How often and when an attempt is made again.
+/// A stage's retry policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retry {
-    /// Attempts after the first.
+    /// Maximum number of attempts after the first.
     pub max: u32,
     pub on: BTreeSet<RetryOn>,
-    /// The wait before the first retry; it doubles with each.
+    /// The delay before the first retry. It doubles with each retry.
     pub backoff: DurationMs,
 }
 
 impl Default for Retry {
-    /// Errors three times, failures never.
+    /// Retries infrastructure errors three times and never retries failures.
     fn default() -> Self {
         Self { max: 3, on: BTreeSet::from([RetryOn::Error]), backoff: DurationMs(1_000) }
     }
 }
 
-/// Where a Python environment comes from.
+/// The source of a Python environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PythonSource {
-    /// A requirements file of the snapshot.
+    /// A requirements file in the snapshot.
     Requirements(String),
-    /// A `pyproject.toml`, or the folder that holds one.
+    /// A `pyproject.toml`, or the directory that contains one.
     Project(String),
-    /// A lock file of the snapshot.
+    /// A lock file in the snapshot.
     Lock(String),
-    /// An existing environment: absolute on the host, or relative to the snapshot.
+    /// An existing virtual environment: an absolute host path, or a path relative to the snapshot.
     Venv(String),
 }
 
@@ -172,7 +177,7 @@ pub enum PythonSource {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Python {
     pub source: PythonSource,
-    /// The interpreter's version, `3.11`.
+    /// The interpreter version, such as `3.11`.
     #[serde(default)]
     pub version: Option<String>,
     /// The package index, without credentials.
@@ -190,37 +195,37 @@ pub enum Args {
     Hydra,
 }
 
-/// What a row without an answer counts for.
+/// The policy for error rows (rows without an answer).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorRows {
-    /// A metric of 0.
+    /// Score the row as 0.
     #[default]
     Zero,
-    /// Nothing.
+    /// Exclude the row.
     Drop,
-    /// The stage fails.
+    /// Reject the results, so that the gate's verdict is `cannot_test`.
     Fail,
 }
 
-/// What NaN and absent values lead to.
+/// The policy for NaN and missing values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Missing {
-    /// The gate answers `cannot_test`.
+    /// The gate's verdict is `cannot_test`.
     #[default]
     CannotTest,
-    /// Rows are dropped while they are at most this fraction, in 0..1.
+    /// Drop the affected rows if they make up at most this fraction, in 0..1.
     Drop { at_most: f64 },
 }
 
-/// How an evaluation hands over its examples.
+/// Where an evaluation writes its per-example results, and how they are interpreted.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Results {
-    /// Patterns relative to the workspace; empty where the stage writes to `$RUNYARD_RESULTS/`.
+    /// Glob patterns relative to the workspace; empty if the stage writes to `$RUNYARD_RESULTS/`.
     #[serde(default)]
     pub files: Vec<String>,
-    /// The column of the id, where it is none of the usual ones.
+    /// The ID column, if it does not have one of the conventional names.
     #[serde(default)]
     pub id: Option<String>,
     #[serde(default)]
@@ -229,7 +234,7 @@ pub struct Results {
     pub missing: Missing,
 }
 
-/// The class in which a stage's tasks wait.
+/// The priority class in which a stage's tasks are queued.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Priority {
@@ -240,12 +245,13 @@ pub enum Priority {
 }
 
 impl Stage {
-    /// The variables of the stage's inputs, `RUNYARD_INPUT_X`, by input.
+    /// Returns the name of each input's `RUNYARD_INPUT_X` variable.
     pub fn input_variables(&self) -> BTreeMap<&Name, String> {
         self.inputs.keys().map(|name| (name, crate::env::input_variable(name))).collect()
     }
 
-    /// The command of a task, evaluation or deployment as written, without appended parameters.
+    /// Returns the command of a task, evaluation or deployment as written, without appended
+    /// parameters.
     pub fn command(&self) -> Option<&str> {
         match &self.kind {
             StageKind::Deploy(deploy) => Some(&deploy.run),

@@ -1,4 +1,4 @@
-//! `checkpoint:` - what a stage leaves while it runs.
+//! Parses a stage's `checkpoint:` key.
 
 use crate::codes::Code;
 use crate::model::{Checkpoint, Collect, Notice};
@@ -19,7 +19,7 @@ const SIGNALS: &[(&str, Notice)] = &[
     ("TERM", Notice::Term),
 ];
 
-/// Reads `checkpoint:`, a path or a map.
+/// Parses `checkpoint:`, which is a path or a map.
 pub(super) fn checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Checkpoint> {
     const FROM: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
     let mut checkpoint = Checkpoint::default();

@@ -1,4 +1,5 @@
-//! The reader's cursor: maps with known keys, and a growing list of findings.
+//! The state shared by all readers: checks map keys against their expected shape and collects
+//! diagnostics.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,24 +10,26 @@ use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, Severity, SourceFile, nearest, shown};
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
-/// More findings than this help nobody; a hostile file must not make millions.
+/// Maximum number of diagnostics kept. More are not useful, and a malicious file must not be able
+/// to produce millions.
 const DIAGNOSTICS_MAX: usize = 200;
 
-/// A map of the file: which keys it has, and which it will have.
+/// The expected shape of a YAML map: its supported keys, and keys that are recognized but not
+/// implemented yet.
 #[derive(Debug)]
 pub(crate) struct MapShape {
-    /// How messages call the map, such as "a stage".
+    /// The map's name in messages, such as "a stage".
     pub(crate) what: &'static str,
     pub(crate) keys: &'static [&'static str],
     pub(crate) unbuilt: &'static [(&'static str, Code)],
 }
 
-/// The file being read and what was found in it so far.
+/// The file being parsed and the diagnostics collected so far.
 #[derive(Debug)]
 pub(crate) struct ReadContext<'a> {
     pub(crate) source: SourceFile<'a>,
     diagnostics: Vec<Diagnostic>,
-    /// Where the file names files that lie beside it.
+    /// The local files that the pipeline refers to, each with the location of its first mention.
     pub(crate) files: BTreeMap<String, Label>,
 }
 
@@ -39,17 +42,17 @@ pub(crate) struct MapFields<'n> {
 }
 
 impl<'n> MapFields<'n> {
-    /// The value of `key`; the first one where the key stands twice.
+    /// Returns the value of `key`, or the first value if the key is duplicated.
     pub(crate) fn get(&self, key: &str) -> Option<&'n YamlNode> {
         self.entry(key).map(|entry| &entry.node)
     }
 
-    /// The key with its value.
+    /// Returns the entry for `key`.
     pub(crate) fn entry(&self, key: &str) -> Option<&'n MapEntry> {
         self.entries.iter().find(|entry| entry.key == key)
     }
 
-    /// The value of `key`, whose absence is reported.
+    /// Returns the value of `key`, reporting an error if it is missing.
     pub(crate) fn require(&self, cx: &mut ReadContext<'_>, key: &str) -> Option<&'n YamlNode> {
         let found = self.get(key);
         if found.is_none() {
@@ -64,20 +67,20 @@ impl<'a> ReadContext<'a> {
         Self { source, diagnostics: Vec::new(), files: BTreeMap::new() }
     }
 
-    /// Ends reading: the findings, in the order of the file.
+    /// Returns the collected diagnostics in file order, without duplicates.
     pub(crate) fn finish(mut self) -> Vec<Diagnostic> {
         self.diagnostics.sort_by_key(|d| (d.labels.first().map(|l| l.span.start), d.code));
         self.diagnostics.dedup();
         self.diagnostics
     }
 
-    /// Notes that `path`, written at `span`, must lie beside the file.
+    /// Records that `path`, mentioned at `span`, must exist relative to the pipeline file.
     pub(crate) fn beside(&mut self, path: &str, span: &Range<usize>) {
         let label = self.source.label(span.clone(), "");
         self.files.entry(path.to_owned()).or_insert(label);
     }
 
-    /// Whether anything so far refuses the file.
+    /// Returns whether any error has been reported.
     pub(crate) fn has_errors(&self) -> bool {
         self.diagnostics.iter().any(|d| d.severity == Severity::Error)
     }
@@ -99,26 +102,26 @@ impl<'a> ReadContext<'a> {
         } else if severity == Severity::Error
             && self.diagnostics.iter().all(|d| d.severity != Severity::Error)
         {
-            // However many warnings there are, an error is never lost.
+            // Replace a warning, so that reaching the limit never hides that the file has an error.
             self.diagnostics[0] = diagnostic;
         }
     }
 
-    /// The remedy of the last finding.
+    /// Sets the suggested fix of the last diagnostic.
     pub(crate) fn help(&mut self, help: impl Into<String>) {
         if let Some(last) = self.diagnostics.last_mut() {
             last.help = Some(help.into());
         }
     }
 
-    /// The text at the place of the last finding.
+    /// Sets the text of the last diagnostic's primary label.
     pub(crate) fn note(&mut self, text: impl Into<String>) {
         if let Some(label) = self.diagnostics.last_mut().and_then(|last| last.labels.first_mut()) {
             label.text = text.into();
         }
     }
 
-    /// Another place that the last finding speaks of.
+    /// Adds a related location to the last diagnostic.
     pub(crate) fn also(&mut self, span: &Range<usize>, text: impl Into<String>) {
         let label = self.source.label(span.clone(), text);
         if let Some(last) = self.diagnostics.last_mut() {
@@ -126,7 +129,8 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// "did you mean …" for the last finding, if a candidate is near.
+    /// Adds a "did you mean" hint to the last diagnostic if a candidate is similar to `word`.
+    /// Returns whether one was found.
     pub(crate) fn suggest<'c>(
         &mut self,
         word: &str,
@@ -139,7 +143,7 @@ impl<'a> ReadContext<'a> {
         found.is_some()
     }
 
-    /// The entries of a map, its keys checked against `shape`.
+    /// Returns the entries of a map, reporting keys that `shape` does not support.
     pub(crate) fn fields<'n>(
         &mut self,
         node: &'n YamlNode,
@@ -165,13 +169,14 @@ impl<'a> ReadContext<'a> {
         Some(MapFields { entries, span: &node.span, what: shape.what })
     }
 
-    /// Refuses a right key or value that this release cannot serve.
+    /// Reports a valid key or value that this release does not implement.
     pub(crate) fn not_built(&mut self, code: Code, span: &Range<usize>, thing: &str) {
         self.error(code, span, format!("{thing} is not built yet"));
         self.help(format!("`runyard explain {code}` says what works in its place"));
     }
 
-    /// The entries of a map with free names. Names that are refused are left out.
+    /// Returns the entries of a map with user-defined names. Invalid names are reported and
+    /// skipped.
     pub(crate) fn named<'n, N: Ord>(
         &mut self,
         node: &'n YamlNode,
@@ -195,7 +200,7 @@ impl<'a> ReadContext<'a> {
         named.into_iter().map(|(name, (_, entry))| (name, entry)).collect()
     }
 
-    /// The entries of a map; keys that stand twice are reported with both places.
+    /// Returns the entries of a map, reporting duplicate keys with both locations.
     fn entries<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n [MapEntry]> {
         let YamlValue::Map(entries) = &node.value else {
             self.wrong_type(node, what, "a map");
@@ -217,7 +222,7 @@ impl<'a> ReadContext<'a> {
         Some(entries)
     }
 
-    /// Reports that `what` is not `wanted`.
+    /// Reports that `what` does not have the type `wanted`.
     pub(crate) fn wrong_type(&mut self, node: &YamlNode, what: &str, wanted: &str) {
         let found = match &node.value {
             YamlValue::Null => "empty",
@@ -230,8 +235,9 @@ impl<'a> ReadContext<'a> {
         self.error(Code::WrongType, &node.span, format!("{what} is {wanted}, but this is {found}"));
     }
 
-    /// The bytes of `inner`, a range of the scalar's `text`, in the file: exact where the scalar
-    /// stands in the file as it is, the whole scalar where it is escaped or folded.
+    /// Maps `inner`, a range within a scalar's `text`, to a byte range in the file. The result is
+    /// exact if the scalar appears verbatim, and covers the whole scalar if it is escaped or
+    /// folded.
     pub(crate) fn inner(
         &self,
         span: &Range<usize>,
@@ -246,7 +252,7 @@ impl<'a> ReadContext<'a> {
     }
 }
 
-/// Words for a message: `a`, `b` or `c`.
+/// Formats alternatives for a message: `a`, `b` or `c`.
 pub(crate) fn list(words: &[&str]) -> String {
     match words {
         [] => String::new(),

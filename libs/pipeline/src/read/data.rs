@@ -1,4 +1,4 @@
-//! Inputs, outputs and variables of a stage.
+//! Parses a stage's inputs, outputs and environment variables.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,7 +19,7 @@ pub(crate) const INPUT: MapShape =
 pub(crate) const OUTPUT: MapShape =
     MapShape { what: "an output", keys: &["path", "type", "from"], unbuilt: &[] };
 
-/// Schemes whose fetching is not built yet.
+/// URL schemes that are recognized but cannot be fetched yet.
 const REMOTE: &[(&str, Code)] = &[
     ("s3://", Code::RemoteInputNotBuilt),
     ("gs://", Code::RemoteInputNotBuilt),
@@ -30,7 +30,8 @@ const REMOTE: &[(&str, Code)] = &[
     ("dataset://", Code::DatasetNotBuilt),
 ];
 
-/// Reads `inputs:` and `evaluates:`, which are inputs that another model may take the place of.
+/// Parses `inputs:` and `evaluates:`. The latter lists inputs for which another model may be
+/// substituted.
 pub(crate) fn inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     for (key, what) in [("inputs", "`inputs`"), ("evaluates", "`evaluates`")] {
         let Some(node) = fields.get(key) else { continue };
@@ -68,7 +69,7 @@ fn input(cx: &mut ReadContext<'_>, node: &YamlNode, links: &mut Vec<StageLink>) 
     Some(Input { source, at })
 }
 
-/// Reads `from:`.
+/// Parses an input's source (`from:`).
 fn source(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
@@ -123,7 +124,8 @@ fn checked_path(
     }
 }
 
-/// Reads `stage.output` or `stage.outputs.NAME`, to be followed in the second pass.
+/// Parses `stage.output` or `stage.outputs.NAME`, and records the link for the second pass to
+/// resolve.
 pub(crate) fn output_ref(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
@@ -146,7 +148,7 @@ pub(crate) fn output_ref(
     Some((stage, output))
 }
 
-/// Reads `NAME@VERSION-or-ALIAS`.
+/// Parses `NAME@VERSION-or-ALIAS`.
 pub(crate) fn model_ref(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<ModelRef> {
     let Some((name, at)) = text.split_once('@') else {
         let message = format!("`{}` says no version or alias", shown(text));
@@ -178,7 +180,7 @@ pub(crate) fn model_ref(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -
     }
 }
 
-/// Reads `outputs:`.
+/// Parses `outputs:`.
 pub(crate) fn outputs(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
     for (name, entry) in cx.named(node, "`outputs`", Name::new) {
         draft.spans.insert(StagePart::Output(name.clone()), entry.key_span.clone());
@@ -205,7 +207,7 @@ fn output(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Output> {
     Some(Output { path, kind, from: from.unwrap_or_default() })
 }
 
-/// Reads `env:`. Expressions in the values are checked in the second pass.
+/// Parses `env:`. Expressions in the values are checked in the second pass.
 pub(crate) fn env(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,

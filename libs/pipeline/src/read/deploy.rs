@@ -1,4 +1,4 @@
-//! `deploy:` - what serves a model, and how traffic moves to it.
+//! Parses a stage's `deploy:` block: the server command, readiness probe and rollout.
 
 use runyard_types::{DeploymentName, DurationMs};
 
@@ -11,7 +11,7 @@ use crate::read::draft::{StageDraft, StagePart};
 use crate::read::stage::shell;
 use crate::yaml::{YamlNode, YamlValue};
 
-/// The most replicas of a deployment.
+/// Maximum number of replicas per deployment.
 const REPLICAS_MAX: u32 = 1_000;
 const READY_WITHIN_DEFAULT: DurationMs = DurationMs(5 * 60_000);
 const DRAIN_DEFAULT: DurationMs = DurationMs(5 * 60_000);
@@ -48,7 +48,7 @@ pub(crate) const READY: MapShape = MapShape {
 pub(crate) const ROLLOUT: MapShape =
     MapShape { what: "`rollout`", keys: &["strategy", "steps", "hold"], unbuilt: &[] };
 
-/// Reads `deploy:`.
+/// Parses `deploy:`.
 pub(crate) fn deploy(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
@@ -62,7 +62,7 @@ pub(crate) fn deploy(
         model_ref(cx, node, text)
     });
     let run = match fields.get("run") {
-        // Its image has one.
+        // Use the image's default command.
         None if draft.stage.image.is_some() => Some(String::new()),
         _ => fields.require(cx, "run").and_then(|node| {
             draft.spans.insert(StagePart::Run, node.span.clone());
@@ -105,8 +105,8 @@ pub(crate) fn deploy(
     })
 }
 
-/// Two revisions of a deployment run side by side while one replaces the other: with one port on one network the second
-/// could not start.
+/// Parses `port`, which requires an image. Two revisions run side by side during a rollout, so with
+/// a fixed port on the host's network the second could not start.
 fn port(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &StageDraft) -> Option<u16> {
     let port = cx.integer(node, "`port`", 1, u16::MAX.into())?;
     if draft.stage.image.is_none() {
@@ -140,7 +140,7 @@ fn ready(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Ready> {
     Some(Ready { path: path?, within: within?, warm_up })
 }
 
-/// A path of a request, with its query.
+/// Parses an HTTP request path, including any query string.
 fn url_path(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`path`")?;
     let plain = text.starts_with('/')
@@ -165,7 +165,8 @@ fn protocol(cx: &mut ReadContext<'_>, node: &YamlNode) {
     cx.choice(node, "`protocol`", &[("http", ())]);
 }
 
-/// One canary weight: `steps: [20%, 100%]` or `steps: [20%]`; `[100%]` moves all at once.
+/// Parses `rollout:`, which supports one canary weight: `steps: [20%, 100%]` or `steps: [20%]`.
+/// With `[100%]`, all traffic moves at once.
 fn rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Canary> {
     let fields = cx.fields(node, &ROLLOUT)?;
     if let Some(node) = fields.get("strategy") {

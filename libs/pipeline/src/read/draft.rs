@@ -1,4 +1,4 @@
-//! What the first pass leaves for the second: stages with the places of what is still to be checked.
+//! The output of the first pass: draft stages with the source spans that the second pass needs.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -7,30 +7,30 @@ use runyard_types::{Name, PipelineName, StageName};
 
 use crate::model::{Param, SecretName, Stage};
 
-/// A file as read, its references not yet followed.
+/// A parsed file whose references have not been resolved yet.
 #[derive(Debug)]
 pub(crate) struct PipelineDraft {
     pub(crate) name: Option<PipelineName>,
     pub(crate) params: BTreeMap<Name, (Param, Range<usize>)>,
-    /// The declarations that were refused too: their names are known.
+    /// The names of all declared parameters, including those whose declarations were invalid.
     pub(crate) param_names: Vec<(Name, Range<usize>)>,
-    /// The secrets that the top of the file names.
+    /// The secrets declared at the top level of the file.
     pub(crate) secrets: BTreeMap<SecretName, Range<usize>>,
-    /// In the order of the file.
+    /// The stages, in file order.
     pub(crate) stages: Vec<StageDraft>,
 }
 
-/// A stage as read.
+/// A parsed stage whose references have not been resolved yet.
 #[derive(Debug)]
 pub(crate) struct StageDraft {
     pub(crate) stage: Stage,
-    /// The stage's key.
+    /// The span of the stage's key.
     pub(crate) span: Range<usize>,
     pub(crate) links: Vec<StageLink>,
     pub(crate) spans: BTreeMap<StagePart, Range<usize>>,
 }
 
-/// Parts of a stage whose place the second pass needs.
+/// Identifies a part of a stage whose span the second pass needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StagePart {
     Condition,
@@ -49,7 +49,7 @@ pub(crate) enum StagePart {
     Secret(SecretName),
 }
 
-/// A mention of another stage.
+/// A reference to another stage.
 #[derive(Debug, Clone)]
 pub(crate) struct StageLink {
     pub(crate) to: StageName,
@@ -58,7 +58,7 @@ pub(crate) struct StageLink {
     pub(crate) kind: LinkKind,
 }
 
-/// In what a stage is mentioned.
+/// The construct in which one stage refers to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkKind {
     Needs,
@@ -69,7 +69,7 @@ pub(crate) enum LinkKind {
 }
 
 impl LinkKind {
-    /// How a message says that one stage waits for another by it.
+    /// Returns the verb that describes this kind of dependency in messages.
     pub(crate) fn verb(self) -> &'static str {
         match self {
             Self::Needs => "needs",
@@ -82,7 +82,7 @@ impl LinkKind {
 }
 
 impl StageDraft {
-    /// The place of a part, or else of the stage.
+    /// Returns the span of a part, falling back to the span of the stage.
     pub(crate) fn spot(&self, spot: &StagePart) -> Range<usize> {
         self.spans.get(spot).unwrap_or(&self.span).clone()
     }

@@ -1,4 +1,4 @@
-//! Stages of which never two attempts may live at one time.
+//! Parses the settings of exclusive stages, which never have two live attempts at once.
 
 use runyard_types::{LEASE_DEFAULT, LEASE_MIN};
 
@@ -6,7 +6,8 @@ use crate::codes::Code;
 use crate::model::Stage;
 use crate::read::context::{MapFields, ReadContext};
 
-/// Reads `exclusive:` and `lease:`, and refuses what can't stand beside them. The rest of the stage was read.
+/// Parses `exclusive:` and `lease:`, and rejects keys that conflict with them. Call it after the
+/// rest of the stage has been parsed.
 pub(super) fn exclusive(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &mut Stage) {
     let written = fields.get("exclusive").and_then(|node| cx.boolean(node, "`exclusive`"));
     let length = fields.get("lease").and_then(|node| Some((node, cx.duration(node, "`lease`")?)));
@@ -26,7 +27,8 @@ pub(super) fn exclusive(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: 
         cx.help("a shorter one would end the stage for a moment's disturbance of the network");
     }
     stage.lease = Some(length.map_or(LEASE_DEFAULT, |(_, length)| length));
-    // What it writes to the outside is no output that could be restored. Only its own word makes it one.
+    // An exclusive stage's external side effects cannot be restored from the cache, so it is cached
+    // only if it sets `cache` explicitly.
     stage.cache &= fields.get("cache").is_some();
     stage.lost_after = None;
     if let Some(entry) = fields.entry("lost-after") {

@@ -1,4 +1,4 @@
-//! `gate:` - results, the model compared with, checks, and what is promoted.
+//! Parses a stage's `gate:` block: its results, baseline model, checks and promotion.
 
 use runyard_types::{Name, StageName};
 
@@ -12,7 +12,7 @@ use crate::read::data::{model_ref, output_ref};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::yaml::{YamlNode, YamlValue};
 
-/// What `method` may be. How they work is the matter of who judges.
+/// The allowed values of `method`. The code that evaluates gates implements them.
 pub const METHODS: &[&str] = &[
     "wilson",
     "clopper-pearson",
@@ -25,10 +25,11 @@ pub const METHODS: &[&str] = &[
     "order-statistics",
 ];
 
-/// Metrics that people expect to be computed from predictions, and that no single example has.
+/// Metrics that users may expect to be derived from predictions, but that are defined over a whole
+/// set rather than per example.
 const OF_SETS: &[&str] = &["f1", "auc", "roc_auc", "ece", "rmse", "precision", "recall"];
 
-/// The one-sided level where none is written.
+/// The default one-sided significance level.
 const ALPHA_DEFAULT: f64 = 0.05;
 
 pub(crate) const GATE: MapShape = MapShape {
@@ -52,7 +53,7 @@ pub(crate) const CHECK: MapShape = MapShape {
 pub(crate) const PROMOTE: MapShape =
     MapShape { what: "`promote`", keys: &["model", "to"], unbuilt: &[] };
 
-/// Reads `gate:`.
+/// Parses `gate:`.
 pub(crate) fn gate(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
@@ -108,7 +109,7 @@ pub(crate) fn gate(
     })
 }
 
-/// `digits@champion` or a map.
+/// Parses `against:`, which is a model reference such as `digits@champion` or a map.
 fn against(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Against> {
     if !matches!(node.value, YamlValue::Map(_)) {
         let text = cx.filled(node, "`against`")?;
@@ -183,7 +184,7 @@ fn check(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode, compared: bool)
     })
 }
 
-/// Refuses a check that checks nothing, and a margin with nothing to compare with.
+/// Rejects a check without any bound, and a margin in a gate without a baseline model.
 fn bounds(cx: &mut ReadContext<'_>, name: &Name, fields: MapFields<'_>, compared: bool) {
     if ["min", "max", "margin"].iter().all(|key| fields.get(key).is_none()) {
         cx.error(Code::MissingKey, fields.span, format!("the check `{name}` has no bound"));
@@ -197,7 +198,7 @@ fn bounds(cx: &mut ReadContext<'_>, name: &Name, fields: MapFields<'_>, compared
     }
 }
 
-/// `mean`, or a quantile.
+/// Parses `stat:`, which is `mean` or a quantile.
 fn stat(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`stat`")?;
     let quantile = text.strip_prefix('p').and_then(|q| q.parse::<u8>().ok());
@@ -226,7 +227,7 @@ fn margin(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
         cx.help("a margin says how much worse is still accepted; 0 asks for better");
         return None;
     }
-    // -0 is written differently in canonical JSON.
+    // Adding 0.0 normalizes -0, which would serialize differently in canonical JSON.
     Some(margin + 0.0)
 }
 
@@ -239,7 +240,7 @@ fn alpha(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
     None
 }
 
-/// `{ model: train.model, to: churn@champion }`
+/// Parses `promote:`, such as `{ model: train.model, to: churn@champion }`.
 fn promote(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) -> Option<Promote> {
     let fields = cx.fields(node, &PROMOTE)?;
     let output = fields.require(cx, "model").and_then(|node| {

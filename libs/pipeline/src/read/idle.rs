@@ -1,4 +1,4 @@
-//! `idle:` - what becomes of a stage that leaves its devices idle.
+//! Parses a stage's `idle:` key, the policy for idle devices.
 
 use crate::codes::Code;
 use crate::model::{Idle, Stage, WhenIdle};
@@ -11,7 +11,7 @@ pub(crate) const IDLE: MapShape =
 const THEN: &[(&str, WhenIdle)] =
     &[("allow", WhenIdle::Allow), ("warn", WhenIdle::Warn), ("stop", WhenIdle::Stop)];
 
-/// Reads `idle:`, a word or a map.
+/// Parses `idle:`, which is an action name or a map.
 pub(super) fn idle(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Idle> {
     let mut idle = Idle::default();
     if !matches!(node.value, YamlValue::Map(_)) {
@@ -36,7 +36,7 @@ pub(super) fn idle(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Idle> {
     Some(idle)
 }
 
-/// Refuses a rule of its own for a stage that has no devices.
+/// Rejects an explicit `idle:` key on a stage that requests no devices.
 pub(super) fn needs_devices(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &Stage) {
     if let Some(entry) = fields.entry("idle").filter(|_| stage.resources.gpu.count == 0) {
         cx.error(

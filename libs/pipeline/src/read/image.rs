@@ -1,4 +1,4 @@
-//! `image:` - the container image that a stage runs in.
+//! Parses `image:`, the container image that a stage runs in.
 
 use runyard_types::ImageRef;
 
@@ -6,7 +6,7 @@ use crate::codes::Code;
 use crate::read::context::{MapFields, ReadContext};
 use crate::yaml::YamlNode;
 
-/// Reads `image:`.
+/// Parses `image:`.
 pub(crate) fn image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRef> {
     let text = cx.text(node, "`image`")?;
     match ImageRef::parse(text) {
@@ -19,7 +19,7 @@ pub(crate) fn image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRe
     }
 }
 
-/// Refuses a stage, or `defaults`, with two environments.
+/// Rejects a stage or `defaults` block that has both `image` and `python`.
 pub(crate) fn beside_python(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     let (Some(image), Some(python)) = (fields.entry("image"), fields.entry("python")) else {
         return;

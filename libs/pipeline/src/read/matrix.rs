@@ -1,4 +1,4 @@
-//! `matrix:` - the axes and what is left out.
+//! Parses a stage's `matrix:` block: its axes, exclusions and options.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::StagePart;
 use crate::yaml::{YamlNode, YamlValue};
 
-/// The longest value of an axis, in bytes: values are parts of folder names.
+/// Maximum length of an axis value in bytes, because values become part of directory names.
 const VALUE_BYTES_MAX: usize = 100;
 
 pub(crate) const MATRIX: MapShape = MapShape {
@@ -21,7 +21,7 @@ pub(crate) const MATRIX: MapShape = MapShape {
     unbuilt: &[],
 };
 
-/// Reads `matrix:`.
+/// Parses `matrix:`.
 pub(crate) fn matrix(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
@@ -93,7 +93,7 @@ fn values(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Vec<
     Some(values)
 }
 
-/// One entry of `exclude`, whose axes and values must exist.
+/// Parses one entry of `exclude`, checking that its axes and values exist.
 fn exclude(
     cx: &mut ReadContext<'_>,
     matrix: &Matrix,

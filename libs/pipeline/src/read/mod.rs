@@ -1,4 +1,5 @@
-//! First pass: the tree becomes typed drafts. Each reader reports what it finds and reads on.
+//! The first pass over a pipeline file: converts the YAML tree into typed drafts. Each reader
+//! reports problems and continues.
 
 mod checkpoint;
 mod context;
@@ -25,7 +26,8 @@ pub use gate::METHODS;
 pub(crate) use root::root;
 pub(crate) use scalar::parse_float;
 
-/// Every map of the file, for the test that holds the schema against the reader.
+/// The shapes of all maps in a pipeline file, for the test that checks the JSON schema against the
+/// parser.
 #[cfg(test)]
 pub(crate) const SHAPES: &[(&str, &context::MapShape)] = &[
     ("File", &root::ROOT),

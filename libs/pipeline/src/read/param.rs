@@ -1,4 +1,4 @@
-//! `params:` - declarations, short (`epochs: 10`) or long.
+//! Parses the declarations under `params:`, in short form (`epochs: 10`) or long form.
 
 use runyard_types::Name;
 
@@ -23,7 +23,7 @@ const TYPES: &[(&str, ParamType)] = &[
     ("bool", ParamType::Bool),
 ];
 
-/// Reads one declaration.
+/// Parses one parameter declaration.
 pub(crate) fn param(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Param> {
     if !matches!(node.value, YamlValue::Map(_)) {
         let default = literal(cx, name, node)?;
@@ -73,7 +73,7 @@ pub(crate) fn param(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> O
     Some(param)
 }
 
-/// A value whose type is seen from its writing.
+/// Parses a value, inferring its type from its YAML form.
 fn literal(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<ParamValue> {
     match &node.value {
         YamlValue::Bool(value) => Some(ParamValue::Bool(*value)),
@@ -99,7 +99,7 @@ fn literal(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Par
     }
 }
 
-/// A value of the parameter's type and within its limits.
+/// Parses a value of the parameter's type and checks it against the parameter's limits.
 fn typed(
     cx: &mut ReadContext<'_>,
     name: &Name,

@@ -1,4 +1,4 @@
-//! `python:` - where the environment of a stage comes from.
+//! Parses `python:`, the source of a stage's Python environment.
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
@@ -15,7 +15,7 @@ pub(crate) const PYTHON: MapShape = MapShape {
 
 const SOURCES: &[&str] = &["requirements", "project", "lock", "venv"];
 
-/// Reads `python:`, a file's name or a map.
+/// Parses `python:`, which is a file name or a map.
 pub(crate) fn python(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
     let python = environment(cx, node)?;
     match &python.source {
@@ -47,7 +47,7 @@ fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
     let entry = match given.as_slice() {
         [entry] => *entry,
         [] => {
-            // `conda` alone is refused by its own code.
+            // `conda` has already been reported with its own code.
             if fields.entry("conda").is_none() {
                 let message = "`python` names no environment";
                 cx.error(Code::MissingKey, fields.span, message);
@@ -73,7 +73,7 @@ fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
     Some(Python { source, version, index })
 }
 
-/// Of the kinds of lock files, the one that can be installed.
+/// Checks that a lock file is a `uv.lock`, the only kind that can be installed.
 fn uv_lock(cx: &mut ReadContext<'_>, node: &YamlNode, path: String) -> Option<String> {
     if path.rsplit('/').next() == Some("uv.lock") {
         return Some(path);
@@ -83,7 +83,7 @@ fn uv_lock(cx: &mut ReadContext<'_>, node: &YamlNode, path: String) -> Option<St
     None
 }
 
-/// A project may be the workspace itself.
+/// Parses `project:`, where `.` means the workspace root.
 fn project(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     if matches!(&node.value, YamlValue::Text(text) if text == "." || text == "./") {
         return Some("pyproject.toml".into());
@@ -101,7 +101,8 @@ fn venv(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     path.ok()
 }
 
-/// `3`, `3.11` or `3.11.4`. YAML would read `3.10` as 3.1; the text as written counts.
+/// Parses a Python version such as `3`, `3.11` or `3.11.4`. Uses the text as written, because YAML
+/// would read `3.10` as 3.1.
 fn version(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`version`")?;
     let parts: Vec<_> = text.split('.').collect();
@@ -128,7 +129,7 @@ fn index(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
         }
         Some(_) => return Some(text.to_owned()),
     };
-    // The text is not repeated: it may be a password.
+    // Do not echo the URL: it may contain a password.
     cx.error(Code::OutOfRange, &node.span, format!("`index` {problem}"));
     None
 }

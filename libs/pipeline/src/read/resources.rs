@@ -1,4 +1,4 @@
-//! `resources:` of a worker: whole devices, CPUs, memory; and what its host must be.
+//! Parses `resources:`: a worker's whole devices, CPUs and memory, and its host constraints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::diagnostic::shown;
 use crate::read::context::{MapShape, ReadContext};
 use crate::yaml::{YamlNode, YamlValue};
 
-/// The most devices of one worker.
+/// Maximum number of devices per worker.
 const DEVICES_MAX: u32 = 1_024;
 
 pub(crate) const RESOURCES: MapShape = MapShape {
@@ -34,11 +34,12 @@ const ARCHS: &[(&str, Arch)] = &[
     ("arm64", Arch::Aarch64),
 ];
 
-/// What a server of a deployment asks for where its stage does not say: it mostly waits, and two revisions must fit
-/// beside the next training on a laptop.
+/// The default CPU request of a deployment replica. It is small because a server mostly waits, and
+/// two revisions must fit alongside the next training run on a laptop.
 const REPLICA_CPU: CpuMilli = CpuMilli(100);
 
-/// `resources:` as written: how many CPUs are meant where none are named depends on the stage's kind.
+/// `resources:` as written, before applying the default CPU request, which depends on the stage's
+/// kind.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DeclaredResources {
     resources: Resources,
@@ -55,7 +56,7 @@ impl DeclaredResources {
     }
 }
 
-/// Reads `resources:`.
+/// Parses `resources:`.
 pub(crate) fn resources(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DeclaredResources> {
     let fields = cx.fields(node, &RESOURCES)?;
     let mut resources = Resources::default();
@@ -84,7 +85,8 @@ pub(crate) fn resources(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Dec
     Some(DeclaredResources { resources, names_cpu: fields.get("cpu").is_some() })
 }
 
-/// `2` | `H100` | `H100:4` | `24GB:2` | `{ any, count, memory, … }`, of which the rest is where it may go.
+/// Parses `gpu:`, which is `2`, `H100`, `H100:4`, `24GB:2` or `{ any, count, memory, … }`. The
+/// map's other keys are placement constraints.
 fn gpu(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
@@ -119,7 +121,7 @@ fn plain(count: u32) -> GpuRequest {
     GpuRequest { count, ..GpuRequest::default() }
 }
 
-/// A count of whole devices. A share is understood, and not built yet.
+/// Parses a count of whole devices. Fractional shares are reported as not implemented yet.
 fn gpu_count(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<u32> {
     let milli = match GpuMilli::parse(text) {
         Ok(milli) => milli.get(),
@@ -188,7 +190,8 @@ fn gpu_map(
     Some(request)
 }
 
-/// What the host is known by: of each label one value, or several that will do.
+/// Parses `labels:`, the node labels that the stage requires. Each label has one or more acceptable
+/// values.
 fn labels(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, BTreeSet<String>> {
     let mut labels = BTreeMap::new();
     for (key, entry) in cx.named(node, "`labels`", |key| Ok(key.to_owned())) {
@@ -204,13 +207,13 @@ fn labels(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, BTreeSe
     labels
 }
 
-/// Reads `tolerations:`: taints of nodes that don't keep the stage away.
+/// Parses `tolerations:`, the node taints that do not prevent the stage from being scheduled.
 pub(crate) fn tolerations(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeSet<Taint> {
     let items = cx.items(node, "`tolerations`").into_iter();
     items.filter_map(|item| cx.quantity(item, "`tolerations`", str::parse)).collect()
 }
 
-/// A part of a device's model name.
+/// Validates a substring to match against device model names.
 fn model(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<String> {
     let fits = (1..=63).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_. ".contains(&b));
@@ -223,7 +226,7 @@ fn model(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<String
     None
 }
 
-/// `24GB` (at least) | `80GB..` | `40GB..80GB` | `..80GB`.
+/// Parses a device memory range: `24GB` (a minimum), `80GB..`, `40GB..80GB` or `..80GB`.
 fn memory(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<DeviceMemory> {
     let (min, max) = text.split_once("..").unwrap_or((text, ""));
     let mut size = |text: &str| match text.trim() {

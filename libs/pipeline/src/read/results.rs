@@ -1,4 +1,5 @@
-//! `results:` - how an evaluation hands over its examples.
+//! Parses `results:`, which says where an evaluation writes its per-example results and how to
+//! interpret them.
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
@@ -10,7 +11,7 @@ use crate::yaml::{YamlNode, YamlValue};
 pub(crate) const RESULTS: MapShape =
     MapShape { what: "`results`", keys: &["files", "id", "error-rows", "missing"], unbuilt: &[] };
 
-/// Reads `results:`, patterns or a map.
+/// Parses `results:`, which is one or more glob patterns or a map.
 pub(crate) fn results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {
     const ERROR_ROWS: &[(&str, ErrorRows)] =
         &[("zero", ErrorRows::Zero), ("drop", ErrorRows::Drop), ("fail", ErrorRows::Fail)];
@@ -33,7 +34,7 @@ pub(crate) fn results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {
     results
 }
 
-/// Patterns of files that can be read. Refused here, and not after hours of training.
+/// Parses the results file patterns. Parquet is rejected here, rather than after hours of training.
 fn files(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Vec<String> {
     let files = cx.globs(node, what);
     if let Some(file) = files.iter().find(|file| file.to_lowercase().ends_with(".parquet")) {
@@ -44,7 +45,7 @@ fn files(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Vec<String> {
     files
 }
 
-/// `drop <= 1%`
+/// Parses a `missing:` policy such as `drop <= 1%`.
 fn missing(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Missing> {
     let text = cx.text(node, "`missing`")?;
     let limit = text.trim().strip_prefix("drop").map(str::trim_start);

@@ -1,4 +1,4 @@
-//! The top level of the file.
+//! Parses the top level of a pipeline file.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(crate) const ROOT: MapShape = MapShape {
     unbuilt: &[("triggers", Code::TriggersNotBuilt), ("concurrency", Code::ConcurrencyNotBuilt)],
 };
 
-/// Reads the whole tree.
+/// Parses the whole YAML tree into a draft.
 pub(crate) fn root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
     let mut draft = PipelineDraft {
         name: None,

@@ -1,4 +1,4 @@
-//! Single values: texts, numbers, durations, sizes, choices, paths and patterns.
+//! Parses scalar values: strings, numbers, durations, sizes, choices, paths and glob patterns.
 
 use std::fmt;
 
@@ -9,10 +9,10 @@ use crate::diagnostic::shown;
 use crate::read::context::{ReadContext, list};
 use crate::yaml::{YamlNode, YamlValue};
 
-/// The longest path or pattern, in bytes.
+/// Maximum length of a path or pattern, in bytes.
 const PATH_BYTES_MAX: usize = 1_024;
 
-/// The text of a scalar, however it was written.
+/// Returns the text of a scalar of any type.
 fn scalar(node: &YamlNode) -> Option<&str> {
     match &node.value {
         YamlValue::Text(text) | YamlValue::Number(text) => Some(text),
@@ -23,7 +23,7 @@ fn scalar(node: &YamlNode) -> Option<&str> {
 }
 
 impl ReadContext<'_> {
-    /// A text. A number or bool is taken as it was written.
+    /// Parses a string. A number or bool is taken as written.
     pub(crate) fn text<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
         let text = scalar(node);
         match text {
@@ -38,7 +38,7 @@ impl ReadContext<'_> {
         text
     }
 
-    /// A text that says something.
+    /// Parses a non-blank string.
     pub(crate) fn filled<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
         let text = self.text(node, what)?;
         if text.trim().is_empty() {
@@ -48,7 +48,7 @@ impl ReadContext<'_> {
         Some(text)
     }
 
-    /// One item or a list of them.
+    /// Returns the items of a list, treating a scalar as a list of one.
     pub(crate) fn items<'n>(&mut self, node: &'n YamlNode, what: &str) -> Vec<&'n YamlNode> {
         match &node.value {
             YamlValue::List(items) => items.iter().collect(),
@@ -60,7 +60,7 @@ impl ReadContext<'_> {
         }
     }
 
-    /// `true` or `false`.
+    /// Parses `true` or `false`.
     pub(crate) fn boolean(&mut self, node: &YamlNode, what: &str) -> Option<bool> {
         if let YamlValue::Bool(value) = node.value {
             return Some(value);
@@ -69,7 +69,7 @@ impl ReadContext<'_> {
         None
     }
 
-    /// A finite number, also where YAML read it as a text (`1e-5`, `"0.1"`).
+    /// Parses a finite number, even if YAML read it as a string (`1e-5`, `"0.1"`).
     pub(crate) fn number(&mut self, node: &YamlNode, what: &str) -> Option<f64> {
         let number = scalar(node).and_then(parse_float);
         if number.is_none() {
@@ -78,12 +78,12 @@ impl ReadContext<'_> {
         number
     }
 
-    /// A number, where `1pt` and `1%` are hundredths.
+    /// Parses a number, where the suffixes `pt` and `%` mean hundredths.
     pub(crate) fn ratio(&mut self, node: &YamlNode, what: &str) -> Option<f64> {
         let text = scalar(node).unwrap_or("");
         for suffix in ["pt", "%"] {
             if let Some(number) = text.strip_suffix(suffix).map(str::trim_end) {
-                // Read with its exponent, so that `2pt` is the same number as `0.02`.
+                // Parse with an exponent, so that `2pt` is exactly the same float as `0.02`.
                 if let Some(value) = parse_float(&format!("{number}e-2")) {
                     return Some(value);
                 }
@@ -92,7 +92,7 @@ impl ReadContext<'_> {
         self.number(node, what)
     }
 
-    /// A part of a whole in thousandths, written in percent.
+    /// Parses a percentage and returns it in thousandths.
     pub(crate) fn permille(&mut self, node: &YamlNode, what: &str) -> Option<u16> {
         let text = self.text(node, what)?;
         let permille = text
@@ -104,7 +104,7 @@ impl ReadContext<'_> {
             self.error(Code::OutOfRange, &node.span, message);
             self.help("write one from `0.1%` to `100%`, no finer than a tenth");
         }
-        // Checked above: whole and at most 1,000.
+        // The cast is exact: the value was checked above to be whole and at most 1,000.
         permille.map(|permille| permille as u16)
     }
 
@@ -118,7 +118,7 @@ impl ReadContext<'_> {
         }
     }
 
-    /// A whole number from `min` to `max`.
+    /// Parses an integer from `min` to `max`, inclusive.
     pub(crate) fn integer(
         &mut self,
         node: &YamlNode,
@@ -142,7 +142,7 @@ impl ReadContext<'_> {
         value
     }
 
-    /// A value with a unit, whose parser's error is the message.
+    /// Parses a value with a unit, using the error from `parse` as the message.
     pub(crate) fn quantity<T, E: fmt::Display>(
         &mut self,
         node: &YamlNode,
@@ -162,19 +162,19 @@ impl ReadContext<'_> {
         }
     }
 
-    /// A duration above zero.
+    /// Parses a nonzero duration.
     pub(crate) fn duration(&mut self, node: &YamlNode, what: &str) -> Option<DurationMs> {
         let value = self.quantity(node, what, DurationMs::parse)?;
         self.above_zero(node, what, value.get()).map(DurationMs)
     }
 
-    /// A size above zero.
+    /// Parses a nonzero size.
     pub(crate) fn size(&mut self, node: &YamlNode, what: &str) -> Option<ByteSize> {
         let value = self.quantity(node, what, ByteSize::parse)?;
         self.above_zero(node, what, value.get()).map(ByteSize)
     }
 
-    /// Refuses a quantity of nothing.
+    /// Rejects a quantity of zero.
     pub(crate) fn above_zero(&mut self, node: &YamlNode, what: &str, value: u64) -> Option<u64> {
         if value == 0 {
             self.error(Code::OutOfRange, &node.span, format!("{what} is zero"));
@@ -184,7 +184,7 @@ impl ReadContext<'_> {
         Some(value)
     }
 
-    /// One of a few words.
+    /// Parses one of a fixed set of keywords.
     pub(crate) fn choice<T: Copy>(
         &mut self,
         node: &YamlNode,
@@ -202,7 +202,7 @@ impl ReadContext<'_> {
         None
     }
 
-    /// A checked name.
+    /// Parses and validates a name.
     pub(crate) fn name<N>(
         &mut self,
         node: &YamlNode,
@@ -219,7 +219,7 @@ impl ReadContext<'_> {
         }
     }
 
-    /// A path relative to the workspace, without `./` and trailing `/`.
+    /// Parses a path relative to the workspace, removing `./` and any trailing `/`.
     pub(crate) fn path(&mut self, node: &YamlNode, what: &str) -> Option<String> {
         let text = self.text(node, what)?;
         match relative_path(text) {
@@ -235,7 +235,7 @@ impl ReadContext<'_> {
         }
     }
 
-    /// File patterns relative to the workspace.
+    /// Parses glob patterns relative to the workspace.
     pub(crate) fn globs(&mut self, node: &YamlNode, what: &str) -> Vec<String> {
         let mut globs = Vec::new();
         for item in self.items(node, what) {
@@ -252,13 +252,13 @@ impl ReadContext<'_> {
     }
 }
 
-/// A finite decimal number; no `inf`, no `nan`, no `1e309`.
+/// Parses a finite decimal number, rejecting `inf`, `nan` and overflows such as `1e309`.
 pub(crate) fn parse_float(text: &str) -> Option<f64> {
     let plain = text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
     text.parse::<f64>().ok().filter(|value| plain && value.is_finite())
 }
 
-/// Normalises a relative path, or says why it is none (as the end of a sentence).
+/// Normalises a relative path. On failure, returns the reason, phrased as the end of a sentence.
 pub(crate) fn relative_path(text: &str) -> Result<String, &'static str> {
     if text.len() > PATH_BYTES_MAX {
         return Err("is longer than 1,024 bytes");
@@ -279,7 +279,8 @@ pub(crate) fn relative_path(text: &str) -> Result<String, &'static str> {
     Ok(parts.join("/"))
 }
 
-/// Checks an absolute path of a host, or says why it is none (as the end of a sentence).
+/// Validates an absolute host path. On failure, returns the reason, phrased as the end of a
+/// sentence.
 pub(crate) fn host_path(text: &str) -> Result<String, &'static str> {
     match text.strip_prefix('/') {
         None => Err("is not absolute"),

@@ -1,4 +1,5 @@
-//! `secrets:`, at the top the names that the file speaks of, at a stage those that it is given.
+//! Parses `secrets:`. At the top level it declares the secrets that the file uses; in a stage it
+//! lists those that the stage receives.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,10 +9,10 @@ use crate::model::SecretName;
 use crate::read::context::ReadContext;
 use crate::yaml::YamlNode;
 
-/// More than any project has.
+/// Maximum number of names in a `secrets:` list; more than any project has.
 const SECRETS_MAX: usize = 256;
 
-/// Reads the names, each with its place.
+/// Parses the secret names and returns each with its span.
 pub(crate) fn secrets(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,

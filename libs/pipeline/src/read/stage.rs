@@ -1,4 +1,5 @@
-//! A stage: its kind, and the keys that every kind may have.
+//! Parses a stage and the `defaults:` block, infers the stage's kind, and checks which keys that
+//! kind allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,9 +18,9 @@ use crate::read::{
 };
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
-/// The most workers of a gang.
+/// Maximum number of workers in a gang.
 const NODES_MAX: u32 = 4_096;
-/// The most retries of a task.
+/// Maximum number of retries per task.
 const RETRIES_MAX: u32 = 100;
 
 const STAGE_UNBUILT: &[(&str, Code)] = &[("tune", Code::TuneNotBuilt)];
@@ -84,9 +85,9 @@ pub(crate) const DEFAULTS: MapShape = MapShape {
 pub(crate) const RETRY: MapShape =
     MapShape { what: "`retry`", keys: &["max", "on", "backoff"], unbuilt: &[] };
 
-/// The keys that have a meaning in a gate.
+/// The keys allowed in a gate stage.
 const GATE_KEYS: &[&str] = &["needs", "if", "gate"];
-/// The keys that have a meaning in a deployment.
+/// The keys allowed in a deploy stage.
 const DEPLOY_KEYS: &[&str] = &[
     "needs",
     "if",
@@ -100,10 +101,12 @@ const DEPLOY_KEYS: &[&str] = &[
     "priority",
     "tolerations",
 ];
-/// The blocks that a stage has at most one of.
+/// The blocks that determine a stage's kind. They are mutually exclusive, except for `results` with
+/// `evaluates`.
 const BLOCKS: &[&str] = &["gate", "deploy", "results", "evaluates"];
 
-/// What stages take where they say nothing themselves. A value replaces, `env` is merged.
+/// Default settings for stages. A stage's own value replaces the default, except that `env` is
+/// merged.
 #[derive(Debug, Default)]
 pub(crate) struct StageDefaults {
     common: CommonSettings,
@@ -127,14 +130,14 @@ struct CommonSettings {
     tolerations: Option<BTreeSet<Taint>>,
 }
 
-/// Reads `defaults:`.
+/// Parses `defaults:`.
 pub(crate) fn defaults(cx: &mut ReadContext<'_>, node: &YamlNode) -> StageDefaults {
     let Some(fields) = cx.fields(node, &DEFAULTS) else { return StageDefaults::default() };
     let mut spans = BTreeMap::new();
     StageDefaults { common: common(cx, fields, &mut spans), spans }
 }
 
-/// The keys that stand in `defaults` and in stages alike.
+/// Parses the keys that are allowed both in `defaults` and in stages.
 fn common(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
@@ -168,7 +171,8 @@ fn common(
     }
 }
 
-/// Reads one stage. What could not be read keeps its default, and the finding refuses the file.
+/// Parses one stage. An invalid setting keeps its default value, and the reported error causes the
+/// file to be rejected.
 pub(crate) fn stage(
     cx: &mut ReadContext<'_>,
     name: StageName,
@@ -193,7 +197,7 @@ pub(crate) fn stage(
     let tolerations = own.tolerations.or_else(|| default.tolerations.clone()).unwrap_or_default();
     stage.resources.constrain(|constraints| constraints.tolerations = tolerations);
     stage.code = own.code.or_else(|| default.code.clone()).unwrap_or_default();
-    // One of the two takes the place of whichever is the default.
+    // A stage's own `python` or `image` replaces the default environment, whichever kind that is.
     let is_own = own.python.is_some() || own.image.is_some();
     let environment = if is_own {
         (own.python, own.image)
@@ -282,12 +286,12 @@ fn needs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft
     }
 }
 
-/// Refuses a stage with the blocks of two kinds.
+/// Rejects a stage that has the blocks of two different kinds.
 fn block_of(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     let mut blocks = BLOCKS.iter().filter_map(|key| fields.entry(key));
     let Some(first) = blocks.next() else { return };
     for other in blocks {
-        // An evaluation may have both of its blocks.
+        // An evaluation may have both `results` and `evaluates`.
         if first.key == "results" && other.key == "evaluates" {
             continue;
         }
@@ -298,7 +302,7 @@ fn block_of(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     }
 }
 
-/// Refuses keys that have no meaning in a stage of this kind.
+/// Rejects keys that are not allowed in a stage of this kind.
 fn refuse_others(cx: &mut ReadContext<'_>, fields: MapFields<'_>, kind: &str, allowed: &[&str]) {
     for key in STAGE.keys.iter().filter(|key| !allowed.contains(key) && !BLOCKS.contains(key)) {
         if let Some(entry) = fields.entry(key) {
@@ -319,7 +323,7 @@ fn given_secrets(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut St
     }
 }
 
-/// The keys of a task or an evaluation.
+/// Parses the keys of a task or an evaluation.
 fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     if fields.get("evaluates").is_some() || fields.get("results").is_some() {
         draft.stage.kind = StageKind::Evaluation;
@@ -380,7 +384,8 @@ fn run(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
     draft.stage.run = shell(cx, node, "`run`");
 }
 
-/// A shell command, into which nothing is ever substituted (RELIABILITY A4).
+/// Parses a shell command and rejects `${{ }}`: values are never substituted into shell code
+/// (RELIABILITY A4).
 pub(crate) fn shell(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Option<String> {
     let text = cx.filled(node, what)?;
     if let Some(at) = text.find("${{") {
@@ -422,7 +427,8 @@ fn launch(cx: &mut ReadContext<'_>, node: &YamlNode) -> Launch {
     cx.choice(node, "`launch`", LAUNCHERS).unwrap_or_default()
 }
 
-/// `retry: 2` tries errors and failures again; absent, only errors are.
+/// Parses `retry:`. `retry: 2` retries both errors and failures; without the key, only errors are
+/// retried.
 fn retry(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Retry> {
     const KINDS: &[(&str, RetryOn)] = &[("error", RetryOn::Error), ("failure", RetryOn::Failure)];
     let both = BTreeSet::from([RetryOn::Error, RetryOn::Failure]);

@@ -1,4 +1,4 @@
-//! How findings look.
+//! Snapshot tests of rendered diagnostics.
 
 use crate::common::{refused, rendered, with_stages, with_task};
 

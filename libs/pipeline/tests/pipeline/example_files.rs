@@ -1,4 +1,5 @@
-//! The example of the contract is refused for exactly what is not built; the digits example works.
+//! Tests the example files: the churn example is rejected only for unimplemented features, and the
+//! digits example is accepted.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +18,13 @@ fn the_contracts_example_is_refused_for_what_is_not_built_and_nothing_else() {
         codes(CHURN),
         [
             "RY0901", // triggers
-            "RY0501", // epochs is in no command: a warning
-            "RY0506", // no stage is given HF_TOKEN: a warning
+            "RY0501", // warning: no command uses epochs
+            "RY0506", // warning: no stage uses HF_TOKEN
             "RY0903", // concurrency
             "RY0908", // dataset://
             "RY0917", // parquet
             "RY0911", // anchor
-            "RY0913", // three steps of a rollout
+            "RY0913", // a rollout with three steps
         ]
     );
 }
@@ -84,7 +85,7 @@ fn what_runs_keep_survives_json_and_is_canonical() {
     let again: Pipeline = serde_json::from_str(&text).expect("its own JSON");
     assert_eq!(again, pipeline);
     assert_eq!(again.to_canonical_json(), text);
-    // Comments, order of keys and style are no part of the pipeline.
+    // Comments, key order and style do not affect the parsed pipeline.
     let restyled = DIGITS.replace("{ data: data/ }", "{data: ./data}  # a comment");
     assert_eq!(clean(&restyled).to_canonical_json(), text);
     let changed = DIGITS.replace("min: 0.85", "min: 0.86");

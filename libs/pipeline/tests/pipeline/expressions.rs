@@ -1,4 +1,4 @@
-//! The expression language: values, types, errors with places, limits, and texts with `${{ }}`.
+//! Tests the expression language: values, types, error spans, limits and `${{ }}` templates.
 
 use std::collections::BTreeMap;
 
@@ -243,7 +243,7 @@ fn a4_substituted_text_is_never_read_again() {
     assert_eq!(render("x ${{ [1] }}").expect_err("a list").kind, ExprErrorKind::Type);
 }
 
-/// Expressions by their grammar, so that most are valid.
+/// Generates expressions from the grammar, so that most are valid.
 fn expression() -> impl Strategy<Value = String> {
     let leaf = prop::sample::select(vec![
         "1",
@@ -296,7 +296,8 @@ proptest! {
         if let Ok(template) = Template::parse(&text) { let _ = template.render(&names()); }
     }
 
-    /// A type that is inferred is the type of the value, and a value is never refused by inference.
+    /// The inferred type matches the type of the evaluated value, and inference rejects an
+    /// expression that evaluates only if a branch was skipped.
     #[test]
     fn inference_agrees_with_evaluation(text in expression()) {
         let Ok(expr) = Expr::parse(&text) else { return Ok(()) };
@@ -305,7 +306,7 @@ proptest! {
         match (expr.infer(&types), expr.eval(&env)) {
             (Ok(Type::Any), Ok(_)) | (_, Err(_)) => {}
             (Ok(kind), Ok(value)) => prop_assert_eq!(kind, value.kind(), "{}", text),
-            // What is skipped at evaluation is still checked.
+            // Inference also checks branches that short-circuit evaluation skips.
             (Err(_), Ok(_)) => prop_assert!(text.contains("&&") || text.contains("||") || text.contains('?')),
         }
     }

@@ -1,4 +1,4 @@
-//! Each rule of gates, evaluations and deployments, accepted and refused.
+//! Tests each validation rule for gates, evaluations and deployments with valid and invalid files.
 
 use crate::common::{accepted, clean, codes, name, only, refused, task, with_stages, with_task};
 use runyard_pipeline::{Missing, OnFail, StageKind};
@@ -69,7 +69,7 @@ fn gates_judge_an_evaluation_and_promote_what_it_judged() {
             only(&many)
         );
     }
-    // An input that only helps is not what was judged.
+    // An auxiliary input is not the evaluated model, so it cannot be promoted.
     let helps = gate(&format!("results: eval, {ok}, promote: {{ model: train.other, to: m@c }}"))
         .replace("results: r.csv", "inputs: { words: train.other }, results: r.csv");
     assert!(only(&helps).contains("does not judge it"), "{}", only(&helps));

@@ -1,4 +1,5 @@
-//! Hostile files (RELIABILITY A1, A2, A3, A4, A6, A8, A9) are refused with a place, and before they cost anything.
+//! Tests that malicious files (RELIABILITY A1, A2, A3, A4, A6, A8, A9) are rejected with a source
+//! location, before they consume significant resources.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -7,8 +8,9 @@ use crate::common::{codes, only, refused, with_stages, with_task};
 use proptest::prelude::*;
 use runyard_pipeline::parse;
 
-/// Milliseconds are usual. A bomb that is expanded before it is refused, or a file of a megabyte that takes
-/// quadratic time, costs minutes or all memory: no machine is so slow that the two could be mixed up.
+/// The timeout for rejecting a file, which usually takes milliseconds. Expanding a bomb before
+/// rejecting it, or taking quadratic time on a 1 MB file, would cost minutes or all memory, so even
+/// a slow machine cannot confuse the two cases.
 const REFUSED_WITHIN: Duration = Duration::from_secs(60);
 
 fn refused_unexpanded(source: &str, code: &str) {
@@ -50,7 +52,7 @@ fn a1_merge_and_scalar_bombs_are_refused_by_their_expansion() {
 
 #[test]
 fn a1_nesting_of_any_style_is_refused() {
-    // About as much as a file may have.
+    // Close to the maximum file size.
     refused_unexpanded(&"[".repeat(1_000_000), "RY0103");
     refused_unexpanded(&format!("a: {}{}", "{a: ".repeat(200_000), "}".repeat(200_000)), "RY0103");
     let block: String = (0..1_400).fold(String::new(), |mut text, depth| {
@@ -203,7 +205,7 @@ fn a_thread_with_a_small_stack_reads_the_deepest_file_that_is_allowed() {
     assert!(parsed.join().expect("no overflow"));
 }
 
-/// Words that a file is made of, so that random files go deeper than the first check.
+/// Generates random files from pipeline fragments, so that they get past the first syntax check.
 fn soup() -> impl Strategy<Value = String> {
     let words = [
         "version: 1\n",

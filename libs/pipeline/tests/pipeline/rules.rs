@@ -1,4 +1,4 @@
-//! Each rule of the file, accepted and refused.
+//! Tests each validation rule of the pipeline file with valid and invalid files.
 
 use crate::common::{accepted, clean, codes, name, only, refused, task, with_stages, with_task};
 use runyard_pipeline::{
@@ -306,7 +306,7 @@ fn a_stage_says_what_becomes_of_it_when_its_devices_are_idle() {
     let all = task(all).idle.expect("written");
     assert_eq!((all.after, all.below_permille), (DurationMs(1_800_000), 25));
     assert_eq!(all.then, WhenIdle::Allow);
-    // What holds for all stages is no error of one without devices.
+    // An `idle` setting in `defaults` is not an error for a stage without devices.
     let text = "version: 1\nname: t\ndefaults: { idle: stop }\nstages:\n  a: { run: x }\n  b: { run: x, resources: { gpu: 1 } }\n";
     let stages = clean(text).stages;
     let rule =
@@ -323,7 +323,7 @@ fn exclusive_stages_have_a_lease_and_run_though_nothing_changed() {
     assert_eq!((own.lease, own.cache), (Some(DurationMs(300_000)), false));
     let all = task("exclusive: true\nlease: 50s\ncache: true\nnodes: 1");
     assert_eq!((all.lease, all.cache), (Some(DurationMs(50_000)), true));
-    // What all stages have by default is not said of this one.
+    // An exclusive stage does not inherit `cache` or `lost-after` from `defaults`.
     let text = "version: 1\nname: t\ndefaults: { cache: true, lost-after: 10m }\nstages:\n  a: { run: x, exclusive: true }\n";
     let stage = clean(text).stages.remove(0);
     assert_eq!((stage.cache, stage.lost_after), (false, None));
@@ -361,7 +361,7 @@ fn secrets_are_named_at_the_top_and_given_by_stage() {
     let serving = &clean(deploy).stages[1];
     assert_eq!(serving.secrets.iter().map(SecretName::as_str).collect::<Vec<_>>(), ["A"]);
 
-    // What the project has, a coordinator knows; the place is the file's.
+    // The coordinator knows which secrets the project lacks; the diagnostic points into the file.
     let missing = [SecretName::new("KEY").expect("a name")].into();
     let source = file("[HF_TOKEN, KEY]", "secrets: [KEY, HF_TOKEN]");
     let found = runyard_pipeline::missing_secrets("runyard.yaml", &source, &missing);

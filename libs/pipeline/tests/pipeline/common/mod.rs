@@ -1,14 +1,14 @@
-//! What the tests share: small files around the part that a test is about.
+//! Shared test helpers that wrap a snippet in a minimal pipeline file and parse it.
 
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Severity, Stage, parse};
 use runyard_types::Name;
 
-/// A file with these lines under `stages:`, each indented by two blanks already.
+/// Returns a file with these lines under `stages:`. They must already be indented by two spaces.
 pub(crate) fn with_stages(stages: &str) -> String {
     format!("version: 1\nname: t\nstages:\n{stages}")
 }
 
-/// A file with one task and these further lines of it.
+/// Returns a file with a single task that has these additional lines.
 pub(crate) fn with_task(lines: &str) -> String {
     let lines: String = lines.lines().map(|line| format!("    {line}\n")).collect();
     with_stages(&format!("  a:\n    run: x\n{lines}"))
@@ -18,7 +18,7 @@ pub(crate) fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
-/// The task of a file that has only this one.
+/// Parses a file with a single task that has these additional lines, and returns the task.
 pub(crate) fn task(lines: &str) -> Stage {
     clean(&with_task(lines)).stages.remove(0)
 }
@@ -27,7 +27,7 @@ pub(crate) fn accepted(source: &str) -> Parsed {
     parse("runyard.yaml", source).unwrap_or_else(|found| panic!("{}", rendered(source, &found)))
 }
 
-/// The pipeline of a file that has not even a warning.
+/// Parses a file, asserting that it has no errors or warnings.
 pub(crate) fn clean(source: &str) -> Pipeline {
     let parsed = accepted(source);
     assert!(parsed.warnings.is_empty(), "{}", rendered(source, &parsed.warnings));
@@ -49,12 +49,12 @@ pub(crate) fn refused(source: &str) -> Vec<Diagnostic> {
     }
 }
 
-/// The codes of a refusal, in the order of the file.
+/// Returns the diagnostic codes of a rejected file, in file order.
 pub(crate) fn codes(source: &str) -> Vec<String> {
     refused(source).iter().map(|d| d.code.to_string()).collect()
 }
 
-/// The only finding, as `line:column code message`.
+/// Returns the only diagnostic of a rejected file, as `line:column code message`.
 pub(crate) fn only(source: &str) -> String {
     let found = refused(source);
     let [one] = found.as_slice() else { panic!("{}", rendered(source, &found)) };
