@@ -1,4 +1,4 @@
-//! Compiles the .proto files without protoc and keeps their descriptors for the JSON form.
+//! Compiles the `.proto` files without `protoc`, and saves their descriptors for the JSON encoding.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    // What holds a secret says how long it is: see `src/hidden.rs`.
+    // Messages that hold secrets have a custom `Debug` that shows only the length: see
+    // `src/hidden.rs`.
     let hidden = [
         ".runyard.v1.SetSecretRequest",
         ".runyard.v1.RotateAuthorityRequest",

@@ -1,9 +1,12 @@
-//! Publishing and fetching over TLS through a server on loopback, beside `cp` and `tar` with a sync, in one run.
+//! Benchmarks publishing and fetching over TLS through a loopback server, against `cp` and `tar`
+//! followed by a sync.
 //!
-//! `blob_bench [DIR] [GIB] [FILES] [ROUNDS] [publish]`: a random file of GIB (4) and FILES (20,000) files of
-//! 4 KiB, each figure the median of ROUNDS (3) interleaved runs; 0 GIB or FILES leave that part out, and
-//! `publish` the fetching (for a profile). On one machine bytes move through the store's own files; "over the
-//! wire" they may not, as between two machines. Ratios above 1 mean that Runyard is faster.
+//! Usage: `blob_bench [DIR] [GIB] [FILES] [ROUNDS] [publish]`. The inputs are one random file of
+//! GIB GiB (default 4) and FILES files of 4 KiB (default 20,000); 0 skips that input. Each figure
+//! is the median of ROUNDS interleaved runs (default 3). `publish` skips fetching, for profiling.
+//!
+//! "On one machine" uses the local fast path. "Over the wire" disables it, as between two machines.
+//! Ratios above 1 mean that Runyard is faster.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -75,7 +78,7 @@ async fn bench(dir: &Path, sizes: Sizes) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is sent again after random runs of 64 KiB, 1 % of the bytes, were rewritten.
+/// Prints how much is uploaded again after 1% of the file is overwritten in random 64 KiB ranges.
 async fn rewritten(dir: &Path, from: &Path, bytes: u64) -> Result<(), Failure> {
     use std::os::unix::fs::FileExt as _;
     const RUN_BYTES: u64 = 64 << 10;
@@ -94,11 +97,11 @@ async fn rewritten(dir: &Path, from: &Path, bytes: u64) -> Result<(), Failure> {
     Ok(fs_err::remove_dir_all(at)?)
 }
 
-/// What is timed of Runyard, by way.
+/// The Runyard operations that are timed for each transfer mode in `WAYS`.
 const STEPS: [&str; 4] = ["publish", "publish again", "fetch", "fetch again"];
 const WAYS: [&str; 2] = ["on one machine", "over the wire"];
 
-/// Times one source in all ways, interleaved.
+/// Times one source directory with the baseline tool and with each transfer mode, interleaved.
 async fn compare(
     dir: &Path,
     what: &str,
@@ -117,8 +120,8 @@ async fn compare(
             .replace("$FROM", &from.display().to_string())
             .replace("$TO", &at.join("copy").display().to_string());
         peers.push(timed(async { shell(&script) }).await?);
-        // Many small files stay until the end of the round: ext4 passes over inodes that were freed a short
-        // while ago one by one, which would be counted to whoever comes next.
+        // Keep the small files until the end of the round: ext4 skips recently freed inodes one by
+        // one, which would slow down the next measurement.
         let large = sizes.bytes > 0;
         if large {
             fs_err::remove_dir_all(at.join("copy"))?;
@@ -160,8 +163,9 @@ async fn compare(
     Ok(())
 }
 
-/// Has the system find as much free memory as a step will fill with files. A virtual machine gives free memory back
-/// to its host, and whoever uses it next pays several times the copying for it: that would be counted to whom it hits.
+/// Touches as much memory as a step will fill with files. A virtual machine returns free memory to
+/// its host, and faulting it back in costs several times as much as the copy, which would distort
+/// whichever step hits it.
 fn warm(bytes: u64) {
     std::hint::black_box(vec![1_u8; bytes as usize + bytes as usize / 8]);
 }
@@ -171,7 +175,8 @@ fn median(times: &mut [Cost]) -> Option<Cost> {
     times.get(times.len() / 2).copied()
 }
 
-/// Publishes to a new store, and fetches as an agent with an empty cache does, each twice.
+/// Publishes to a new store, then fetches like an agent with an empty cache. Runs each operation
+/// twice.
 async fn one_way(
     wire: bool,
     from: &Path,
@@ -207,7 +212,8 @@ async fn one_way(
     Ok(())
 }
 
-/// Makes a repository of restic's; answers with what backs `from` up into it, and gets it back.
+/// Creates a restic repository. Returns the shell commands that back up `from` into it and restore
+/// it.
 fn restic(from: &Path, at: &Path) -> Result<[String; 2], Failure> {
     let at = std::path::absolute(at.join("restic"))?;
     fs_err::create_dir_all(&at)?;
@@ -220,7 +226,8 @@ fn restic(from: &Path, at: &Path) -> Result<[String; 2], Failure> {
     ])
 }
 
-/// Wall time, and CPU time of this process (client and server) and its children, in seconds.
+/// Wall-clock time and CPU time in seconds. CPU time covers this process (client and server) and
+/// its children.
 #[derive(Debug, Clone, Copy)]
 struct Cost {
     wall: f64,
@@ -245,7 +252,7 @@ fn cpu_seconds() -> Result<f64, Failure> {
     Ok(sum)
 }
 
-/// Serves the store as a coordinator does, over TLS on loopback.
+/// Serves the store over TLS on loopback, as a coordinator does.
 async fn serve(store: Arc<LocalStore>) -> Result<RemoteStore, Failure> {
     let now = SystemTime::now();
     let ca = Ca::create("bench", now)?;
@@ -281,7 +288,7 @@ fn random_file(path: &Path, bytes: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Bytes that do not compress (SplitMix64).
+/// Generates incompressible bytes (SplitMix64).
 fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0xd134_2543_de82_ef95);
     let mut out = Vec::with_capacity(len + 8);

@@ -1,33 +1,35 @@
-//! Buffers that are read into again once nobody holds a slice of them.
+//! A pool of read buffers, each reused once its last slice is dropped.
 //!
-//! Fresh memory costs more than reading into it does: the kernel finds and clears each page.
+//! Allocating fresh memory costs more than reading into it, because the kernel must fault in and
+//! zero every page.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
-/// A pool of blocks of one size, shared by its clones.
+/// A pool of equally sized buffers (blocks). Clones share the pool.
 #[derive(Debug, Clone)]
 pub(crate) struct BlockPool {
     size: usize,
-    /// Blocks kept for the next reading at most.
+    /// Maximum number of free blocks retained for reuse.
     keep: usize,
     free: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
-/// A block that goes back to its pool.
+/// A block that returns to its pool when dropped.
 struct PooledBlock {
     bytes: Vec<u8>,
     pool: BlockPool,
 }
 
 impl BlockPool {
-    /// An empty pool of blocks of `size` bytes, which keeps `keep` of them.
+    /// Creates an empty pool of `size`-byte blocks that retains at most `keep` free blocks.
     pub(crate) fn new(size: usize, keep: usize) -> Self {
         Self { size, keep, free: Arc::default() }
     }
 
-    /// An empty buffer with room for `room` bytes: a block, unless a block were far too much or too little.
+    /// Returns an empty buffer with capacity for `room` bytes. Uses a pooled block unless that
+    /// would be too small or at least twice as large as needed.
     pub(crate) fn take(&self, room: usize) -> Vec<u8> {
         if room > self.size || room <= self.size / 2 {
             return Vec::with_capacity(room);
@@ -36,7 +38,8 @@ impl BlockPool {
         free.pop().unwrap_or_else(|| Vec::with_capacity(self.size))
     }
 
-    /// The bytes of a filled buffer; a block comes back when the last slice of it is dropped.
+    /// Converts a filled buffer into `Bytes`. A pooled block returns to the pool when its last
+    /// slice is dropped.
     pub(crate) fn share(&self, bytes: Vec<u8>) -> Bytes {
         if bytes.capacity() != self.size {
             return bytes.into();
@@ -44,7 +47,7 @@ impl BlockPool {
         Bytes::from_owner(PooledBlock { bytes, pool: self.clone() })
     }
 
-    /// Blocks that nobody holds.
+    /// Returns the number of free blocks.
     #[cfg(test)]
     pub(crate) fn free(&self) -> usize {
         self.free.lock().expect("nobody panicked").len()

@@ -1,7 +1,7 @@
-//! Chunks: runs of bytes named by their BLAKE3 digest, cut where the content says so.
+//! Content-defined chunking. A chunk is a byte range identified by its BLAKE3 digest.
 //!
-//! A file of up to [`WHOLE_BYTES_MAX`] is one chunk. A larger one is cut by FastCDC, whose borders move
-//! with the content: an insertion changes the chunks around it, not all that follow.
+//! A file of up to [`WHOLE_BYTES_MAX`] is a single chunk. Larger files are split by FastCDC, whose
+//! boundaries depend on the content, so an insertion changes only the chunks around it.
 
 use std::io::{self, Read};
 
@@ -11,26 +11,30 @@ use runyard_types::Digest;
 
 use crate::blocks::BlockPool;
 
-/// Files up to this size are one chunk.
+/// Files up to this size are stored as a single chunk.
 pub const WHOLE_BYTES_MAX: usize = 256 << 10;
-/// The least, the usual and the most bytes of a chunk of a larger file. No border is looked for in the least: with
-/// so many, half of the bytes are passed over, and a changed file sends an eighth more than with a quarter of them.
+/// Minimum, average and maximum chunk size for larger files, in bytes.
+///
+/// FastCDC does not search for a boundary within the minimum size. With 48 KiB it skips half of all
+/// bytes; in exchange, a changed file uploads an eighth more than with a 16 KiB minimum.
 pub const CUT_BYTES: [usize; 3] = [48 << 10, 64 << 10, 256 << 10];
-/// The largest chunk that any part accepts: file chunks stay far below, a sealed segment may be one.
+/// The largest chunk that any component accepts. File chunks are much smaller, but a sealed segment
+/// may be a single chunk.
 pub const CHUNK_BYTES_MAX: usize = 16 << 20;
 
-/// Bytes are read and cut in blocks of this size; a chunk is a slice of its block, not a copy.
+/// Size of the blocks in which input is read and chunked. A chunk is a slice of its block, not a
+/// copy.
 pub(crate) const BLOCK_BYTES: usize = 2 << 20;
 
-/// The name and length of a chunk.
+/// The digest and length of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ChunkRef {
     pub id: Digest,
-    /// Bytes, never zero.
+    /// Length in bytes; never zero.
     pub len: u32,
 }
 
-/// A chunk with its bytes.
+/// A chunk's digest and data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
     pub id: Digest,
@@ -38,18 +42,18 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// Names `data`.
+    /// Creates a chunk by hashing `data`.
     pub fn new(data: Bytes) -> Self {
         Self { id: Digest::of(&data), data }
     }
-    /// The chunk's name and length.
+    /// Returns the chunk's digest and length.
     pub fn reference(&self) -> ChunkRef {
         let len = u32::try_from(self.data.len()).expect("a chunk is at most CHUNK_BYTES_MAX long");
         ChunkRef { id: self.id, len }
     }
 }
 
-/// Cuts a stream into chunks, in order; memory stays within two blocks.
+/// Splits a stream into chunks, in order, using at most two blocks of memory.
 pub struct Chunker<R> {
     source: R,
     pool: BlockPool,
@@ -67,28 +71,28 @@ impl<R> std::fmt::Debug for Chunker<R> {
 }
 
 impl<R: Read> Chunker<R> {
-    /// A chunker of `source`; `size_hint` (bytes) only sizes the first buffer.
+    /// Creates a chunker that reads `source`. `size_hint` (in bytes) only sizes the first buffer.
     pub fn new(source: R, size_hint: u64) -> io::Result<Self> {
         Self::with_pool(source, size_hint, BlockPool::new(BLOCK_BYTES, 0))
     }
 
-    /// The same, with blocks of a pool that several chunkers share.
+    /// Creates a chunker that takes its blocks from `pool`, which several chunkers may share.
     pub(crate) fn with_pool(source: R, size_hint: u64, pool: BlockPool) -> io::Result<Self> {
         let block = Bytes::new();
         let mut this =
             Self { source, pool, block, at: 0, read_bytes: 0, first: true, ended: false };
-        // One byte more than expected, so that the end of the stream is seen by the first read.
+        // Request one byte more than expected, so that the first read reaches EOF.
         let room = usize::try_from(size_hint).unwrap_or(BLOCK_BYTES).saturating_add(1);
         this.refill(room.clamp(4 << 10, BLOCK_BYTES))?;
         Ok(this)
     }
 
-    /// Bytes taken from the source so far.
+    /// Returns the number of bytes read from the source so far.
     pub fn read_bytes(&self) -> u64 {
         self.read_bytes
     }
 
-    /// The next chunk, or `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the stream.
     pub fn next_chunk(&mut self) -> io::Result<Option<Chunk>> {
         if !self.ended && self.block.len() - self.at < CUT_BYTES[2] {
             self.refill(BLOCK_BYTES)?;
@@ -110,7 +114,7 @@ impl<R: Read> Chunker<R> {
         FastCDC::new(&self.block, min, average, max).cut(self.at, rest).1
     }
 
-    /// Carries what is not cut yet into a new block and fills that from the source.
+    /// Copies the remaining unchunked bytes into a new block and fills it from the source.
     fn refill(&mut self, room: usize) -> io::Result<()> {
         let rest = &self.block[self.at..];
         let mut block = self.pool.take(room.max(rest.len() + 1));
@@ -125,7 +129,7 @@ impl<R: Read> Chunker<R> {
     }
 }
 
-/// Cuts bytes that are in memory already.
+/// Splits an in-memory buffer into chunks.
 pub fn cut_bytes(data: Bytes) -> Vec<Chunk> {
     if data.is_empty() {
         return Vec::new();
@@ -204,7 +208,8 @@ mod tests {
 
     #[test]
     fn one_percent_rewritten_costs_few_chunks() {
-        // The shape of the peers' measurement: 64 KiB runs rewritten at random places, 1 % of the bytes.
+        // Mirrors the comparison with other tools: 1% of the bytes are overwritten in scattered 64
+        // KiB ranges.
         let mut data = noise(1, 64 << 20);
         let before: std::collections::BTreeSet<_> =
             cut_bytes(data.clone().into()).iter().map(|c| c.id).collect();

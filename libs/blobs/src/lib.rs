@@ -1,7 +1,7 @@
-//! Content-addressed store: chunks, packs, trees, segments, upload and download.
+//! Content-addressed blob store: chunks, packs, trees, segments, upload and download.
 //!
-//! Invariant: bytes are named by their digest and verified whenever they are read; nothing half-written
-//! is ever visible; a tree holds content only.
+//! Invariant: data is identified by its digest and verified on every read; partially written data
+//! is never visible; a tree holds content only.
 
 mod blocks;
 pub mod cache;

@@ -1,7 +1,7 @@
-//! The `Blobs` service over a [`LocalStore`].
+//! The `Blobs` gRPC service, backed by a [`LocalStore`].
 //!
-//! Disk and hashing run on blocking threads, whose number is bounded; messages carry at most
-//! [`DATA_BYTES`]. Windows and frame sizes are the server's to set.
+//! Disk I/O and hashing run on a bounded number of blocking threads. Streamed messages carry at
+//! most [`DATA_BYTES`]. HTTP/2 window and frame sizes are configured by the server.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -31,36 +31,37 @@ use crate::chunk::Chunk;
 use crate::pack::{PackId, encode_index};
 use crate::store::{LocalStore, PackStatus, PackUpload, StoreError};
 
-/// Bytes of data in one streamed message.
+/// Maximum bytes of data per streamed message.
 pub const DATA_BYTES: usize = 256 << 10;
-/// Streams served at once; more are told to come back.
+/// Maximum concurrent streams. Further requests are shed with a hint to retry.
 const STREAMS_MAX: usize = 256;
-/// Those of one project, and of several less: whatever they send, logs and results of others have a way.
+/// Maximum concurrent streams of one project; the share shrinks when several compete. This keeps
+/// one project from starving the logs and results of others.
 const STREAMS_PER_PROJECT_MAX: usize = STREAMS_MAX / 2;
-/// A sender that is silent for longer, or a reader that takes nothing for longer, is cut; it goes on where it
-/// was.
+/// A stream is aborted if the client sends or reads nothing for this long. The client then resumes
+/// where it stopped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a call wants to do in a project.
+/// The kind of access that a request needs to a project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BlobAccess {
     Read,
     Write,
 }
 
-/// Decides whether a caller may do that; it must not block.
+/// Authorizes a request's access to a project. Must not block.
 pub type BlobAuthorizer = Arc<
     dyn Fn(&MetadataMap, &Extensions, &ProjectName, BlobAccess) -> Result<(), Status> + Send + Sync,
 >;
 
-/// Bytes of chunks and packs that a service has received and sent.
+/// Counts the bytes of chunks and packs that a service has received and sent.
 #[derive(Debug, Default)]
 pub struct BlobTraffic {
     pub received: AtomicU64,
     pub sent: AtomicU64,
 }
 
-/// The service.
+/// Serves a store's blobs over gRPC.
 #[derive(Clone)]
 pub struct BlobService {
     store: Arc<LocalStore>,
@@ -78,25 +79,25 @@ impl std::fmt::Debug for BlobService {
 
 enum UploadEvent {
     Data(u64, Bytes),
-    /// The sender has sent all.
+    /// The client has sent all data.
     End,
 }
 
 impl BlobService {
-    /// Serves `store` to those whom `authorise` lets in.
+    /// Creates a service for `store` that checks each request with `authorise`.
     pub fn new(store: Arc<LocalStore>, authorise: BlobAuthorizer) -> Self {
         let streams = FairLimiter::new(STREAMS_PER_PROJECT_MAX, STREAMS_MAX);
         Self { store, authorise, traffic: Arc::default(), streams, silence: IDLE_TIMEOUT }
     }
 
-    /// Counts its bytes there.
+    /// Records the service's byte counts in `traffic`.
     #[must_use]
     pub fn counting(mut self, traffic: Arc<BlobTraffic>) -> Self {
         self.traffic = traffic;
         self
     }
 
-    /// Cuts senders and readers that are silent for longer than `silence`, instead of a minute.
+    /// Sets the idle timeout for upload and download streams. The default is one minute.
     #[must_use]
     pub fn with_silence(mut self, silence: Duration) -> Self {
         self.silence = silence;
@@ -124,7 +125,7 @@ impl BlobService {
         })
     }
 
-    /// Receives one pack from a stream of messages, the first of which names it.
+    /// Receives one pack from a stream of messages. The first message identifies the pack.
     pub async fn receive_pack<S>(
         &self,
         metadata: &MetadataMap,
@@ -152,7 +153,7 @@ impl BlobService {
             self.traffic.received.fetch_add(data.len() as u64, Ordering::Relaxed);
         };
         count(&first.data);
-        // When the writer has failed its end of the channel is closed; its error is told below.
+        // If the writer fails, it closes the channel; its error is returned below.
         let mut open = arrivals.send(UploadEvent::Data(first.offset, first.data)).await.is_ok();
         while open {
             match next(&mut messages, self.silence).await? {
@@ -197,7 +198,8 @@ fn write_pack(
             UploadEvent::End => return upload.finish(),
         }
     }
-    // The sender was cut off and nobody waits for an answer; what came stays for the next try.
+    // The client disconnected or timed out, so this error is never reported. The received data is
+    // kept so that the upload can resume.
     let received = upload.status()?.received_bytes;
     Err(StoreError::Gap { pack, received, offset: size })
 }
@@ -245,7 +247,7 @@ impl Blobs for BlobService {
         for id in digests(&request.chunks)? {
             let Some((path, entry)) = self.store.place(&project, &id) else { break };
             let path = path.to_string_lossy();
-            // Chunks of one tree lie together.
+            // A tree's chunks are usually adjacent, so comparing with the last file is enough.
             if located.files.last().is_none_or(|last| *last != path) {
                 located.files.push(path.into_owned());
             }
@@ -311,7 +313,7 @@ impl Blobs for BlobService {
                     let sent = match data {
                         Ok(data) => answers.send_chunk(id, &data),
                         Err(error) => {
-                            // The reader may be gone; then nobody is left to be told.
+                            // If the client has disconnected, the error is dropped.
                             answers.send(Err(status(&error)));
                             false
                         }
@@ -324,7 +326,7 @@ impl Blobs for BlobService {
             }
             drop(permit);
         });
-        // Asked for only when all that was sent has been taken.
+        // Polled only after all queued messages have been consumed.
         let end = std::iter::from_fn(move || {
             let text = "the answer was not read for too long; ask again for what is missing";
             cut.swap(false, Ordering::AcqRel).then(|| Err(Status::deadline_exceeded(text)))
@@ -336,17 +338,18 @@ impl Blobs for BlobService {
 
 type ReadChunksResult = Result<ReadChunksResponse, Status>;
 
-/// The way to a reader, from a blocking thread.
+/// Sends chunks to a client from a blocking thread.
 struct ChunkResponseSender {
     answers: mpsc::Sender<ReadChunksResult>,
     silence: Duration,
-    /// The reader took nothing for too long.
+    /// Set when the client has read nothing within the idle timeout.
     cut: Arc<AtomicBool>,
     traffic: Arc<BlobTraffic>,
 }
 
 impl ChunkResponseSender {
-    /// Sends a chunk in messages of [`DATA_BYTES`]; false when the reader is gone or cut.
+    /// Sends a chunk in messages of up to [`DATA_BYTES`]. Returns `false` if the client
+    /// disconnected or timed out.
     fn send_chunk(&self, id: &Digest, data: &Bytes) -> bool {
         let chunk = Bytes::copy_from_slice(id.as_bytes());
         let mut offset = 0;
@@ -367,8 +370,8 @@ impl ChunkResponseSender {
         true
     }
 
-    /// Waits for room, but not without end: a reader that reads nothing holds a thread and one of
-    /// [`STREAMS_MAX`] places.
+    /// Sends a message, blocking under backpressure for at most the idle timeout: a stalled client
+    /// occupies a thread and one of the [`STREAMS_MAX`] slots.
     fn send(&self, answer: ReadChunksResult) -> bool {
         let answer = match self.answers.try_send(answer) {
             Ok(()) => return true,
@@ -412,7 +415,7 @@ fn status(error: &StoreError) -> Status {
         StoreError::NotFound(_) => Status::not_found(text),
         StoreError::Corrupt(_) => Status::data_loss(text),
         StoreError::BadPack { source: Some(_), .. } => Status::invalid_argument(text),
-        // The bytes were damaged on their way: sending them again may help.
+        // The data was corrupted in transit, so a retry may succeed.
         StoreError::BadPack { source: None, .. } => Status::aborted(text),
         StoreError::Gap { .. } => Status::out_of_range(text),
         StoreError::ChunkSize(_) | StoreError::ActionSize(..) | StoreError::Tree(_) => {

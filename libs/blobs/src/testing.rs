@@ -1,6 +1,6 @@
-//! Helpers of the unit tests.
+//! Helpers for unit tests.
 
-/// Bytes that do not compress, the same for the same seed (SplitMix64).
+/// Generates incompressible bytes, deterministically from `seed` (SplitMix64).
 pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed;
     let mut out = Vec::with_capacity(len + 8);

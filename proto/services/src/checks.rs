@@ -1,17 +1,17 @@
-//! How the check of one part of a host came out.
+//! Constructors for `HostCheck`, the result of one host diagnostic.
 
 use crate::v1::HostCheck;
 
 impl HostCheck {
-    /// All is well.
+    /// Creates a passed check.
     pub fn ok(name: &str, found: impl Into<String>) -> Self {
         Self::new("ok", name, found.into(), String::new())
     }
-    /// It works, with less than could be had.
+    /// Creates a warning: the feature works, but is degraded.
     pub fn warn(name: &str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::new("warn", name, found.into(), remedy.into())
     }
-    /// It does not work.
+    /// Creates a failed check.
     pub fn fail(name: &str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::new("fail", name, found.into(), remedy.into())
     }

@@ -1,4 +1,4 @@
-//! Messages as bytes, in buffers that begin small.
+//! A gRPC codec with small initial buffers.
 
 use std::marker::PhantomData;
 
@@ -6,13 +6,13 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-/// Of each buffer's first piece, in bytes; what is longer makes it grow. Two are held for as long as a call is open, and a leader
-/// has a call open with each agent.
+/// Initial size of each buffer in bytes; buffers grow as needed. Every open RPC holds two, and the
+/// leader has an RPC open with each agent.
 const BEGIN_BYTES: usize = 1 << 10;
-/// What is encoded is sent once there is so much of it, as tonic does by itself.
+/// Encoded data is flushed once it reaches this size, which is tonic's default.
 const SEND_BYTES: usize = 32 << 10;
 
-/// The codec of all services.
+/// The codec used by all services.
 #[derive(Debug)]
 pub(crate) struct SmallBuffers<T, U>(PhantomData<(T, U)>);
 

@@ -1,4 +1,4 @@
-//! Messages with secrets, as logs may show them.
+//! `Debug` implementations that redact secrets, so that these messages can be logged.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The JSON form of messages: the proto's field names, enums by name, integers as numbers.
+//! JSON encoding of messages: proto field names, enums by name, and integers as numbers.
 
 use std::sync::OnceLock;
 
@@ -7,20 +7,20 @@ use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, Serializ
 
 static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// Why a message has no JSON form, or a JSON text is no such message.
+/// An error converting a message to or from JSON.
 #[derive(Debug, thiserror::Error)]
 pub enum JsonError {
-    /// The message type is not one of the project's.
+    /// The message type is not a Runyard type.
     #[error("there is no message type `{0}`")]
     UnknownType(String),
-    /// The bytes of the message do not fit its type.
+    /// The message's bytes do not match its type.
     #[error("cannot read a message of type `{name}`")]
     Message {
         name: String,
         #[source]
         source: prost::DecodeError,
     },
-    /// The JSON does not fit the type.
+    /// The JSON does not match the type.
     #[error("cannot read JSON as a message of type `{name}`")]
     Json {
         name: String,
@@ -29,7 +29,7 @@ pub enum JsonError {
     },
 }
 
-/// The encoded `FileDescriptorSet` of all packages.
+/// Returns the encoded `FileDescriptorSet` of all packages.
 pub fn descriptor_set() -> &'static [u8] {
     DESCRIPTORS
 }
@@ -45,7 +45,7 @@ fn descriptor(name: &str) -> Result<prost_reflect::MessageDescriptor, JsonError>
     pool().get_message_by_name(name).ok_or_else(|| JsonError::UnknownType(name.into()))
 }
 
-/// The JSON form of `message`, whose full type name is `name` (e.g. `runyard.v1.Run`).
+/// Converts `message` to JSON. `name` is its full type name, such as `runyard.v1.Run`.
 pub fn to_json(name: &str, message: &impl Message) -> Result<serde_json::Value, JsonError> {
     let dynamic = DynamicMessage::decode(descriptor(name)?, message.encode_to_vec().as_slice())
         .map_err(|source| JsonError::Message { name: name.into(), source })?;
@@ -58,7 +58,7 @@ pub fn to_json(name: &str, message: &impl Message) -> Result<serde_json::Value, 
         .map_err(|source| JsonError::Json { name: name.into(), source })
 }
 
-/// Reads a message of type `name` from its JSON form; unknown fields are refused.
+/// Parses a message of type `name` from JSON, rejecting unknown fields.
 pub fn from_json<M: Message + Default>(name: &str, json: &str) -> Result<M, JsonError> {
     let mut deserializer = serde_json::Deserializer::from_str(json);
     let dynamic = DynamicMessage::deserialize_with_options(

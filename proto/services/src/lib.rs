@@ -1,7 +1,8 @@
-//! The gRPC services of Runyard and the JSON form of their messages.
+//! Runyard's gRPC services and the JSON encoding of their messages.
 //!
-//! Three packages: [`v1`] for users, [`agent`] for agents, [`peer`] between coordinators. Version 1
-//! packages only grow; `tests/descriptors.rs` holds them to it.
+//! There are three packages: [`v1`] for users, [`agent`] for agents, and [`peer`] between
+//! coordinators. Changes to version 1 packages must be additive, which `tests/descriptors.rs`
+//! enforces.
 
 mod checks;
 mod codec;
@@ -10,7 +11,7 @@ mod json;
 
 pub use json::{JsonError, descriptor_set, from_json, to_json};
 
-/// The generated code, nested as its packages are.
+/// The generated code, with modules nested like the proto packages.
 #[allow(
     missing_debug_implementations,
     missing_docs,
@@ -39,15 +40,16 @@ pub use runyard::agent::v1 as agent;
 pub use runyard::peer::v1 as peer;
 pub use runyard::v1;
 
-/// The server name under which agents connect; it alone asks for a client certificate.
+/// The TLS server name that agents connect to. Only this name requests a client certificate.
 pub const AGENT_SERVER_NAME: &str = "agent.runyard";
-/// The server name under which users connect.
+/// The TLS server name that users connect to.
 pub const USER_SERVER_NAME: &str = "runyard";
-/// The same for users who know other coordinators as well: one that has no leader sends them there.
+/// The TLS server name for users who know several coordinators. A coordinator without a leader
+/// makes these clients fail over to another.
 pub const ROAMING_SERVER_NAME: &str = "roaming.runyard";
-/// The version of the session protocol spoken here.
+/// The session protocol version that this binary implements.
 pub const SESSION_PROTOCOL: u32 = 1;
-/// The project in whose blobs the programs lie that agents are upgraded to.
+/// The project whose blobs hold the binaries for agent upgrades.
 pub const PROGRAMS_PROJECT: &str = "runyard.programs";
-/// The largest message accepted on any service, in bytes.
+/// Maximum size of a message on any service, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;

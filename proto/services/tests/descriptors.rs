@@ -1,8 +1,8 @@
-//! Packages of version 1 only grow: a field, method or enum value that was released keeps its number,
-//! type and name.
+//! Checks that version 1 packages stay backward compatible: a released field, method or enum value
+//! keeps its number, type and name.
 //!
-//! Additions need no change to the baseline, `released.binpb`. Rewrite it only when making a release, with
-//! `RUNYARD_UPDATE_DESCRIPTORS=1 cargo test -p runyard-proto`.
+//! Additions need no change to the baseline, `released.binpb`. Regenerate it only for a release,
+//! with `RUNYARD_UPDATE_DESCRIPTORS=1 cargo test -p runyard-proto`.
 
 use std::path::PathBuf;
 
@@ -16,7 +16,7 @@ fn form(field: &FieldDescriptor) -> String {
     format!("{} {:?} {:?}", field.name(), field.cardinality(), field.kind())
 }
 
-/// What of `before` is missing or different in `now`.
+/// Lists the definitions in `before` that are missing or changed in `now`.
 fn broken(before: &DescriptorPool, now: &DescriptorPool) -> Vec<String> {
     let mut found = Vec::new();
     for message in before.all_messages() {

@@ -1,14 +1,15 @@
-//! The bytes of persisted messages: MessagePack with field names, so that a reader one version behind
-//! skips fields it does not know and fills fields it misses with their defaults.
+//! The encoding of persisted messages: MessagePack with field names, so that a reader one version
+//! behind skips unknown fields and fills missing ones with their defaults.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Lists and maps within each other, at most. An expression's value has 32 levels, of two each, and lies some twenty
-/// deep. Threads have stacks for this, and not for much more.
+/// Maximum nesting depth of lists and maps. An expression's value has up to 32 levels, each nesting
+/// twice, and starts about twenty deep. Thread stacks are large enough for this limit but not for
+/// much more.
 const DEPTH_MAX: usize = 256;
 
-/// Bytes that are not the expected message.
+/// The bytes could not be decoded as the expected message.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot decode {what}")]
 pub struct DecodeError {
@@ -23,7 +24,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
         .expect("persisted messages hold only strings, numbers, lists and maps with string keys")
 }
 
-/// Decodes what [`encode`] wrote; `what` names it in the error.
+/// Decodes the output of [`encode`]. `what` names the message in the error.
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, DecodeError> {
     let mut from = rmp_serde::Deserializer::from_read_ref(bytes);
     from.set_max_depth(DEPTH_MAX);
@@ -63,7 +64,7 @@ mod tests {
         let read = move || {
             let deep = decode::<Nested>("a test", &nested(100));
             let deeper = decode::<Nested>("a test", &nested(1_000));
-            // Fields that are not known are read as well.
+            // The limit also applies to unknown fields, which are parsed in order to skip them.
             let mut unknown = encode(&Newer { kept: 7, added: "x".into() });
             unknown.truncate(unknown.len() - 2);
             unknown.extend([0x91; 1_000]);

@@ -1,4 +1,5 @@
-//! What a worker needs of its host beside amounts: all of it says where the worker may go, and nothing what it gets.
+//! Placement constraints: a worker's requirements other than resource amounts. They restrict where
+//! it may run, but allocate nothing.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,16 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::price::Price;
 
-/// Numbers of a version at most.
+/// Maximum number of components in a version.
 const NUMBERS_MAX: usize = 4;
 
-/// Text that is no version, architecture, taint, label or price.
+/// An invalid version, architecture, taint, label or price.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{shown}` is no {what}: write {wanted}")]
 pub struct ConstraintError {
     what: &'static str,
     wanted: &'static str,
-    /// The refused text, escaped and shortened.
+    /// The rejected text, escaped and truncated.
     shown: String,
 }
 
@@ -29,12 +30,12 @@ impl ConstraintError {
     }
 }
 
-/// The version of a driver or of CUDA, or a compute capability: numbers that are compared one after the other.
+/// A driver version, CUDA version or compute capability, compared component by component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct VersionNumber {
     numbers: [u32; NUMBERS_MAX],
-    /// So many of them were given; the others are 0.
+    /// Number of components given; the rest are 0.
     given: usize,
 }
 
@@ -43,7 +44,8 @@ impl VersionNumber {
         &self.numbers[..self.given]
     }
 
-    /// By the numbers that both have: 535.183 is no newer than 535, and a driver for CUDA 12.4 is one for 12.4.1.
+    /// Compares only the components that both versions have: 535.183 is not newer than 535, and a
+    /// driver for CUDA 12.4 satisfies 12.4.1.
     fn against(&self, other: &Self) -> Ordering {
         let mut pairs = self.numbers().iter().zip(other.numbers());
         let differ = pairs.find(|(one, other)| one != other);
@@ -87,7 +89,7 @@ impl fmt::Display for VersionNumber {
             match place {
                 0 => write!(f, "{number}")?,
                 1 => write!(f, ".{number}")?,
-                // As drivers write them: 535.183.01.
+                // Zero-padded, as in driver versions: 535.183.01.
                 _ => write!(f, ".{number:02}")?,
             }
         }
@@ -95,7 +97,7 @@ impl fmt::Display for VersionNumber {
     }
 }
 
-/// Versions that will do, both ends included; without any end, all.
+/// An inclusive range of acceptable versions. Without bounds, it accepts all.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct VersionRange {
     pub min: Option<VersionNumber>,
@@ -103,12 +105,13 @@ pub struct VersionRange {
 }
 
 impl VersionRange {
-    /// Whether every version will do, also one that nobody knows.
+    /// Returns whether the range accepts every version, including an unknown one.
     pub fn is_any(&self) -> bool {
         self.min.is_none() && self.max.is_none()
     }
 
-    /// Whether a version will do. One that is not known does only where any does.
+    /// Returns whether the range accepts `version`. Only an unbounded range accepts an unknown
+    /// version.
     pub fn accepts(&self, version: Option<&VersionNumber>) -> bool {
         let Some(version) = version else { return self.is_any() };
         self.min.as_ref().is_none_or(|min| version.against(min).is_ge())
@@ -119,7 +122,7 @@ impl VersionRange {
 impl FromStr for VersionRange {
     type Err = ConstraintError;
 
-    /// `12.4` or `12.4..` (at least), `..9.0` (at most), `7.0..9.0`.
+    /// Parses `12.4` or `12.4..` (at least), `..9.0` (at most), or `7.0..9.0`.
     fn from_str(text: &str) -> Result<Self, ConstraintError> {
         let (min, max) = text.split_once("..").unwrap_or((text, ""));
         let end = |text: &str| match text.trim() {
@@ -152,26 +155,26 @@ impl fmt::Display for VersionRange {
     }
 }
 
-/// What a device and its driver can do. What the driver does not tell is absent.
+/// The versions of a device and its driver. Values that the driver does not report are `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DeviceVersions {
     pub driver: Option<VersionNumber>,
-    /// The newest CUDA that the driver can run.
+    /// The newest CUDA version that the driver supports.
     pub cuda: Option<VersionNumber>,
     pub compute_capability: Option<VersionNumber>,
 }
 
 impl DeviceVersions {
-    /// Of a device whose driver tells nothing.
+    /// The value for a device whose driver reports no versions.
     pub const UNKNOWN: Self = Self { driver: None, cuda: None, compute_capability: None };
 
-    /// Whether nothing is known.
+    /// Returns whether all versions are unknown.
     pub fn is_unknown(&self) -> bool {
         *self == Self::UNKNOWN
     }
 }
 
-/// The architecture of a host's processors.
+/// A host's CPU architecture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Arch {
@@ -180,7 +183,7 @@ pub enum Arch {
 }
 
 impl Arch {
-    /// By any of its usual names.
+    /// Parses any of an architecture's common names.
     pub fn parse(text: &str) -> Option<Self> {
         match text {
             "x86_64" | "amd64" => Some(Self::X86_64),
@@ -189,7 +192,7 @@ impl Arch {
         }
     }
 
-    /// That of a platform such as `linux-x86_64-cpython-3.11`.
+    /// Extracts the architecture from a platform such as `linux-x86_64-cpython-3.11`.
     pub fn of_platform(platform: &str) -> Option<Self> {
         Self::parse(platform.split('-').nth(1)?)
     }
@@ -204,30 +207,31 @@ impl fmt::Display for Arch {
     }
 }
 
-/// What operators may write on nodes, as a key or a value.
+/// Returns whether `text` is a valid key or value of a taint or label.
 fn is_word(text: &str) -> bool {
     (1..=63).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b))
 }
 
-/// Keeps work off a node that does not say it tolerates it: `KEY` or `KEY=VALUE`. The same text says what is tolerated;
-/// without a value, that is the key with any.
+/// A taint, `KEY` or `KEY=VALUE`, which keeps work off a node unless the work tolerates it.
+///
+/// Tolerations use the same type. A toleration without a value matches its key with any value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Taint(String);
 
 impl Taint {
-    /// The text before the `=`.
+    /// Returns the text before the `=`.
     pub fn key(&self) -> &str {
         self.0.split_once('=').map_or(&self.0, |(key, _)| key)
     }
 
-    /// As written.
+    /// Returns the taint as written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether whoever says this tolerates `taint`.
+    /// Returns whether this toleration matches `taint`.
     pub fn tolerates(&self, taint: &Self) -> bool {
         self == taint || self.0 == taint.key()
     }
@@ -270,7 +274,8 @@ impl fmt::Display for Taint {
     }
 }
 
-/// `KEY=VALUE`, by which operators make a node known. Agents are free in what they call themselves.
+/// A `KEY=VALUE` node label set by an operator. Labels that agents report for themselves are not
+/// restricted to this syntax.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Label {
     pub key: String,
@@ -294,13 +299,13 @@ impl FromStr for Label {
     }
 }
 
-/// A version that a device does not have.
+/// A version requirement that a device does not meet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unmet<'a> {
-    /// Of what: `driver`, `CUDA` or `compute capability`.
+    /// The kind of version: `driver`, `CUDA` or `compute capability`.
     pub what: &'static str,
     pub wanted: &'a VersionRange,
-    /// `None` where the driver does not tell.
+    /// The device's version, or `None` if the driver does not report it.
     pub has: Option<&'a VersionNumber>,
 }
 
@@ -313,35 +318,36 @@ impl fmt::Display for Unmet<'_> {
     }
 }
 
-/// Where a worker may go.
+/// Restrictions on where a worker may be placed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Constraints {
-    /// Any, if `None`.
+    /// The required CPU architecture, or `None` for any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub arch: Option<Arch>,
-    /// Of each device that it gets, as the next two.
+    /// The required driver version. Like `cuda` and `compute_capability`, it applies to each of the
+    /// worker's devices.
     #[serde(skip_serializing_if = "VersionRange::is_any")]
     pub driver: VersionRange,
     #[serde(skip_serializing_if = "VersionRange::is_any")]
     pub cuda: VersionRange,
     #[serde(skip_serializing_if = "VersionRange::is_any")]
     pub compute_capability: VersionRange,
-    /// Taints that do not keep it away.
+    /// The taints that the worker tolerates.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub tolerations: BTreeSet<Taint>,
-    /// Labels that its host must have, each with one of these values.
+    /// Required node labels, each with its acceptable values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Constraints {
-    /// Whether a device will do, by its versions.
+    /// Returns whether a device meets all version requirements.
     pub fn accepts(&self, device: &DeviceVersions) -> bool {
         self.unmet(device).next().is_none()
     }
 
-    /// What is wanted of a device that this one does not have.
+    /// Iterates over the version requirements that `device` does not meet.
     pub fn unmet<'a>(&'a self, device: &'a DeviceVersions) -> impl Iterator<Item = Unmet<'a>> {
         let all = [
             ("driver", &self.driver, &device.driver),
@@ -353,12 +359,13 @@ impl Constraints {
         all.filter(|one| !one.wanted.accepts(one.has))
     }
 
-    /// Whether a taint does not keep it away.
+    /// Returns whether the worker tolerates `taint`.
     pub fn tolerates(&self, taint: &Taint) -> bool {
         self.tolerations.iter().any(|one| one.tolerates(taint))
     }
 
-    /// The labels that a host lacks, with the values that would do. `of` answers with the host's own value of a key.
+    /// Iterates over the required labels that a host lacks, with their acceptable values. `of`
+    /// looks up the host's value for a key.
     pub fn missing_labels<'a, 'n>(
         &'a self,
         of: impl Fn(&str) -> Option<&'n String>,

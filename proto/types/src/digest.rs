@@ -4,19 +4,19 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A digest of 32 bytes: BLAKE3, or the SHA-256 by which registries know an image.
+/// A 32-byte digest: BLAKE3, or the SHA-256 that identifies a container image.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Digest([u8; 32]);
 
-/// A text or byte string that is not a digest.
+/// The input is not a valid digest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a digest is 64 hexadecimal digits (32 bytes)")]
 pub struct DigestError;
 
 const NO_DIGIT: u8 = u8::MAX;
-/// Of each byte as a hexadecimal digit. No processor foresees whether the next one is a letter: with a branch for that, digests
-/// are a twentieth of a coordinator's start.
+/// Maps each byte to its value as a hexadecimal digit. A branch on letter or digit is
+/// unpredictable, and would make digest parsing a twentieth of a coordinator's startup time.
 const VALUES: [u8; 256] = {
     let (mut values, mut byte) = ([NO_DIGIT; 256], 0);
     while byte < values.len() {
@@ -29,15 +29,15 @@ const VALUES: [u8; 256] = {
 };
 
 impl Digest {
-    /// The digest of `data`.
+    /// Computes the BLAKE3 digest of `data`.
     pub fn of(data: &[u8]) -> Self {
         Self(*blake3::hash(data).as_bytes())
     }
-    /// Wraps bytes that are a digest already.
+    /// Wraps the bytes of an existing digest.
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
-    /// Reads a digest from a message's bytes.
+    /// Converts a slice of exactly 32 bytes, such as a message field.
     pub fn from_slice(bytes: &[u8]) -> Result<Self, DigestError> {
         bytes.try_into().map(Self).map_err(|_| DigestError)
     }
@@ -50,11 +50,11 @@ impl Digest {
         }
         Ok(Self(std::array::from_fn(|at| values[2 * at] << 4 | values[2 * at + 1])))
     }
-    /// The raw bytes.
+    /// Returns the raw bytes.
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
-    /// The first twelve digits, for people.
+    /// Returns the first twelve hexadecimal digits, for display.
     pub fn short(&self) -> String {
         hex::encode(&self.0[..6])
     }

@@ -1,4 +1,4 @@
-//! Names that people choose and uids that the system gives.
+//! Validated names chosen by users, and system-generated unique IDs.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Why a name was refused.
+/// An invalid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{shown}` is not a {what}: use 1 to 63 of a-z, 0-9, '.', '_' and '-', the first and last a letter or digit"
 )]
 pub struct IdError {
     what: &'static str,
-    /// The refused text, escaped and shortened.
+    /// The rejected text, escaped and truncated.
     shown: String,
 }
 
@@ -37,7 +37,8 @@ fn is_name(text: &str) -> bool {
         })
 }
 
-/// Reads a name where it stands: a state has millions.
+/// Deserializes a name without an intermediate `String`, because the state can hold millions of
+/// them.
 struct NameVisitor<T>(fn(&str) -> Result<T, IdError>);
 
 impl<T> Visitor<'_> for NameVisitor<T> {
@@ -60,15 +61,17 @@ macro_rules! name {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// Checks `text`: `[a-z0-9._-]{1,63}`, first and last a letter or digit, no `..`.
+            /// Validates `text`: it must match `[a-z0-9._-]{1,63}`, begin and end with a letter or
+            /// digit, and not contain `..`.
             pub fn new(text: &str) -> Result<Self, IdError> {
                 if is_name(text) { Ok(Self(text.into())) } else { Err(IdError::new($what, text)) }
             }
-            /// The name as written.
+            /// Returns the name as a string.
             pub fn as_str(&self) -> &str { &self.0 }
         }
         impl Ord for $name {
-            /// As their texts. Keys that begin alike mostly share them, which is quicker to see.
+            /// Compares the strings. Keys with a common prefix usually share its allocation, so
+            /// pointer equality is checked first.
             fn cmp(&self, other: &Self) -> Ordering {
                 match Arc::ptr_eq(&self.0, &other.0) {
                     true => Ordering::Equal,
@@ -104,56 +107,56 @@ macro_rules! name {
 }
 
 name!(
-    /// A name of anything that has no type of its own: an output, an input, a parameter's matrix axis.
+    /// A name for anything without its own name type, such as an output, an input or a matrix axis.
     Name, "name"
 );
 name!(
-    /// A project; every entity key begins with one.
+    /// The name of a project. Every entity key begins with one.
     ProjectName, "project name"
 );
 name!(
-    /// A pipeline, as its file names it.
+    /// The name of a pipeline, as given in its file.
     PipelineName, "pipeline name"
 );
 name!(
-    /// A stage of a pipeline.
+    /// The name of a pipeline stage.
     StageName, "stage name"
 );
 name!(
-    /// A host with an agent.
+    /// The name of a node: a host that runs an agent.
     NodeName, "node name"
 );
 name!(
-    /// A registered model.
+    /// The name of a registered model.
     ModelName, "model name"
 );
 name!(
-    /// A movable pointer to a model version.
+    /// The name of an alias: a movable pointer to a model version.
     AliasName, "alias"
 );
 name!(
-    /// A served model.
+    /// The name of a deployment: a served model.
     DeploymentName, "deployment name"
 );
 
 impl ProjectName {
-    /// The project used where none is named.
+    /// Returns the project that is used when none is specified.
     pub fn default_project() -> Self {
         Self("default".into())
     }
 }
 
-/// The id of an entity that never changes, given by whoever proposes it.
+/// An entity's immutable unique ID, assigned by the proposer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Uid(pub ulid::Ulid);
 
 impl Uid {
-    /// Parses the 26 characters of a ULID.
+    /// Parses a 26-character ULID.
     pub fn parse(text: &str) -> Option<Self> {
         ulid::Ulid::from_string(text).ok().map(Self)
     }
-    /// The instant that the ULID carries, in milliseconds since 1970 UTC.
+    /// Returns the ULID's timestamp, in milliseconds since the Unix epoch.
     pub fn timestamp_ms(self) -> u64 {
         self.0.timestamp_ms()
     }

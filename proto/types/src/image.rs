@@ -1,4 +1,4 @@
-//! Names of container images, as registries have them.
+//! Parsing and validation of container image references.
 
 use std::fmt;
 
@@ -6,46 +6,48 @@ use serde::{Deserialize, Serialize};
 
 use crate::Digest;
 
-/// The registry of a name that names none.
+/// The registry used when a reference specifies none.
 const REGISTRY_DEFAULT: &str = "docker.io";
-/// Where that registry keeps names of one part.
+/// The default registry's namespace for single-component names.
 const OFFICIAL: &str = "library/";
 const TAG_DEFAULT: &str = "latest";
-/// Bytes of a name without its tag.
+/// Maximum length of a name in bytes, excluding its tag.
 const NAME_MAX: usize = 255;
 const TAG_MAX: usize = 128;
 
-/// An image by its full name: `docker.io/library/python:3.12`, or `ghcr.io/org/tool@sha256:…`.
+/// A fully qualified image reference, such as `docker.io/library/python:3.12` or
+/// `ghcr.io/org/tool@sha256:…`.
 ///
-/// It begins with a registry and holds no blanks, so that no program takes it for an option or a path.
+/// It begins with a registry and contains no whitespace, so that it cannot be mistaken for a
+/// command-line option or a path.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ImageRef {
-    /// Registry and path.
+    /// The registry and repository path.
     name: String,
     version: TagOrDigest,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum TagOrDigest {
-    /// A name that the registry may give to another image at any time.
+    /// A mutable tag, which the registry may point at another image at any time.
     Tag(String),
-    /// The SHA-256 of its manifest: always the same image.
+    /// The SHA-256 of the image's manifest, which always identifies the same image.
     Digest(Digest),
 }
 
-/// Why a text names no image.
+/// An invalid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{shown}` names no image: {why}")]
 pub struct ImageError {
-    /// The refused text, escaped and shortened.
+    /// The rejected text, escaped and truncated.
     shown: String,
     why: &'static str,
 }
 
 impl ImageRef {
-    /// Reads a name as people write it. `python` is `docker.io/library/python:latest`, as for docker; beside a digest a
-    /// tag says nothing and is left out.
+    /// Parses a possibly abbreviated reference. As in Docker, `python` means
+    /// `docker.io/library/python:latest`. If there is a digest, the tag is dropped.
     pub fn parse(text: &str) -> Result<Self, ImageError> {
         parse(text).map_err(|why| {
             let shown = text.chars().take(80).flat_map(char::escape_default).collect();
@@ -53,12 +55,12 @@ impl ImageRef {
         })
     }
 
-    /// The registry that has it: a host, perhaps with a port.
+    /// Returns the registry: a host with an optional port.
     pub fn registry(&self) -> &str {
         self.name.split('/').next().unwrap_or_default()
     }
 
-    /// The SHA-256 of its manifest, if that is how it is named.
+    /// Returns the manifest's SHA-256 if the reference is pinned by digest.
     pub fn digest(&self) -> Option<Digest> {
         match &self.version {
             TagOrDigest::Tag(_) => None,
@@ -66,7 +68,7 @@ impl ImageRef {
         }
     }
 
-    /// The image of this name that has this manifest.
+    /// Returns this reference pinned to the manifest `digest`.
     #[must_use]
     pub fn at(&self, digest: Digest) -> Self {
         Self { name: self.name.clone(), version: TagOrDigest::Digest(digest) }
@@ -131,7 +133,7 @@ fn parse_tag(tag: &str) -> Result<&str, &'static str> {
 }
 
 fn full_name(name: &str) -> Result<String, &'static str> {
-    // As docker decides it: a host has a dot or a port, or is `localhost`.
+    // Docker's rule: the first component is a host if it has a dot or a port, or is `localhost`.
     let is_host = |first: &str| first.contains(['.', ':']) || first == "localhost";
     let (registry, path) = match name.split_once('/') {
         Some((first, path)) if is_host(first) => (first, path.to_owned()),
@@ -150,7 +152,7 @@ fn full_name(name: &str) -> Result<String, &'static str> {
     if full.len() > NAME_MAX { Err("it is longer than 255 characters") } else { Ok(full) }
 }
 
-/// A host's name or address, perhaps with a port.
+/// Returns whether `text` is a host name or address with an optional port.
 fn is_registry(text: &str) -> bool {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) => (host, port),
@@ -168,7 +170,7 @@ fn is_registry(text: &str) -> bool {
         && port.parse::<u16>().is_ok()
 }
 
-/// A part of a path, by the grammar of the registries' protocol.
+/// Returns whether `part` is a valid path component in the registry protocol's grammar.
 fn is_part(part: &str) -> bool {
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = part.as_bytes();

@@ -1,4 +1,4 @@
-//! The readable keys of runs, tasks, attempts and workers: `digits-42/train[3].2`.
+//! Human-readable keys of runs, tasks, attempts and workers, such as `digits-42/train[3].2`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DeploymentName, IdError, PipelineName, ProjectName, StageName};
 
-/// Why a key was refused.
+/// An error parsing a key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// The text has not the form of the key.
+    /// The text does not have the key's format.
     #[error("`{text}` is not a {what}; it looks like `{example}`")]
     Malformed { text: String, what: &'static str, example: &'static str },
-    /// A part of the key is no valid name.
+    /// A part of the key is not a valid name.
     #[error(transparent)]
     Name(#[from] IdError),
 }
 
-/// A run: the pipeline's name and a number counted per pipeline, `digits-42`.
+/// The name of a run: the pipeline's name and a per-pipeline sequence number, such as `digits-42`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RunName {
     pub pipeline: PipelineName,
@@ -50,7 +50,7 @@ fn malformed(text: &str, what: &'static str, example: &'static str) -> KeyError 
     }
 }
 
-/// What a task belongs to.
+/// The entity that a task belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Parent {
     /// A stage of a run.
@@ -68,12 +68,13 @@ impl fmt::Display for Parent {
     }
 }
 
-/// A task of a project: `digits-42/train`, `digits-42/train[3]`, `digits@2/replica[0]`.
+/// Identifies a task in a project, such as `digits-42/train`, `digits-42/train[3]` or
+/// `digits@2/replica[0]`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TaskKey {
     pub project: ProjectName,
     pub parent: Parent,
-    /// The index in the stage's matrix, or the replica; `None` where a stage has one task.
+    /// The matrix index or replica number, or `None` if the stage has a single task.
     pub index: Option<u32>,
 }
 
@@ -87,7 +88,7 @@ impl fmt::Display for TaskKey {
 }
 
 impl TaskKey {
-    /// Parses a key inside `project`.
+    /// Parses a task key in `project`.
     pub fn parse(project: &ProjectName, text: &str) -> Result<Self, KeyError> {
         let malformed = || malformed(text, "task", "digits-42/train[3]");
         let (head, tail) = text.split_once('/').ok_or_else(malformed)?;
@@ -109,7 +110,7 @@ impl TaskKey {
         Ok(Self { project: project.clone(), parent, index })
     }
 
-    /// The run that the task belongs to, if it is not a replica.
+    /// Returns the task's run, or `None` for a replica.
     pub fn run(&self) -> Option<&RunName> {
         match &self.parent {
             Parent::Stage { run, .. } => Some(run),
@@ -118,7 +119,7 @@ impl TaskKey {
     }
 }
 
-/// One try of a task: `digits-42/train[3].2`. Numbers begin at 1.
+/// Identifies one attempt of a task, such as `digits-42/train[3].2`. Attempts are numbered from 1.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttemptKey {
     pub task: TaskKey,
@@ -132,7 +133,7 @@ impl fmt::Display for AttemptKey {
 }
 
 impl AttemptKey {
-    /// Parses a key inside `project`.
+    /// Parses an attempt key in `project`.
     pub fn parse(project: &ProjectName, text: &str) -> Result<Self, KeyError> {
         let malformed = || malformed(text, "attempt", "digits-42/train[3].2");
         let (task, number) = text.rsplit_once('.').ok_or_else(malformed)?;
@@ -141,7 +142,8 @@ impl AttemptKey {
     }
 }
 
-/// The part of an attempt on one node: `digits-42/train[3].2:0`.
+/// Identifies a worker, the part of an attempt that runs on one node, such as
+/// `digits-42/train[3].2:0`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WorkerKey {
     pub attempt: AttemptKey,
@@ -156,7 +158,7 @@ impl fmt::Display for WorkerKey {
 }
 
 impl WorkerKey {
-    /// Parses a key inside `project`.
+    /// Parses a worker key in `project`.
     pub fn parse(project: &ProjectName, text: &str) -> Result<Self, KeyError> {
         let malformed = || malformed(text, "worker", "digits-42/train[3].2:0");
         let (attempt, rank) = text.rsplit_once(':').ok_or_else(malformed)?;
@@ -164,7 +166,7 @@ impl WorkerKey {
         Ok(Self { attempt: AttemptKey::parse(project, attempt)?, rank })
     }
 
-    /// A folder name for the worker, unique within its project's folder.
+    /// Returns a directory name for the worker that is unique within its project.
     pub fn folder(&self) -> String {
         self.to_string().replace(['/', ':'], "+")
     }

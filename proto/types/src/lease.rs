@@ -1,22 +1,25 @@
-//! The lease of an exclusive stage: how long it may go on without a word of the group, and when another attempt may begin.
+//! Leases of exclusive stages: how long a stage may run without contact with the cluster, and when
+//! another attempt may start.
 
 use crate::DurationMs;
 
-/// How long a stage has to end after it was asked to.
+/// The grace period that a stage has to exit after it is asked to stop.
 pub const STAGE_GRACE: DurationMs = DurationMs(10_000);
-/// The lease of an exclusive stage unless its file says otherwise.
+/// The default lease of an exclusive stage.
 pub const LEASE_DEFAULT: DurationMs = DurationMs(300_000);
-/// A shorter one would end the stage for a moment's disturbance: four fifths of it are the grace and half a minute.
+/// The minimum lease, chosen so that four fifths of it equal the grace period plus 30 seconds. With
+/// less, a brief disruption would stop the stage.
 pub const LEASE_MIN: DurationMs = DurationMs((STAGE_GRACE.0 + 30_000) / 4 * 5);
 
-/// What is left for looking at the clock, and for the kernel to clear away what was killed.
+/// Safety margin for noticing the deadline and for the kernel to clean up the killed processes.
 const MARGIN_MS: u64 = 2_000;
 
-/// How long an exclusive stage may run on after its node has sent a heartbeat that the group confirmed. Then it is asked
-/// to end, and killed after `grace`.
+/// Returns how long an exclusive stage may keep running after its node sent a heartbeat that the
+/// cluster confirmed. The stage is then asked to stop, and is killed after `grace`.
 ///
-/// Its node counts four fifths of the lease, and the group waits for all of it. So the stage is gone before another begins,
-/// though the clock of one may be a tenth too slow and that of the other a tenth too fast.
+/// The node uses only four fifths of the lease, while the cluster waits for all of it. The stage is
+/// therefore gone before another attempt starts, even if the node's clock is 10% slow and the
+/// cluster's is 10% fast.
 pub fn lease_holds(lease: DurationMs, grace: DurationMs) -> DurationMs {
     DurationMs((lease.0 / 5 * 4).saturating_sub(grace.0).saturating_sub(MARGIN_MS))
 }
@@ -30,7 +33,8 @@ mod tests {
         for lease in [LEASE_MIN.0, 51_001, 60_000, LEASE_DEFAULT.0, 3_600_000, 86_400_000] {
             let asked = lease_holds(DurationMs(lease), STAGE_GRACE).0;
             assert!(asked + MARGIN_MS >= 30_000, "{lease} ms leave {asked} ms");
-            // In true time, the node's clock being slow and the group's fast.
+            // Convert to real time, assuming that the node's clock is slow and the cluster's is
+            // fast.
             let gone = (asked + STAGE_GRACE.0 + MARGIN_MS) * 10 / 9;
             let next = lease * 10 / 11;
             assert!(gone < next, "{lease} ms: gone after {gone} ms, the next after {next} ms");

@@ -1,6 +1,6 @@
-//! Ids, units and messages that every room shares and that outlive a process.
+//! IDs, units and persisted messages shared by all crates.
 //!
-//! Invariant: nothing here reads a clock, a file, the network or a random source.
+//! Invariant: nothing in this crate reads a clock, a file, the network or a source of randomness.
 
 mod codec;
 mod constraints;

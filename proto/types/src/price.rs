@@ -1,31 +1,32 @@
-//! What GPUs cost, as operators write it: a label, for by these operators, agents and join tokens say all else of a node.
+//! GPU prices. A price is a node label, because operators, agents and join tokens already describe
+//! nodes with labels.
 
 use std::str::FromStr;
 
 use crate::constraints::ConstraintError;
 
-/// The label of a node that says what an hour of one of its GPUs costs: `gpu-hour=2.50EUR`.
+/// The node label that gives the price of one GPU for one hour, such as `gpu-hour=2.50EUR`.
 pub const PRICE_LABEL: &str = "gpu-hour";
 
-/// Decimals of an amount at most: it is counted in millionths.
+/// Maximum number of decimal places; amounts are counted in millionths.
 const DECIMALS_MAX: usize = 6;
-/// Letters of a currency at most.
+/// Maximum number of letters in a currency.
 const CURRENCY_MAX: usize = 8;
 
-/// An amount of a currency.
+/// An amount of money in a currency.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Price {
-    /// In millionths.
+    /// The amount in millionths of the currency's unit.
     pub micros: u64,
-    /// As written, such as `EUR`.
+    /// The currency as written, such as `EUR`.
     pub currency: String,
 }
 
 impl Price {
-    /// Whether a label may have that value: where it is to say what GPUs cost, it has to.
+    /// Validates a label's value if `key` is the price label.
     ///
     /// # Errors
-    /// It is no price.
+    /// Fails if the value is not a valid price.
     pub fn check_label(key: &str, value: &str) -> Result<(), ConstraintError> {
         if key == PRICE_LABEL { value.parse::<Self>().map(drop) } else { Ok(()) }
     }
@@ -43,7 +44,7 @@ impl FromStr for Price {
 fn read(text: &str) -> Option<Price> {
     let (amount, currency) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
     let is_word = currency.bytes().all(|byte| byte.is_ascii_alphabetic());
-    // `2.` is no number, and `2` is one.
+    // `2` is valid, but `2.` is not.
     let (whole, part) = amount.split_once('.').unwrap_or((amount, "0"));
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     if !is_word || currency.len() > CURRENCY_MAX || part.len() > DECIMALS_MAX {

@@ -1,4 +1,4 @@
-//! What a worker asks for.
+//! The resources that a worker requests.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,31 +11,33 @@ pub struct DeviceMemory {
     pub max: Option<ByteSize>,
 }
 
-/// Whole devices wanted by each worker.
+/// The whole GPUs requested for each worker.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuRequest {
-    /// Devices per node; zero where the worker needs none.
+    /// Number of devices per node, or zero if none are needed.
     pub count: u32,
-    /// Models that will do, compared without case as a part of the device's model name; any if empty.
+    /// Acceptable models, matched case-insensitively as substrings of the device's model name.
+    /// Empty accepts any model.
     #[serde(default)]
     pub models: Vec<String>,
     #[serde(default)]
     pub memory: DeviceMemory,
 }
 
-/// What each worker of a task is given.
+/// The resources allocated to each worker of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
     pub gpu: GpuRequest,
     pub cpu: CpuMilli,
     pub memory: ByteSize,
-    /// What else its host must be; `None`: nothing. Few ask for anything, and there may be many tasks.
+    /// Placement constraints, if any. Boxed because few tasks have them and there may be many
+    /// tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Box<Constraints>>,
 }
 
 impl Default for Resources {
-    /// One CPU and no promise of memory.
+    /// One CPU and no memory reservation.
     fn default() -> Self {
         Self {
             gpu: GpuRequest::default(),
@@ -47,14 +49,14 @@ impl Default for Resources {
 }
 
 impl Resources {
-    /// Changes what else its host must be.
+    /// Modifies the placement constraints.
     pub fn constrain(&mut self, change: impl FnOnce(&mut Constraints)) {
         let mut constraints = self.constraints.take().unwrap_or_default();
         change(&mut constraints);
         self.constraints = (*constraints != Constraints::default()).then_some(constraints);
     }
 
-    /// Whether a taint does not keep the worker away.
+    /// Returns whether the worker tolerates `taint`.
     pub fn tolerates(&self, taint: &Taint) -> bool {
         self.constraints.as_ref().is_some_and(|constraints| constraints.tolerates(taint))
     }
@@ -64,11 +66,11 @@ impl Resources {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Launch {
-    /// One process a node.
+    /// One process per node.
     #[default]
     None,
-    /// One process a device, with torch's variables.
+    /// One process per device, with PyTorch's environment variables set.
     PerGpu,
-    /// The same by the `torchrun` of the stage's environment.
+    /// One process per device, started by the `torchrun` of the stage's environment.
     Torchrun,
 }

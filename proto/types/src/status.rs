@@ -1,46 +1,46 @@
-//! How attempts end.
+//! The outcomes and exit statuses of attempts.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{ByteSize, DurationMs, TimestampMs};
 
-/// Who is answerable for an attempt that did not succeed.
+/// The party responsible for an unsuccessful attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// The user's code: exit status, out of memory, time limit, a missing output.
+    /// The user's code: a non-zero exit status, out of memory, a timeout or a missing output.
     Failure,
-    /// The machine or Runyard: node lost, device fault, disk, shim.
+    /// The infrastructure or Runyard: a lost node, or a device, disk or shim failure.
     Error,
-    /// A person or a policy stopped it.
+    /// A user or a policy stopped the attempt.
     Cancelled,
 }
 
-/// The end of an attempt.
+/// The outcome of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     Succeeded,
-    /// Did not succeed; `reason` is one sentence for people.
+    /// The attempt did not succeed. `reason` is one human-readable sentence.
     Ended {
         cause: Cause,
         reason: String,
     },
 }
 
-/// What a worker's shim saw at the end of its stage.
+/// The exit status and resource usage that a worker's shim observed when its stage ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitReport {
-    /// Exit status, absent when a signal ended the process.
+    /// The exit code, or `None` if a signal terminated the process.
     pub code: Option<i32>,
     pub signal: Option<i32>,
-    /// The kernel killed it for its memory.
+    /// Whether the kernel's OOM killer terminated the process.
     pub oom: bool,
     pub memory_peak: ByteSize,
-    /// CPU time, user and system.
+    /// User plus system CPU time.
     pub cpu: DurationMs,
     pub started_at: TimestampMs,
     pub ended_at: TimestampMs,
-    /// Bytes of output that the worker wrote.
+    /// Number of bytes of output that the worker wrote.
     pub log_end: u64,
 }

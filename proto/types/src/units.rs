@@ -1,19 +1,19 @@
-//! Quantities with their unit in the type: bytes, thousandths of a CPU or device, milliseconds.
+//! Quantities whose type carries the unit: bytes, thousandths of a CPU or device, and milliseconds.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a quantity written by a person was refused.
+/// An error parsing a quantity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnitError {
     /// The text is not a number with a known unit.
     #[error("`{text}` is not {what}; write it like {example}")]
     Malformed { text: String, what: &'static str, example: &'static str },
-    /// The value does not fit the type.
+    /// The value is too large for the type.
     #[error("`{text}` is too large for {what}")]
     TooLarge { text: String, what: &'static str },
-    /// The value is finer than the unit can hold.
+    /// The value is more precise than the unit can represent.
     #[error("`{text}` is finer than a thousandth; {what} is counted in thousandths")]
     TooFine { text: String, what: &'static str },
 }
@@ -26,15 +26,15 @@ macro_rules! unit {
         pub struct $name(pub $inner);
 
         impl $name {
-            /// Nothing of it.
+            /// The zero value.
             pub const ZERO: Self = Self(0);
-            /// The bare number.
+            /// Returns the raw number.
             pub const fn get(self) -> $inner { self.0 }
-            /// Sum, or `None` on overflow.
+            /// Returns the sum, or `None` on overflow.
             pub fn checked_add(self, other: Self) -> Option<Self> { self.0.checked_add(other.0).map(Self) }
-            /// Product with a count, or `None` on overflow.
+            /// Multiplies by `count`, returning `None` on overflow.
             pub fn checked_mul(self, count: $inner) -> Option<Self> { self.0.checked_mul(count).map(Self) }
-            /// Difference, never below zero.
+            /// Returns the difference, saturating at zero.
             pub fn saturating_sub(self, other: Self) -> Self { Self(self.0.saturating_sub(other.0)) }
         }
     };
@@ -53,11 +53,11 @@ unit!(
     GpuMilli(u64)
 );
 unit!(
-    /// A span of time in milliseconds.
+    /// A duration in milliseconds.
     DurationMs(u64)
 );
 unit!(
-    /// An instant in milliseconds since 1970-01-01 UTC.
+    /// A timestamp in milliseconds since the Unix epoch (1970-01-01 UTC).
     TimestampMs(u64)
 );
 
@@ -67,9 +67,11 @@ fn split_number(text: &str) -> (&str, &str) {
     text.split_at(end)
 }
 
-/// Parses a plain decimal (`12`, `0.25`) times `scale` exactly, in integers.
+/// Parses a plain decimal (`12`, `0.25`) and multiplies it by `scale`, using exact integer
+/// arithmetic.
 ///
-/// `None` when it is malformed; `Some(Err(()))` when a remainder is left; overflow gives `Some(Ok(None))`.
+/// Returns `None` if it is malformed, `Some(Err(()))` if the result is not an integer, and
+/// `Some(Ok(None))` on overflow.
 fn exact_scaled(number: &str, scale: u128) -> Option<Result<Option<u64>, ()>> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() || number.ends_with('.') || number.starts_with('.') {
@@ -145,7 +147,8 @@ impl GpuMilli {
 }
 
 impl DurationMs {
-    /// Parses `1h30m`, `90s`, `250ms`, `2d`; a number without a unit is refused.
+    /// Parses a duration such as `1h30m`, `90s`, `250ms` or `2d`. A number without a unit is
+    /// rejected.
     pub fn parse(text: &str) -> Result<Self, UnitError> {
         const WHAT: &str = "a duration";
         let malformed =
@@ -181,7 +184,7 @@ impl DurationMs {
 }
 
 impl TimestampMs {
-    /// Time passed since `earlier`, zero if it lies ahead.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Self) -> DurationMs {
         DurationMs(self.0.saturating_sub(earlier.0))
     }

@@ -1,10 +1,12 @@
-//! An agent's cache of file contents: whole files by their chunks, least recently used first out, pinned
-//! while in use, verified whenever they are read.
+//! The agent's on-disk cache of file contents, with LRU eviction. Objects are pinned while in use
+//! and verified on every read.
 //!
-//! An object is a file's content in a file of its own, so that it can be shared copy-on-write with a
-//! workspace. One of a single chunk is named by that chunk; a longer one by the digest of its chunk list,
-//! which lies beside it, so that a new version finds its old chunks. Nothing is synced: what a crash
-//! tears fails its digest and is fetched again.
+//! An object is one file's content, stored as a separate file so that it can be reflinked
+//! (copy-on-write) into a workspace. A single-chunk object is named by its chunk's digest. A larger
+//! object is named by a digest of its chunk list, which is stored next to it so that a new version
+//! of the file can reuse the old chunks.
+//!
+//! Nothing is fsynced: an object torn by a crash fails verification and is fetched again.
 
 mod object;
 mod state;
@@ -25,10 +27,10 @@ use crate::chunk::{Chunk, ChunkRef};
 use crate::tree::{decode_refs, encode_refs};
 use state::BlobCacheState;
 
-/// Why the cache failed.
+/// An error from the blob cache.
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
-    /// The operating system refused.
+    /// A file system operation failed.
     #[error("cannot {what} {path} of the blob cache")]
     Io {
         what: &'static str,
@@ -36,7 +38,7 @@ pub enum CacheError {
         #[source]
         source: std::io::Error,
     },
-    /// An object's bytes are not what they should be; it was dropped.
+    /// An object failed verification and was removed from the cache.
     #[error("chunk {0} was corrupt in the cache; it was dropped")]
     Corrupt(Digest),
 }
@@ -48,27 +50,28 @@ impl CacheError {
     }
 }
 
-/// The cache. Its calls block.
+/// An on-disk LRU cache of file contents. Its methods block.
 #[derive(Debug)]
 pub struct BlobCache {
     dir: PathBuf,
     state: Mutex<BlobCacheState>,
 }
 
-/// The name of the object with these chunks.
+/// Returns the ID of the object that consists of `chunks`.
 pub fn object_id(chunks: &[ChunkRef]) -> Digest {
     match chunks {
         [one] => one.id,
-        // The list's own digest names the list, which is a chunk of the tree and may be here as well.
+        // The prefix avoids a collision with the chunk list itself, which is a chunk of the tree
+        // and may also be cached.
         many => Digest::of(&[b"object ".as_slice(), &encode_refs(many)].concat()),
     }
 }
 
 impl BlobCache {
-    /// Opens or creates the cache in `dir`, with at most `limit_bytes` in it.
+    /// Opens or creates the cache in `dir`, limited to `limit_bytes`.
     pub fn open(dir: &Path, limit_bytes: u64) -> Result<Arc<Self>, CacheError> {
         let temp = dir.join("tmp");
-        // What an earlier process had not finished.
+        // Remove the unfinished files of an earlier process.
         match fs::remove_dir_all(&temp) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(CacheError::io("clear", &temp)(error));
@@ -112,19 +115,20 @@ impl BlobCache {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bytes of all objects.
+    /// Returns the total size of all objects in bytes.
     pub fn bytes(&self) -> u64 {
         self.lock().bytes()
     }
 
-    /// Holds the object with these chunks, if it is here, against being dropped.
+    /// Pins the object that consists of `chunks`, protecting it from eviction. Returns `None` if it
+    /// is not cached.
     pub fn pin(self: &Arc<Self>, chunks: &[ChunkRef]) -> Option<PinnedObject> {
         let id = object_id(chunks);
         self.lock().pin(&id)?;
         Some(PinnedObject::new(self.clone(), id))
     }
 
-    /// Holds the object that contains a chunk; answers where in it the chunk lies as well.
+    /// Pins an object that contains `chunk`. Returns the object and the chunk's offset in it.
     pub fn pin_chunk(self: &Arc<Self>, chunk: &ChunkRef) -> Option<(PinnedObject, u64)> {
         let mut state = self.lock();
         let (id, offset) = state.find_chunk(chunk)?;
@@ -133,7 +137,7 @@ impl BlobCache {
         Some((PinnedObject::new(self.clone(), id), offset))
     }
 
-    /// A single chunk's verified bytes, if they are an object of their own.
+    /// Returns a chunk's verified bytes if the chunk is cached as a separate object.
     pub fn get(self: &Arc<Self>, id: &Digest) -> Option<Bytes> {
         self.lock().pin(id)?;
         let pinned = PinnedObject::new(self.clone(), *id);
@@ -144,15 +148,15 @@ impl BlobCache {
         data
     }
 
-    /// Keeps a single chunk as an object, if there is room.
+    /// Caches a single chunk as an object, if there is space.
     pub fn put(self: &Arc<Self>, chunk: &Chunk) -> Result<(), CacheError> {
         let Some(mut writer) = self.writer(chunk.data.len() as u64)? else { return Ok(()) };
         writer.write(&chunk.data)?;
         writer.commit(&[chunk.reference()])
     }
 
-    /// Begins an object of `size` bytes; `None` when it cannot have room (everything else is pinned, or
-    /// it is larger than half the cache).
+    /// Starts writing an object of `size` bytes, evicting others as needed. Returns `None` if the
+    /// object is larger than half the cache or too much of the cache is pinned.
     pub fn writer(self: &Arc<Self>, size: u64) -> Result<Option<ObjectWriter>, CacheError> {
         let mut state = self.lock();
         let Some(gone) = state.reserve(size) else { return Ok(None) };
@@ -162,8 +166,9 @@ impl BlobCache {
         ObjectWriter::new(self.clone(), size).map(Some)
     }
 
-    /// Drops idle objects that nobody has used since `before` (UTC ms), the least recently used first, until `keep` bytes
-    /// are left; with `dry_run`, none. Answers with what was here, and the bytes that went, or would go.
+    /// Evicts unpinned objects last used before `before` (UTC ms), least recently used first, until
+    /// at most `keep` bytes remain. With `dry_run`, evicts nothing. Returns the usage before
+    /// pruning and the number of bytes that were or would be freed.
     pub fn prune(&self, before: u64, keep: u64, dry_run: bool) -> (CacheUsage, u64) {
         let mut state = self.lock();
         let (usage, gone) = state.unused(before, keep);
@@ -178,7 +183,7 @@ impl BlobCache {
         (usage, bytes)
     }
 
-    /// Forgets an object that was found damaged, or gone.
+    /// Removes an object that was found to be corrupt or missing.
     pub(crate) fn drop_object(&self, id: &Digest) {
         tracing::warn!(object = %id, "an object of the blob cache is damaged or gone; dropped");
         let mut state = self.lock();
@@ -188,9 +193,11 @@ impl BlobCache {
         unlink(aside);
     }
 
-    /// Takes the names from files of objects that `_state` no longer has. It is held meanwhile: another may
-    /// write the same object at once, and must not lose its file to this. To unlink a large file takes long, so
-    /// that is left for later.
+    /// Moves the files of evicted objects to the temporary directory and returns their new paths.
+    ///
+    /// The caller holds the state lock, because another thread could otherwise commit the same
+    /// object concurrently and lose its file. Unlinking a large file is slow, so the caller does
+    /// that after releasing the lock.
     fn take_away(
         &self,
         _state: &MutexGuard<'_, BlobCacheState>,
@@ -201,7 +208,7 @@ impl BlobCache {
             let (path, temp) = (self.object_path(&id), self.temp_path());
             match fs::rename(&path, &temp) {
                 Ok(()) => aside.push(temp),
-                // What stays behind is found, and counted, when the cache is opened again.
+                // A file that cannot be removed is found and counted when the cache is next opened.
                 Err(_) => drop(fs::remove_file(&path)),
             }
             let _ = fs::remove_file(self.list_path(&id));
@@ -209,7 +216,7 @@ impl BlobCache {
         aside
     }
 
-    /// A path that nothing else has; what is there goes when the cache is opened again.
+    /// Returns a unique temporary path. Leftover files are removed when the cache is next opened.
     fn temp_path(&self) -> PathBuf {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         self.dir.join("tmp").join(NEXT.fetch_add(1, Ordering::Relaxed).to_string())
@@ -362,7 +369,7 @@ mod tests {
     #[test]
     fn what_is_dropped_and_written_at_once_keeps_its_file() {
         let dir = tempfile::tempdir().expect("a directory");
-        // Room for three of the eight: each is dropped and written all the time.
+        // Only three of the eight chunks fit, so each is constantly evicted and rewritten.
         let cache = BlobCache::open(dir.path(), 31_000).expect("opens");
         let chunks: Vec<Chunk> = (0..8).map(|n| Chunk::new(noise(n, 10_000).into())).collect();
         std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! One object: held while it is read, or being written.
+//! Handles for reading and writing a single cached object.
 
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
@@ -14,7 +14,7 @@ use super::{BlobCache, CacheError, object_id};
 use crate::chunk::ChunkRef;
 use crate::tree::encode_refs;
 
-/// An object that stays as long as this is held.
+/// A cached object that is protected from eviction until this handle is dropped.
 #[derive(Debug)]
 pub struct PinnedObject {
     cache: Arc<BlobCache>,
@@ -26,17 +26,17 @@ impl PinnedObject {
         Self { cache, id }
     }
 
-    /// Opens it and notes the use, which is all that a restart remembers.
+    /// Opens the object and updates its mtime, the only record of use that survives a restart.
     pub(crate) fn open(&self) -> Result<File, CacheError> {
         let path = self.cache.object_path(&self.id);
         let file = File::options().read(true).write(true).open(&path);
         let file = file.map_err(CacheError::io("open", &path))?;
-        // Failing to note the use makes the object go a little earlier, nothing more.
+        // If this fails, the object is merely evicted a little earlier.
         let _ = file.file().set_modified(SystemTime::now());
         Ok(file)
     }
 
-    /// `len` bytes from `offset` on, unverified.
+    /// Reads `len` bytes at `offset` without verifying them.
     pub fn read(&self, offset: u64, len: u32) -> Result<Bytes, CacheError> {
         let path = self.cache.object_path(&self.id);
         let read = || {
@@ -52,9 +52,11 @@ impl PinnedObject {
         fs::read(&path).map(Bytes::from).map_err(CacheError::io("read", &path))
     }
 
-    /// Writes the object, which has these chunks, to the empty file `to`, by sharing blocks where `share`
-    /// says that this works. Nothing unverified stays there: on an error the caller removes the file. An
-    /// object that cannot be read is dropped, so that it is fetched anew.
+    /// Copies the object into the empty file `to` and verifies it against `chunks`. Uses a reflink
+    /// if `share` is set.
+    ///
+    /// On error the caller must remove the file, so that no unverified data remains. An unreadable
+    /// object is removed from the cache so that it is fetched again.
     pub(crate) fn place(
         &self,
         chunks: &[ChunkRef],
@@ -64,7 +66,7 @@ impl PinnedObject {
         let object = self.open().inspect_err(|_| self.cache.drop_object(&self.id))?;
         let path = self.cache.object_path(&self.id);
         let shared = share && crate::files::clone_file(object.file(), to).is_ok();
-        // What was shared is read from its new place: these are the bytes that the stage will see.
+        // After a reflink, verify the destination: those are the bytes that the stage will see.
         let from = if shared { to } else { object.file() };
         let (mut offset, mut buffer) = (0, Vec::new());
         for chunk in chunks {
@@ -87,7 +89,7 @@ impl PinnedObject {
         Ok(())
     }
 
-    /// Drops the object from the cache as damaged.
+    /// Removes the object from the cache as corrupt.
     pub(crate) fn discard(self) {
         self.cache.drop_object(&self.id);
     }
@@ -99,7 +101,7 @@ impl Drop for PinnedObject {
     }
 }
 
-/// An object being written; dropped without a commit, it leaves nothing.
+/// Writes a new object. Dropping the writer without committing discards the data.
 #[derive(Debug)]
 pub struct ObjectWriter {
     cache: Arc<BlobCache>,
@@ -111,20 +113,21 @@ pub struct ObjectWriter {
 impl ObjectWriter {
     pub(super) fn new(cache: Arc<BlobCache>, size: u64) -> Result<Self, CacheError> {
         let temp = cache.temp_path();
-        // Made first, so that the room it has reserved is given back if the file cannot be made.
+        // Construct `Self` first, so that its `Drop` releases the reserved space if the file cannot
+        // be created.
         let mut this = Self { cache, temp, file: None, size };
         let file = File::options().read(true).write(true).create_new(true).open(&this.temp);
         this.file = Some(file.map_err(CacheError::io("create", &this.temp))?);
         Ok(this)
     }
 
-    /// Appends verified bytes.
+    /// Appends bytes that the caller has verified.
     pub fn write(&mut self, data: &[u8]) -> Result<(), CacheError> {
         let file = self.file.as_mut().expect("it is there until the commit");
         file.write_all(data).map_err(CacheError::io("write", &self.temp))
     }
 
-    /// Appends verified bytes that lie in several places.
+    /// Appends several buffers that the caller has verified.
     pub(crate) fn write_slices(&mut self, data: &[Bytes]) -> Result<(), CacheError> {
         let file = self.file.as_mut().expect("it is there until the commit");
         crate::files::write_slices(file, data).map_err(CacheError::io("write", &self.temp))
@@ -134,7 +137,7 @@ impl ObjectWriter {
         self.file.as_ref().map(File::file)
     }
 
-    /// Keeps what was written, which has these chunks.
+    /// Adds the written data to the cache as the object that consists of `chunks`.
     pub fn commit(mut self, chunks: &[ChunkRef]) -> Result<(), CacheError> {
         self.file = None;
         let id = object_id(chunks);
@@ -144,7 +147,8 @@ impl ObjectWriter {
             fs::create_dir_all(shard).map_err(CacheError::io("create", shard))?;
         }
         let mut state = self.cache.lock();
-        // Somebody else may have been faster; a held object must not be replaced under its reader.
+        // Another writer may have committed first. A pinned object must not be replaced while it is
+        // being read.
         if state.has(&id) {
             return Ok(());
         }

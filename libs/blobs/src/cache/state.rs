@@ -1,4 +1,4 @@
-//! What is in the cache, in memory.
+//! The cache's in-memory index: sizes, pins and LRU order.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,16 +7,16 @@ use runyard_types::Digest;
 
 use crate::chunk::ChunkRef;
 
-/// What a cache holds.
+/// Usage statistics of a cache.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CacheUsage {
-    /// Objects.
+    /// Number of objects.
     pub count: u64,
-    /// Bytes of all of them.
+    /// Total size of all objects in bytes.
     pub bytes: u64,
-    /// Of these, bytes of objects that are in use.
+    /// The part of `bytes` that is in use (pinned).
     pub held_bytes: u64,
-    /// When one was used last, UTC ms; 0 for an empty cache.
+    /// Time of the most recent use of any object (UTC ms), or 0 if the cache is empty.
     pub used_ms: u64,
 }
 
@@ -25,7 +25,7 @@ struct CachedObject {
     bytes: u64,
     used: u64,
     pins: u32,
-    /// Chunks of a longer object.
+    /// The object's chunks. Empty for a single-chunk object.
     chunks: Vec<Digest>,
 }
 
@@ -33,15 +33,15 @@ struct CachedObject {
 pub(super) struct BlobCacheState {
     limit: u64,
     bytes: u64,
-    /// Bytes of objects that are held.
+    /// Total bytes of pinned objects.
     pinned: u64,
-    /// Bytes of objects that are being written.
+    /// Bytes reserved for objects that are being written.
     reserved: u64,
     clock: u64,
     objects: HashMap<Digest, CachedObject>,
-    /// Objects that are not pinned, by last use.
+    /// Unpinned objects, ordered by last use.
     idle: BTreeSet<(u64, Digest)>,
-    /// Chunks inside longer objects.
+    /// Maps each chunk of a multi-chunk object to its object ID, offset and length.
     inside: HashMap<Digest, (Digest, u64, u32)>,
 }
 
@@ -63,7 +63,8 @@ impl BlobCacheState {
         self.bytes
     }
 
-    /// Later than any use before, and near the wall clock, so that it can be compared with file times.
+    /// Returns a strictly increasing timestamp that tracks the wall clock, so that it is comparable
+    /// with file mtimes.
     pub(super) fn now(&mut self) -> u64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis());
         self.clock = u64::try_from(now).unwrap_or(0).max(self.clock + 1);
@@ -109,9 +110,9 @@ impl BlobCacheState {
     }
 
     pub(super) fn unpin(&mut self, id: &Digest) {
-        // An object that was dropped as damaged while it was pinned is no longer here.
+        // The object is absent if it was removed as corrupt while pinned.
         if let Some(object) = self.objects.get_mut(id) {
-            // One that was dropped and written anew has fewer pins than holders.
+            // An object that was removed and written again has fewer pins than handles.
             let held = object.pins > 0;
             object.pins = object.pins.saturating_sub(1);
             if held && object.pins == 0 {
@@ -135,7 +136,8 @@ impl BlobCacheState {
         }
     }
 
-    /// Makes room for an object; answers with those that go, or `None` if there cannot be room.
+    /// Reserves `size` bytes for a new object. Returns the evicted objects, or `None` if the object
+    /// cannot fit.
     pub(super) fn reserve(&mut self, size: u64) -> Option<Vec<Digest>> {
         if size > self.limit / 2 {
             return None;
@@ -152,7 +154,8 @@ impl BlobCacheState {
         self.reserved -= size;
     }
 
-    /// How much there is, and of what nobody holds what has not been used since `before`, until `keep` bytes are left.
+    /// Returns the current usage and the objects to prune: unpinned objects last used before
+    /// `before`, oldest first, until at most `keep` bytes would remain.
     pub(super) fn unused(&self, before: u64, keep: u64) -> (CacheUsage, Vec<Digest>) {
         let used_ms = self.objects.values().map(|object| object.used).max().unwrap_or(0);
         let count = self.objects.len() as u64;
@@ -172,7 +175,7 @@ impl BlobCacheState {
         ids.iter().filter_map(|id| self.objects.get(id)).map(|object| object.bytes).sum()
     }
 
-    /// Forgets idle objects until `more` bytes fit.
+    /// Evicts unpinned objects from the index until `more` additional bytes fit. Returns their IDs.
     pub(super) fn shrink(&mut self, more: u64) -> Vec<Digest> {
         let mut gone = Vec::new();
         while self.bytes + self.reserved + more > self.limit

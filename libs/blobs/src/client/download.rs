@@ -1,4 +1,4 @@
-//! Fetching: a tree becomes files in a directory, through the cache where there is one.
+//! Downloads a tree into a directory, using the local cache if there is one.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -15,26 +15,28 @@ use crate::chunk::Chunk;
 use crate::files::{RootDir, clone_file};
 use crate::tree::{RelPath, Tree, TreeLimits, TreeWalk};
 
-/// Files written at the same time.
+/// Number of files written concurrently.
 const LANES: usize = 2;
-/// Chunks that wait for their writer, per lane: at most 4 MiB of file chunks.
+/// Maximum number of chunks queued for each lane's writer (backpressure): at most 4 MiB of file
+/// chunks.
 const WAITING_CHUNKS: usize = 16;
-/// Less than this comes over the wire before anybody has asked where it lies.
+/// Smaller downloads go over the network without probing for the local fast path.
 const LOCAL_READ_BYTES_MIN: u64 = 1 << 20;
-/// A single blob or node that is read into memory is never larger than one chunk.
+/// Attempts to fetch a tree node that arrives corrupt. Nodes are read into memory and are never
+/// larger than one chunk.
 const NODE_TRIES: u32 = 2;
 
-/// A fetched tree.
+/// Statistics of a completed download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchedTree {
     pub files: u64,
-    /// Bytes of all files.
+    /// Total size of all files in bytes.
     pub bytes: u64,
-    /// Bytes of files that came from the store.
+    /// Bytes of file content that came from the store rather than the cache.
     pub fetched_bytes: u64,
 }
 
-/// Fetches trees of a project.
+/// Downloads a project's trees.
 #[derive(Clone)]
 pub struct Downloader {
     remote: RemoteStore,
@@ -50,34 +52,36 @@ impl std::fmt::Debug for Downloader {
 }
 
 impl Downloader {
-    /// Fetches through `remote`, without a cache.
+    /// Creates a downloader that fetches from `remote`, without a cache.
     pub fn new(remote: RemoteStore) -> Self {
         Self { remote, cache: None, limits: TreeLimits::default(), told: None }
     }
 
-    /// Takes from `cache` what it has, and keeps in it what came. Only where the store's own files can be read, and
-    /// blocks not be shared, it keeps no files: they would cost a second copy, and coming from there no less.
+    /// Reads from `cache` where possible and adds downloaded data to it.
+    ///
+    /// Files are not cached if the local fast path is available and reflinks are not: caching would
+    /// cost a second copy, and reading from the cache would be no cheaper.
     #[must_use]
     pub fn with_cache(mut self, cache: Arc<BlobCache>) -> Self {
         self.cache = Some(cache);
         self
     }
 
-    /// Refuses larger trees.
+    /// Rejects trees that exceed `limits`.
     #[must_use]
     pub fn with_limits(mut self, limits: TreeLimits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// Tells `told` how far it is.
+    /// Reports progress to the callback `told`.
     #[must_use]
     pub fn with_progress(mut self, told: ProgressCallback) -> Self {
         self.told = Some(told);
         self
     }
 
-    /// Reads the tree at `root`, without its files' bytes.
+    /// Fetches the structure of the tree at `root`, without file contents.
     pub async fn tree(&self, root: Digest) -> Result<Tree, TransferError> {
         let mut walk = TreeWalk::new(root, self.limits);
         loop {
@@ -89,15 +93,17 @@ impl Downloader {
         }
     }
 
-    /// Writes the tree at `root` into the directory `dest`, which is made if it is not there. A file that
-    /// is there already is an error. Whatever was written before an error stays for the caller to remove;
-    /// none of it is wrong.
+    /// Writes the tree at `root` into the directory `dest`, creating it if necessary.
+    ///
+    /// Fails if a file already exists. After an error, the caller must remove what was written; it
+    /// contains only verified data.
     pub async fn fetch(&self, root: Digest, dest: &Path) -> Result<FetchedTree, TransferError> {
         let tree = self.tree(root).await?;
         self.fetch_tree(&tree, &RelPath::default(), dest).await
     }
 
-    /// Writes what a tree has at or below `path` into `dest`, at its paths in the tree.
+    /// Writes the entries of `tree` at or below `path` into `dest`, keeping their full paths within
+    /// the tree.
     pub async fn fetch_tree(
         &self,
         tree: &Tree,
@@ -126,7 +132,8 @@ impl Downloader {
         };
         let site = self.site(dest, dirs, remote.may_be_beside(), meter.clone()).await?;
         let failed = round(&remote, jobs, &site, self.cache.as_ref()).await?;
-        // Once more, and all of it by the store's own reading, which notices damage and may have another copy.
+        // Retry without the cache or the local fast path. The store then reads the chunks itself,
+        // so it detects corruption and may find another copy.
         let again = failed.into_iter().map(|failed| failed.job).collect();
         let remote = remote.over_wire();
         if let Some(FailedDownload { job, chunk }) =
@@ -157,7 +164,8 @@ impl Downloader {
         .await
     }
 
-    /// Verified nodes, from the cache or the store; one that comes damaged is asked for once more.
+    /// Returns verified tree nodes from the cache or the store. A corrupt node is requested once
+    /// more.
     async fn nodes(&self, ids: Vec<Digest>) -> Result<HashMap<Digest, Bytes>, TransferError> {
         let cache = self.cache.clone();
         let (mut nodes, mut missing) = blocking(move || {
@@ -213,7 +221,8 @@ impl Downloader {
     }
 }
 
-/// Does the jobs in lanes; `cache` is where chunks may be taken from.
+/// Runs `jobs` in parallel lanes, reusing chunks from `cache` if given. Returns the jobs that must
+/// be retried.
 async fn round(
     remote: &RemoteStore,
     jobs: Vec<DownloadJob>,
@@ -233,7 +242,7 @@ async fn round(
     Ok(futures::future::try_join_all(lanes).await?.into_iter().flatten().collect())
 }
 
-/// The directories that `path` needs, parents before children.
+/// Returns the tree's directories above, at and below `path`, parents before children.
 fn parents(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
     let below = |dir: &RelPath| {
         let (dir, path) = (dir.as_str(), path.as_str());
@@ -247,9 +256,9 @@ fn parents(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
     dirs
 }
 
-/// Deals the jobs out to lanes, the largest first, so that the lanes end together.
+/// Distributes jobs across lanes, largest first, so that the lanes finish at about the same time.
 fn share_out(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
-    /// What a file costs beside its bytes, in bytes.
+    /// Fixed overhead per file, expressed in bytes.
     const PER_FILE: u64 = 32 << 10;
     let mut lanes: Vec<(u64, Vec<DownloadJob>)> = (0..LANES).map(|_| (0, Vec::new())).collect();
     let mut jobs = jobs;
@@ -262,7 +271,7 @@ fn share_out(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
     lanes.into_iter().map(|(_, jobs)| jobs).filter(|jobs| !jobs.is_empty()).collect()
 }
 
-/// Tries whether blocks can be shared between the cache and the destination.
+/// Probes whether files can be reflinked from the cache to the destination.
 fn can_share(cache: &Arc<BlobCache>, dest: &RootDir) -> bool {
     let probe = || -> Option<()> {
         let mut from = cache.writer(4096).ok()??;

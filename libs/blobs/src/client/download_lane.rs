@@ -1,4 +1,4 @@
-//! One lane of a fetch: files written in order, from the cache and from a stream of chunks.
+//! One lane of a download: writes files sequentially, from the cache and from a stream of chunks.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -13,40 +13,40 @@ use crate::chunk::ChunkRef;
 use crate::files::{FileError, RootDir, WRITE_BYTES, write_slices};
 use crate::tree::RelPath;
 
-/// Content that goes to one or more places.
+/// File content to write to one or more paths.
 #[derive(Debug, Clone)]
 pub(super) struct DownloadJob {
     pub(super) chunks: Vec<ChunkRef>,
     pub(super) size: u64,
-    /// Paths, and whether they are executable.
+    /// Destination paths, each with its executable flag.
     pub(super) places: Vec<(RelPath, bool)>,
 }
 
-/// A job and why it must be done again.
+/// A job that must be retried, and the chunk that failed.
 #[derive(Debug)]
 pub(super) struct FailedDownload {
     pub(super) job: DownloadJob,
     pub(super) chunk: Digest,
 }
 
-/// Where a chunk comes from.
+/// The source of a chunk's data.
 #[derive(Debug)]
 enum ChunkOrigin {
-    /// The next one of the stream.
+    /// The next chunk in the stream.
     Stream,
-    /// The same as the one before it, as in a file of zeros.
+    /// A repeat of the previous chunk, as in a file of zeros.
     Again,
     Cache(PinnedObject, u64),
 }
 
 #[derive(Debug)]
 enum DownloadStep {
-    /// The whole content is in the cache.
+    /// The whole file is cached.
     Whole(DownloadJob, PinnedObject),
     Parts(DownloadJob, Vec<ChunkOrigin>),
 }
 
-/// What a lane does, and the chunks that its stream must bring, in order.
+/// A lane's steps, and the chunks that its stream must deliver, in order.
 #[derive(Debug, Default)]
 pub(super) struct LanePlan {
     steps: Vec<DownloadStep>,
@@ -54,7 +54,7 @@ pub(super) struct LanePlan {
 }
 
 impl LanePlan {
-    /// Plans the jobs; with a cache, what it has is not asked for.
+    /// Plans `jobs`. Chunks found in `cache` are not requested from the store.
     pub(super) fn new(jobs: Vec<DownloadJob>, cache: Option<&Arc<BlobCache>>) -> Self {
         let mut plan = Self::default();
         for job in jobs {
@@ -83,20 +83,20 @@ impl LanePlan {
     }
 }
 
-/// What the lanes share.
+/// State shared by the lanes of a download.
 #[derive(Debug)]
 pub(super) struct DownloadContext {
     pub(super) dest: RootDir,
     pub(super) cache: Option<Arc<BlobCache>>,
-    /// The cache and the destination can share blocks.
+    /// Whether files can be reflinked from the cache to the destination.
     pub(super) share: bool,
-    /// The cache keeps what comes.
+    /// Whether downloaded files are added to the cache.
     pub(super) keeps: bool,
     pub(super) meter: Arc<ProgressMeter>,
 }
 
 impl DownloadContext {
-    /// Carries out a plan; answers with the jobs whose bytes were bad.
+    /// Executes `plan`. Returns the jobs whose data was corrupt or unavailable in the cache.
     pub(super) fn run(
         &self,
         plan: LanePlan,
@@ -136,7 +136,8 @@ impl DownloadContext {
                     self.clear(job)?;
                     return Ok(Some(chunk));
                 }
-                // The cache failed otherwise (a file is gone, say): the bytes can still be fetched.
+                // After any other cache error (such as a missing file), the data can still be
+                // fetched from the store.
                 Err(error) => {
                     tracing::warn!(%error, "a cached object cannot be used");
                     self.clear(job)?;
@@ -147,7 +148,7 @@ impl DownloadContext {
         Ok(None)
     }
 
-    /// Writes a job's content chunk by chunk, each verified before it is written.
+    /// Writes a job's content, verifying each chunk first. Returns the first bad chunk, if any.
     fn write(
         &self,
         job: &DownloadJob,
@@ -159,7 +160,8 @@ impl DownloadContext {
         let mut bad = None;
         for (chunk, source) in job.chunks.iter().zip(sources) {
             let data = match source {
-                // The stream goes on whatever happens: the next job's chunks follow in it.
+                // Keep consuming the stream after a bad chunk, because the next job's chunks
+                // follow.
                 ChunkOrigin::Stream => {
                     let data = stream.blocking_recv().ok_or(TransferError::Stopped)?;
                     self.meter.add(0, 0, data.len() as u64);
@@ -194,7 +196,7 @@ impl DownloadContext {
         Ok(bad)
     }
 
-    /// Removes what a failed job has begun.
+    /// Removes the files of a failed job.
     fn clear(&self, job: &DownloadJob) -> Result<(), TransferError> {
         for (path, _) in &job.places {
             match self.dest.remove_file(path) {
@@ -212,7 +214,8 @@ fn verified(data: &Bytes, chunk: &ChunkRef) -> bool {
     data.len() == chunk.len as usize && Digest::of(data) == chunk.id
 }
 
-/// The files that a job's bytes go to: its first place, or the cache where blocks are shared, or both.
+/// Writes a job's data to its first destination path, to the cache (alone, if reflinks work), or to
+/// both.
 struct DownloadSink<'a> {
     waiting: Vec<Bytes>,
     waiting_bytes: usize,
@@ -262,14 +265,15 @@ impl<'a> DownloadSink<'a> {
             if self.direct.is_none() {
                 return Err(error.into());
             }
-            // A full cache disk must not stop a workspace on another one.
+            // A full cache disk must not fail a workspace on another disk.
             tracing::warn!(%error, "a fetched file is not kept in the cache");
             self.cached = None;
         }
         Ok(())
     }
 
-    /// Makes the other places; answers with a chunk if the cache lost the only copy meanwhile.
+    /// Commits the data and creates the remaining destination files. Returns a chunk ID if the only
+    /// copy was in the cache and has been lost.
     fn finish(mut self) -> Result<Option<Digest>, TransferError> {
         self.flush()?;
         let Self { site, job, cached, direct, .. } = self;
@@ -297,7 +301,8 @@ impl<'a> DownloadSink<'a> {
                 rest = after;
             }
         }
-        // Whatever the cache did, the first place has the bytes, unless only the cache was to have them.
+        // Copy from the first destination, which has the data unless it was written only to the
+        // cache.
         if direct.is_none() && !rest.is_empty() {
             return Ok(Some(job.chunks[0].id));
         }

@@ -1,9 +1,10 @@
-//! Where a client shares a machine with the coordinator, bytes move through the store's own files, which costs
-//! a fraction of what a connection does.
+//! The local fast path: a client on the coordinator's machine reads and writes the store's files
+//! directly, at a fraction of the cost of a connection.
 //!
-//! Nothing is trusted more for it. Only who may write in the store's folder by the system's own rules can write a
-//! pack there, and the store verifies it like one that came over the wire; what is read there is verified by
-//! whoever asked for it. The coordinator names the files, so those are opened with care.
+//! This grants no extra trust. Writing a pack requires file system permission on the store's
+//! directory, and the store verifies the pack like one received over the network. The client
+//! verifies the data that it reads. File paths come from the coordinator, so the client opens them
+//! defensively.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -21,11 +22,11 @@ use crate::files::{start_writeback, write_slices};
 use crate::pack::{Pack, PackEntry, RUN_BYTES, decode_index, joins, unpack};
 use crate::store::part_path;
 
-/// Blocks kept for the next reading.
+/// Maximum number of free blocks retained for reuse.
 const FREE_BLOCKS: usize = 4;
 
-/// Writes a pack into the file that the store made for it; an error if that is not here, or not empty, or has
-/// another name than such a file has.
+/// Writes a pack into the file that the store created for it. Fails if the file does not exist on
+/// this machine, is not empty, or lacks the name expected for this pack.
 pub(super) fn write_pack(file: &Path, pack: &Pack) -> io::Result<()> {
     if file.file_name() != part_path(Path::new(""), pack.id).file_name() {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -35,12 +36,12 @@ pub(super) fn write_pack(file: &Path, pack: &Pack) -> io::Result<()> {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
     write_slices(&mut file, &pack.parts)?;
-    // The disk works while the store reads and verifies.
+    // Start writeback now, so that it overlaps with the store's verification.
     start_writeback(&file, 0, pack.size);
     Ok(())
 }
 
-/// Opens a regular file, and nothing else that may have its name.
+/// Opens `path` only if it is a regular file, not a symlink, FIFO or device.
 fn open(path: &Path, options: &mut std::fs::OpenOptions) -> io::Result<File> {
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = options.custom_flags(flags.bits()).open(path)?;
@@ -50,16 +51,17 @@ fn open(path: &Path, options: &mut std::fs::OpenOptions) -> io::Result<File> {
     }
 }
 
-/// Where chunks lie in the store's files.
+/// The locations of chunks in the store's files.
 #[derive(Debug)]
 pub(super) struct ChunkLocations {
     files: Vec<String>,
-    /// Of each chunk, its file among those.
+    /// For each chunk, its index into `files` and its pack entry.
     chunks: Vec<(usize, PackEntry)>,
 }
 
 impl ChunkLocations {
-    /// The places of the first of `asked`; `None` if the answer is not one to that question.
+    /// Parses a response that locates a prefix of `asked`. Returns `None` if it does not match the
+    /// request.
     pub(super) fn of(answer: LocateChunksResponse, asked: &[Digest]) -> Option<Self> {
         let entries = decode_index(&answer.entries).ok()?;
         let fits = entries.len() == answer.file_of.len()
@@ -71,7 +73,7 @@ impl ChunkLocations {
         (fits && known).then_some(Self { files: answer.files, chunks })
     }
 
-    /// Whether the first chunk's file can be read from here.
+    /// Returns whether this process can read the first chunk's file.
     pub(super) fn can_read(&self) -> bool {
         self.chunks.first().is_some_and(|(file, _)| self.open(*file).is_ok())
     }
@@ -80,8 +82,8 @@ impl ChunkLocations {
         open(Path::new(&self.files[file]), File::options().read(true))
     }
 
-    /// Sends the chunks' bytes, unverified, until one cannot be read or nobody receives them; answers with how
-    /// many were sent.
+    /// Sends the chunks' unverified data until a read fails or the receiver is dropped. Returns the
+    /// number of chunks sent.
     pub(super) fn read(&self, answers: &mpsc::Sender<Bytes>) -> usize {
         let blocks = BlockPool::new(RUN_BYTES as usize, FREE_BLOCKS);
         let (mut opened, mut sent) = (None, 0);
@@ -107,7 +109,7 @@ impl ChunkLocations {
         sent
     }
 
-    /// The chunk at `from`, and those behind it that are read with it.
+    /// Returns the chunk at index `from` and the following chunks that the same read can cover.
     fn run(&self, from: usize) -> &[(usize, PackEntry)] {
         let rest = &self.chunks[from..];
         let joined = (1..rest.len()).take_while(|&n| joins(&rest[..n], &rest[n])).count();

@@ -1,4 +1,4 @@
-//! The client's side: publishing files and fetching trees.
+//! The blob client: uploads files and downloads trees.
 
 mod download;
 mod download_lane;
@@ -24,17 +24,17 @@ use crate::cache::CacheError;
 use crate::files::FileError;
 use crate::tree::TreeError;
 
-/// Why a transfer failed.
+/// An error from an upload or download.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
-    /// The other side refused, or could not be reached in time.
+    /// The server rejected the request or could not be reached before the timeout.
     #[error("cannot {what}: {}", source.message())]
     Remote {
         what: &'static str,
         #[source]
         source: tonic::Status,
     },
-    /// Files could not be read or written.
+    /// A local file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
     /// The local cache failed.
@@ -43,42 +43,42 @@ pub enum TransferError {
     /// The tree is malformed or too large.
     #[error(transparent)]
     Tree(#[from] TreeError),
-    /// A chunk came damaged, and again when it was asked for anew.
+    /// A chunk arrived corrupt, and again on retry.
     #[error("chunk {chunk} of `{path}` arrived corrupt twice; publish its source again")]
     Corrupt { chunk: Digest, path: String },
-    /// The answers do not fit the question.
+    /// The response does not match the request.
     #[error("the blob service answered out of order")]
     Protocol,
-    /// A file grows faster than it is read.
+    /// A file is growing faster than it can be read.
     #[error("`{0}` grows while it is read; publish it when its writer has finished")]
     Growing(String),
-    /// Memory for compression could not be had, or the like.
+    /// Another local failure, such as being unable to allocate memory for compression.
     #[error("cannot {what}")]
     Io {
         what: &'static str,
         #[source]
         source: std::io::Error,
     },
-    /// Another part of the transfer has failed; its error is the one that is told.
+    /// Another part of the transfer failed; that part's error is the one reported.
     #[error("the transfer was stopped")]
     Stopped,
 }
 
-/// How far a transfer is; counts only grow.
+/// Progress of a transfer. The counters never decrease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TransferProgress {
     pub files: u64,
     pub files_total: u64,
     pub bytes: u64,
     pub bytes_total: u64,
-    /// Bytes that were exchanged with the store.
+    /// Bytes sent to or received from the store.
     pub wire_bytes: u64,
 }
 
-/// Is told how far a transfer is, from any thread, often: it must return at once.
+/// Receives progress updates. It is called frequently and from any thread, so it must not block.
 pub type ProgressCallback = Arc<dyn Fn(TransferProgress) + Send + Sync>;
 
-/// The counts behind [`TransferProgress`].
+/// The atomic counters behind [`TransferProgress`].
 #[derive(Default)]
 pub(crate) struct ProgressMeter {
     files: AtomicU64,
@@ -123,7 +123,7 @@ impl ProgressMeter {
     }
 }
 
-/// Awaits a blocking task; a panic in it goes on here.
+/// Runs `work` on a blocking thread and propagates its panic, if any.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, TransferError> + Send + 'static,
 ) -> Result<T, TransferError> {

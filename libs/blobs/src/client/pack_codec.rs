@@ -1,5 +1,5 @@
-//! The messages that carry a pack: encoded from the slices that were read, which are copied once, into the
-//! buffer that is sent.
+//! Encodes pack upload messages directly from the slices that were read, so that data is copied
+//! only once, into the send buffer.
 
 use bytes::{BufMut, Bytes};
 use prost::Message as _;
@@ -11,19 +11,19 @@ use tonic_prost::ProstCodec;
 
 use crate::service::DATA_BYTES;
 
-/// The number of `UploadPackRequest.data`.
+/// The protobuf field number of `UploadPackRequest.data`.
 const DATA_FIELD: u32 = 5;
 
-/// A message whose data is in several places.
+/// An `UploadPackRequest` whose data is spread over several buffers.
 #[derive(Debug)]
 pub(super) struct PackMessage {
-    /// All but the data.
+    /// All fields except `data`.
     pub(super) head: UploadPackRequest,
     pub(super) data: Vec<Bytes>,
 }
 
 impl PackMessage {
-    /// Bytes of data.
+    /// Returns the length of the data in bytes.
     pub(super) fn len(&self) -> usize {
         self.data.iter().map(Bytes::len).sum()
     }
@@ -47,7 +47,7 @@ impl PackMessage {
     }
 }
 
-/// Cuts a pack's parts into the data of messages.
+/// Splits a pack's parts into message payloads.
 #[derive(Debug)]
 pub(super) struct PackSlicer {
     parts: std::vec::IntoIter<Bytes>,
@@ -55,7 +55,7 @@ pub(super) struct PackSlicer {
 }
 
 impl PackSlicer {
-    /// What lies at `offset` and behind it.
+    /// Creates a slicer that starts at byte `offset` of the pack.
     pub(super) fn from_offset(parts: Vec<Bytes>, mut offset: u64) -> Self {
         let mut parts = parts.into_iter();
         let mut rest = Bytes::new();
@@ -70,7 +70,7 @@ impl PackSlicer {
         Self { parts, rest }
     }
 
-    /// The next [`DATA_BYTES`], or what is left of them; empty at the end.
+    /// Returns the next payload of up to [`DATA_BYTES`], or an empty one at the end.
     pub(super) fn next_data(&mut self) -> Vec<Bytes> {
         let (mut data, mut room) = (Vec::new(), DATA_BYTES);
         while room > 0 {

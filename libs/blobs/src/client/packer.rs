@@ -1,4 +1,4 @@
-//! From missing chunks to packs, on a blocking thread.
+//! Builds packs from the chunks that the store lacks. Runs on a blocking thread.
 
 use tokio::sync::mpsc;
 
@@ -6,17 +6,18 @@ use super::TransferError;
 use crate::chunk::Chunk;
 use crate::pack::{PACK_BYTES_TARGET, Pack, PackBuilder};
 
-/// Less than this in all is sent as loose chunks, which the server packs with those of others.
+/// Uploads up to this total size are sent as loose chunks, which the server packs together with
+/// those of other clients.
 const LOOSE_BYTES: usize = 1 << 20;
 
-/// What is to be sent.
+/// The payload of one upload request.
 #[derive(Debug)]
 pub(super) enum UploadUnit {
     Pack(Pack),
     Loose(Vec<Chunk>),
 }
 
-/// Packs what comes until nothing more does.
+/// Packs the received chunks and sends the results to `out`, until `chunks` closes.
 pub(super) fn pack(
     mut chunks: mpsc::Receiver<Vec<Chunk>>,
     out: &mpsc::Sender<UploadUnit>,

@@ -1,7 +1,8 @@
-//! Publishing: files become a tree in the store; what is there already is not sent, what did not change
-//! is not even read.
+//! Publishes files as a tree in the store. Chunks that the store already has are not uploaded, and
+//! unchanged files are not even read.
 //!
-//! readers (blocking) → which are missing? → packer (blocking) → uploads, each step bounded.
+//! The pipeline is: readers (blocking) → missing-chunk queries → packer (blocking) → uploads.
+//! Bounded queues between the steps provide backpressure.
 
 mod measure;
 
@@ -27,30 +28,30 @@ use crate::tree::{BuiltTree, RelPath, TreeBuilder};
 
 pub use measure::{MeasuredFile, MeasuredTree};
 
-/// Threads that read and hash files.
+/// Number of threads that read and hash files.
 const READERS: usize = 2;
-/// Questions for what is missing that are on their way at once, each about some 4 MiB: they wait behind packs
-/// that move on the same connection.
+/// Maximum concurrent `FindMissing` requests, each covering about 4 MiB of chunks. Several are
+/// needed because they queue behind pack uploads on the same connection.
 const FIND_MISSING_CONCURRENCY: usize = 8;
-/// Packs that are on their way at once: one arrives while another one is synced.
+/// Maximum packs in flight, so that one is transferred while another is fsynced.
 const UPLOADS: usize = 6;
 
-/// A published tree.
+/// The result of publishing a tree.
 #[derive(Debug, Clone)]
 pub struct PublishedTree {
     pub root: Digest,
-    /// Bytes of all files.
+    /// Total size of all files in bytes.
     pub bytes: u64,
     pub files: u64,
-    /// Bytes that were sent.
+    /// Number of bytes uploaded.
     pub uploaded_bytes: u64,
-    /// Files whose bytes were not read, because nothing about them had changed.
+    /// Number of files that were not read because the stat cache showed them unchanged.
     pub unread_files: u64,
-    /// What a code snapshot left out because it is no file.
+    /// Entries that a code snapshot omitted because they are not regular files.
     pub skipped: Vec<SkippedEntry>,
 }
 
-/// Publishes files into a project.
+/// Uploads files to a project's blob store.
 #[derive(Clone)]
 pub struct Uploader {
     remote: RemoteStore,
@@ -66,34 +67,37 @@ impl std::fmt::Debug for Uploader {
 }
 
 impl Uploader {
-    /// Publishes through `remote`.
+    /// Creates an uploader that publishes to `remote`.
     pub fn new(remote: RemoteStore) -> Self {
         Self { remote, limits: ScanLimits::default(), stat_cache: None, told: None }
     }
 
-    /// Refuses more than this.
+    /// Rejects input that exceeds `limits`.
     #[must_use]
     pub fn with_limits(mut self, limits: ScanLimits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// Remembers in `file` what was read, so that it is not read again. One file per root that is published.
+    /// Keeps a stat cache in `file`, so that unchanged files are not read again. Use a separate
+    /// file for each published root.
     #[must_use]
     pub fn with_stat_cache(mut self, file: PathBuf) -> Self {
         self.stat_cache = Some(file);
         self
     }
 
-    /// Tells `told` how far it is.
+    /// Reports progress to the callback `told`.
     #[must_use]
     pub fn with_progress(mut self, told: ProgressCallback) -> Self {
         self.told = Some(told);
         self
     }
 
-    /// Publishes `path` below `root`: a directory's content, or a single file under its name. Nothing
-    /// outside `root` is read; links, pipes, sockets and devices are refused by name.
+    /// Publishes `path` below `root`: a directory's contents, or a single file under its name.
+    ///
+    /// Nothing outside `root` is read. Symlinks, pipes, sockets and devices are rejected with an
+    /// error that names them.
     pub async fn publish_dir(
         &self,
         root: &Path,
@@ -104,15 +108,17 @@ impl Uploader {
         self.publish(blocking(scan).await?).await
     }
 
-    /// Publishes what a person names on the own host: a link there is followed, those below it stand
-    /// for what they lead to within it, and others are refused by name.
+    /// Publishes a local path given by the user.
+    ///
+    /// If `path` is a symlink, it is followed. Symlinks below it become copies of their targets if
+    /// those are also inside it; others are rejected with an error that names them.
     pub async fn publish_named(&self, path: &Path) -> Result<PublishedTree, TransferError> {
         let (path, limits) = (path.to_owned(), self.limits);
         let scan = move || Ok(scan_named(&path, limits)?);
         self.publish(blocking(scan).await?).await
     }
 
-    /// Publishes the named files and directories below `root`, each at its path.
+    /// Publishes the given files and directories below `root`, keeping their paths.
     pub async fn publish_paths(
         &self,
         root: &Path,
@@ -123,17 +129,17 @@ impl Uploader {
         self.publish(blocking(scan).await?).await
     }
 
-    /// Publishes the code in `dir`: what neither `.gitignore` nor `.runyardignore` excludes.
+    /// Publishes the code in `dir`: all files not excluded by `.gitignore` or `.runyardignore`.
     pub async fn snapshot_code(&self, dir: &Path) -> Result<PublishedTree, TransferError> {
         let (dir, limits) = (dir.to_owned(), self.limits);
         let scan = move || Ok(scan_code(&dir, limits)?);
         self.publish(blocking(scan).await?).await
     }
 
-    /// Publishes what was listed.
+    /// Publishes the files in `listing`.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves at most unfinished packs behind, which nobody sees.
+    /// Dropping the future leaves at most incomplete packs behind, which are invisible to readers.
     pub async fn publish(&self, listing: FileListing) -> Result<PublishedTree, TransferError> {
         let meter =
             ProgressMeter::new(listing.files.len() as u64, listing.bytes(), self.told.clone());
@@ -157,7 +163,8 @@ impl Uploader {
         Ok(PublishedTree { root: tree.root, bytes, files, uploaded_bytes, unread_files, skipped })
     }
 
-    /// Tells the files whose chunks are known and present from those that must be read.
+    /// Loads the stat cache and splits the listing into unchanged files whose chunks are all in the
+    /// store, and files that must be read.
     async fn split(
         &self,
         listing: &FileListing,
@@ -188,7 +195,8 @@ impl Uploader {
         Ok((cache, known, unread))
     }
 
-    /// Reads what must be read, then makes the tree; all chunks go to `chunks`.
+    /// Reads the `unread` files and builds the tree. Sends both file chunks and tree nodes to
+    /// `chunks`.
     async fn read(
         &self,
         listing: &FileListing,
@@ -219,7 +227,7 @@ impl Uploader {
         Ok((read, tree))
     }
 
-    /// Lets through, once each, the chunks that the store lacks.
+    /// Deduplicates `chunks` and forwards those that the store lacks to `missing`.
     async fn filter(
         &self,
         chunks: mpsc::Receiver<Vec<Chunk>>,
@@ -266,7 +274,7 @@ impl Uploader {
         sent.buffer_unordered(UPLOADS).try_collect().await
     }
 
-    /// Notes what was read. Failing to is no failure of the publication: the next one reads again.
+    /// Updates the stat cache. A failure is only logged: the next publish reads the files again.
     fn remember(&self, file: &Path, cache: &mut StatCache, read: &[ChunkedFile]) {
         let here: HashSet<&str> = read.iter().map(|file| file.found.path.as_str()).collect();
         cache.retain(|path| here.contains(path));
@@ -283,7 +291,8 @@ impl Uploader {
     }
 }
 
-/// The files of the tree: copies stand in it with the bytes of their originals, read once.
+/// Returns the files with their paths in the tree. Symlink copies reuse the chunks of their
+/// targets, which are read only once.
 fn in_tree<'r>(
     listing: &FileListing,
     read: &'r [ChunkedFile],
@@ -307,8 +316,8 @@ fn bytes_of(chunks: &[Chunk]) -> usize {
     chunks.iter().map(|chunk| chunk.data.len()).sum()
 }
 
-/// Copies chunks out of the blocks that they were read in: a few of them must not keep all of it in memory until
-/// their pack is sent.
+/// Copies chunks out of their read blocks, so that a few chunks do not keep whole blocks in memory
+/// until their pack is sent.
 fn let_go(chunks: &mut [Chunk]) {
     for chunk in chunks {
         chunk.data = Bytes::copy_from_slice(&chunk.data);

@@ -1,4 +1,4 @@
-//! Reading, cutting and hashing files, on blocking threads.
+//! Reads, chunks and hashes files on blocking threads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,24 +11,24 @@ use crate::blocks::BlockPool;
 use crate::chunk::{BLOCK_BYTES, Chunk, ChunkRef, Chunker};
 use crate::files::{FileError, FileStat, RootDir, ScannedFile};
 
-/// Chunks go on in batches of about this many bytes.
+/// Chunks are forwarded in batches of about this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_CHUNKS: usize = 512;
-/// Blocks kept for the next file: 32 MiB, until the publication ends.
+/// Free blocks retained for reuse until publishing ends (32 MiB in total).
 const FREE_BLOCKS: usize = 16;
-/// A file may grow by this much between its listing and its reading.
+/// How much a file may grow between being listed and being read.
 const GROWTH_BYTES: u64 = 64 << 20;
 
-/// A file that was read.
+/// A file and its chunks.
 #[derive(Debug)]
 pub(super) struct ChunkedFile {
     pub(super) found: ScannedFile,
     pub(super) chunks: Vec<ChunkRef>,
-    /// Its state and the time, if it did not change while it was read.
+    /// The file's metadata and the time of the read, if the file did not change while it was read.
     pub(super) steady: Option<(FileStat, SystemTime)>,
 }
 
-/// Files to read, taken by several readers.
+/// A queue of files shared by several reader threads.
 #[derive(Debug)]
 pub(super) struct ReadQueue {
     root: Arc<RootDir>,
@@ -48,7 +48,7 @@ impl ReadQueue {
         Arc::new(Self { root, files, next: AtomicUsize::new(0), meter, blocks })
     }
 
-    /// Reads files until none is left.
+    /// Reads files until the queue is empty, sending their chunks to `out`.
     pub(super) fn run(
         &self,
         out: &mpsc::Sender<Vec<Chunk>>,

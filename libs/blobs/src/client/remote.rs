@@ -1,4 +1,4 @@
-//! One project's blobs at a coordinator: the calls, repeated where that helps.
+//! RPC client for one project's blobs on a coordinator, with retries for transient errors.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use super::{ProgressMeter, TransferError, TransferRetryPolicy};
 use crate::chunk::{CHUNK_BYTES_MAX, Chunk};
 use crate::pack::{Pack, PackBuilder};
 
-/// Ids in one message, far below the message limit.
+/// Maximum chunk IDs per request; far below the message size limit.
 const IDS_MAX: usize = 16_384;
-/// Bytes of small chunks in one message; the limit of a message is 4 MiB.
+/// Maximum bytes of loose chunks per request. The message size limit is 4 MiB.
 const PUT_BYTES_MAX: usize = 3 << 20;
 
-/// A project's blobs at a coordinator.
+/// A client for one project's blobs on a coordinator.
 #[derive(Debug, Clone)]
 pub struct RemoteStore {
     client: BlobsClient<Channel>,
@@ -36,18 +36,20 @@ pub struct RemoteStore {
     project: ProjectName,
     metadata: MetadataMap,
     retry: TransferRetryPolicy,
-    /// Held by a pack while its bytes move, not while the other side makes it durable.
+    /// Limits concurrent pack transfers. An upload holds a permit while sending, but not while the
+    /// server fsyncs.
     moving: Arc<Semaphore>,
-    /// Whether the store's files can be read from here, once that was tried. `None`: they are not to be used.
+    /// Whether the store's files are readable from this process (the local fast path), once probed.
+    /// `None` disables the fast path.
     beside: Option<Arc<OnceCell<bool>>>,
 }
 
-/// Packs that move at once: if more did, they would all arrive together, and then the connection would wait for
-/// all their syncs.
+/// Maximum packs being transferred at once. With more, they would all arrive together and the
+/// connection would then sit idle during their fsyncs.
 const PACK_UPLOAD_CONCURRENCY: usize = 2;
 
 impl RemoteStore {
-    /// The blobs of `project` behind `channel`.
+    /// Creates a client for the blobs of `project` over `channel`.
     pub fn new(channel: Channel, project: ProjectName) -> Self {
         let client = BlobsClient::new(channel.clone());
         let (metadata, moving) =
@@ -56,7 +58,7 @@ impl RemoteStore {
         Self { client, channel, project, metadata, retry, moving, beside }
     }
 
-    /// Moves all bytes over the connection, even where the store's own files could be used.
+    /// Disables the local fast path, so that all data goes over the connection.
     #[must_use]
     pub fn over_wire(mut self) -> Self {
         self.beside = None;
@@ -67,7 +69,8 @@ impl RemoteStore {
         self.beside.is_some()
     }
 
-    /// Whether the store's files can be read from here, by the example of the one that has this chunk.
+    /// Returns whether the local fast path is available. The first call probes the store file that
+    /// contains `chunk`.
     pub(crate) async fn is_beside(&self, chunk: &Digest) -> bool {
         let Some(beside) = &self.beside else { return false };
         let look = || async {
@@ -77,21 +80,22 @@ impl RemoteStore {
         *beside.get_or_init(look).await
     }
 
-    /// Where the first of `ids` lie; `None` if that cannot be had, and the wire will tell why.
+    /// Locates a prefix of `ids` in the store's files. Returns `None` on failure; the fallback read
+    /// over the network then reports the cause.
     async fn locate(&self, ids: &[Digest]) -> Option<ChunkLocations> {
         let message = LocateChunksRequest { project: self.project(), chunks: wire_ids(ids) };
         let answer = self.client.clone().locate_chunks(self.request(message)).await.ok()?;
         ChunkLocations::of(answer.into_inner(), ids)
     }
 
-    /// Sends `metadata` with each call (a token, an attempt).
+    /// Sends `metadata` (such as a token or an attempt ID) with every request.
     #[must_use]
     pub fn with_metadata(mut self, metadata: MetadataMap) -> Self {
         self.metadata = metadata;
         self
     }
 
-    /// Repeats failed calls otherwise.
+    /// Sets the retry policy.
     #[must_use]
     pub fn with_retry(mut self, retry: TransferRetryPolicy) -> Self {
         self.retry = retry;
@@ -113,7 +117,7 @@ impl RemoteStore {
         request
     }
 
-    /// Those of `ids` that the project lacks.
+    /// Returns the chunks among `ids` that the project lacks.
     pub async fn find_missing(&self, ids: &[Digest]) -> Result<Vec<Digest>, TransferError> {
         let mut missing = Vec::new();
         for ids in ids.chunks(IDS_MAX) {
@@ -130,7 +134,8 @@ impl RemoteStore {
         Ok(missing)
     }
 
-    /// Stores chunks in single messages, where packs do not pay; each at most 3 MiB.
+    /// Stores chunks with unary requests of at most 3 MiB each, for uploads too small to justify a
+    /// pack.
     pub(crate) async fn put_chunks(&self, chunks: &[Chunk]) -> Result<(), TransferError> {
         let mut rest = chunks;
         while !rest.is_empty() {
@@ -151,7 +156,8 @@ impl RemoteStore {
         Ok(())
     }
 
-    /// Stores one blob (a segment, manifest or record; not empty); durable when it returns.
+    /// Stores a single non-empty blob, such as a segment, manifest or record. The blob is durable
+    /// on return.
     pub async fn put_blob(&self, data: impl Into<Bytes>) -> Result<Digest, TransferError> {
         let chunk = Chunk::new(data.into());
         if chunk.data.is_empty() || chunk.data.len() > CHUNK_BYTES_MAX {
@@ -174,7 +180,7 @@ impl RemoteStore {
         Ok(id)
     }
 
-    /// A blob's verified bytes; a damaged answer is asked for once more.
+    /// Fetches and verifies a blob. Retries once if the data is corrupt.
     pub async fn get_blob(&self, id: &Digest) -> Result<Bytes, TransferError> {
         for _ in 0..2 {
             let (answers, mut received) = mpsc::channel(1);
@@ -189,7 +195,7 @@ impl RemoteStore {
         Err(TransferError::Corrupt { chunk: *id, path: "a blob".into() })
     }
 
-    /// Sends a pack, going on where an earlier try stopped.
+    /// Uploads a pack, resuming from where an earlier attempt stopped.
     pub(crate) async fn upload(
         &self,
         pack: &Pack,
@@ -224,7 +230,7 @@ impl RemoteStore {
                     waited.map_err(|source| TransferError::Remote { what, source })?;
                 }
             }
-            // The answer may have been lost on its way, not the pack.
+            // The pack may have been stored and only the response lost.
             let ids: Vec<Digest> = pack.entries.iter().map(|entry| entry.id).collect();
             if self.find_missing(&ids).await?.is_empty() {
                 return Ok(());
@@ -244,7 +250,8 @@ impl RemoteStore {
         grpc.client_streaming(request, path, PackCodec).await.map(drop)
     }
 
-    /// The messages that carry a pack from `offset` on; at least one, which names it.
+    /// Returns the messages that carry a pack from `offset` onward. There is always at least one,
+    /// which identifies the pack.
     fn pack_messages(
         &self,
         pack: &Pack,
@@ -266,7 +273,7 @@ impl RemoteStore {
         std::iter::from_fn(move || {
             let data = slices.next_data();
             if data.is_empty() && !first {
-                // The next pack moves while this one is made durable.
+                // Let the next pack be transferred while this one is fsynced.
                 drop(permit.take());
                 return None;
             }
@@ -279,7 +286,7 @@ impl RemoteStore {
         })
     }
 
-    /// As [`Self::read_chunks`], but out of the store's own files as far as that goes.
+    /// Like [`Self::read_chunks`], but uses the local fast path for as many chunks as possible.
     pub(crate) async fn read_files(
         &self,
         ids: Vec<Digest>,
@@ -299,8 +306,8 @@ impl RemoteStore {
         self.read_chunks(ids[done..].to_vec(), answers).await
     }
 
-    /// Sends the bytes of `ids` to `answers` in their order, unverified; goes on after interruptions.
-    /// Ends early, without error, when nobody receives any more.
+    /// Sends the unverified data of `ids` to `answers`, in order, resuming after interruptions.
+    /// Returns `Ok` early if the receiver is dropped.
     pub(crate) async fn read_chunks(
         &self,
         ids: Vec<Digest>,
@@ -383,8 +390,8 @@ impl RemoteStore {
     }
 }
 
-/// Writes a pack into the store's own file for it; answers with where its upload goes on: at its end, or at its
-/// beginning if it could not be written.
+/// Writes a pack through the local fast path. Returns the offset at which the upload continues: the
+/// pack's size, or 0 if the write failed.
 async fn write_beside(
     file: &str,
     pack: &Pack,

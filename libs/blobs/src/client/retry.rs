@@ -1,41 +1,42 @@
-//! When a failed call is made again.
+//! Retry policy for blob requests, with exponential backoff and jitter.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use runyard_transport::retry::{RetryDecision, classify};
 use tonic::{Code, Status};
 
-/// Whoever is told that others are served first comes back so many times as often: it works, and takes its time.
+/// Multiplies the number of tries when the server is shedding load, which means that it is healthy
+/// but slow.
 const BUSY_RETRY_FACTOR: u32 = 12;
 
-/// Failures in a row without progress.
+/// Counts consecutive failures without progress.
 #[derive(Debug, Default)]
 pub(crate) struct FailureCounts {
     busy: u32,
     others: u32,
 }
 
-/// How often and how fast a failed call is repeated. Progress starts the count anew.
+/// How many times and how quickly a failed request is retried. Progress resets the count.
 #[derive(Debug, Clone, Copy)]
 pub struct TransferRetryPolicy {
-    /// Tries in a row without progress.
+    /// Maximum consecutive tries without progress.
     pub tries: u32,
-    /// The first pause; each further one is twice as long.
+    /// The initial backoff, which doubles with each retry.
     pub pause: Duration,
     pub pause_max: Duration,
 }
 
 impl Default for TransferRetryPolicy {
     fn default() -> Self {
-        // About half a minute: a coordinator's restart is bridged.
+        // About 30 seconds in total, enough to outlast a coordinator restart.
         let pause = Duration::from_millis(100);
         Self { tries: 10, pause, pause_max: Duration::from_secs(5) }
     }
 }
 
 impl TransferRetryPolicy {
-    /// Counts a failure and waits before the next try, or gives the error back when there were enough tries or trying
-    /// again cannot help.
+    /// Records a failure and sleeps until the next try. Returns the error if the tries are
+    /// exhausted or the error is not transient.
     pub(crate) async fn wait(
         &self,
         failures: &mut FailureCounts,
@@ -59,10 +60,10 @@ impl TransferRetryPolicy {
     }
 }
 
-/// Whether the same call may succeed a little later.
+/// Returns whether the error is transient, so that a retry may succeed.
 fn may_pass(status: &Status) -> bool {
     match status.code() {
-        // Without a time to come back it is a limit that stays: a project's room, say.
+        // Without a retry-after hint, the limit is permanent, such as a project's storage quota.
         Code::ResourceExhausted => {
             matches!(classify(status), RetryDecision::Retry { after: Some(_) })
         }
@@ -85,7 +86,8 @@ fn may_pass(status: &Status) -> bool {
     }
 }
 
-/// Between half of `pause` and all of it, so that many clients do not come back at once.
+/// Adds jitter: returns between half of `pause` and all of it, so that clients do not retry in
+/// lockstep.
 fn spread(pause: Duration) -> Duration {
     let nanos = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.subsec_nanos());
     pause / 2 + pause.mul_f64(f64::from(nanos % 1_000) / 2_000.0)

@@ -1,4 +1,4 @@
-//! The files of a code snapshot: what neither `.gitignore` nor `.runyardignore` excludes.
+//! Lists the files of a code snapshot: all files not excluded by `.gitignore` or `.runyardignore`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,15 +11,18 @@ use super::scan::{kind, odd_kind, utf8};
 use super::{FileError, FileListing, RootDir, ScanLimits, ScannedFile, links};
 use crate::tree::RelPath;
 
-/// Rules of our own; a `!pattern` in it brings back what git ignores.
+/// Runyard's own ignore file. A `!pattern` in it re-includes files that git ignores.
 const IGNORE_FILE: &str = ".runyardignore";
-/// Never part of a snapshot, whatever the rules say.
+/// Names that are always excluded from a snapshot, regardless of ignore rules.
 const ALWAYS_IGNORED: [&str; 2] = [".git", ".runyard"];
 
-/// Lists the code in `dir`. Rules of parent directories count only inside a git work tree; a person's
-/// global rules never do, so that a snapshot is the same for everyone. Empty directories are no code.
-/// A link to something of the snapshot stands for a copy of it; other links and non-files are left out
-/// and named in [`FileListing::skipped`].
+/// Lists the code in `dir`, omitting empty directories.
+///
+/// Ignore rules in parent directories apply only inside a git work tree. The user's global rules
+/// never apply, so that a snapshot is the same for everyone.
+///
+/// A symlink to something in the snapshot becomes a copy of its target. Other symlinks and special
+/// files are omitted and reported in [`FileListing::skipped`].
 pub fn scan_code(dir: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
     let mut listing = FileListing::new(RootDir::open(dir)?);
     let in_git = dir
@@ -49,7 +52,7 @@ pub fn scan_code(dir: &Path, limits: ScanLimits) -> Result<FileListing, FileErro
         let path = rel_path(below.as_os_str())?;
         let stat = match listing.root.stat(&path) {
             Ok(stat) => stat,
-            // An editor's temporary file may be gone again.
+            // An editor's temporary file may have been deleted since it was listed.
             Err(FileError::Missing(..)) => continue,
             Err(other) => return Err(other),
         };

@@ -1,5 +1,6 @@
-//! Links among a person's own files: one that leads to something of the same listing stands in the tree
-//! as a copy of it. What lies elsewhere is nobody's to send by a link that somebody else committed.
+//! Resolves symlinks among the user's files. A symlink whose target is in the same listing becomes
+//! a copy of the target. Other targets are never uploaded, because someone else may have committed
+//! the link to leak them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,8 +9,8 @@ use super::scan::SymlinkCopy;
 use super::{FileError, FileListing, ScanLimits};
 use crate::tree::RelPath;
 
-/// Makes copies of what the `links` of a listing lead to, all below `dir`; the others are named in
-/// [`FileListing::skipped`]. The listing's files are sorted.
+/// Adds copies of the targets of `links` to a listing of `dir`. Links that cannot be resolved
+/// within the listing are reported in [`FileListing::skipped`]. The listing's files must be sorted.
 pub(super) fn resolve(
     listing: &mut FileListing,
     dir: &Path,
@@ -43,7 +44,7 @@ pub(super) fn resolve(
     Ok(())
 }
 
-/// Where a link leads, relative to `whole`.
+/// Returns the link's target relative to `whole`, or the reason to skip the link.
 fn target(whole: &Path, link: &RelPath) -> Result<String, &'static str> {
     let Ok(real) = whole.join(link.as_str()).canonicalize() else {
         return Err("a link that leads nowhere");
@@ -61,24 +62,25 @@ struct SymlinkResolver<'a> {
     listing: &'a mut FileListing,
     targets: &'a BTreeMap<&'a str, String>,
     limits: &'a ScanLimits,
-    /// The folders that are being copied: links may lead in circles.
+    /// The directories currently being copied; used to detect symlink cycles.
     through: Vec<&'a str>,
-    /// Links that were followed. A few folders of nothing but links can stand for any number of places.
+    /// Number of links followed. It counts against the entry limit, because a few directories of
+    /// links can expand to any number of paths.
     steps: u64,
 }
 
 impl<'a> SymlinkResolver<'a> {
-    /// Copies what is at `target` to `at`, with what links in there lead to.
+    /// Copies the file or directory at `target` to `at`, resolving nested links recursively.
     fn copy(&mut self, at: &str, target: &'a str) -> Result<(), FileError> {
         if self.through.contains(&target) {
             return Ok(());
         }
-        // No path is longer than the limit, and so no chain of links deeper.
+        // The limit on path length also bounds the recursion depth.
         RelPath::parse(at)?;
         self.steps += 1;
         let files = &self.listing.files;
         let first = files.partition_point(|file| file.path.as_str() < target);
-        // `a-b` stands between `a` and `a/b`.
+        // Not every prefix match is below `target`: `a-b` sorts between `a` and `a/b`.
         let there = files[first..].iter().take_while(|file| file.path.as_str().starts_with(target));
         let mut copies = Vec::new();
         for file in there {
@@ -102,7 +104,8 @@ impl<'a> SymlinkResolver<'a> {
     }
 }
 
-/// What follows `folder` in `path`: nothing where it is the folder itself, else `/…`.
+/// Returns the rest of `path` after `folder`: empty for the directory itself, `/…` for a
+/// descendant, otherwise `None`.
 fn below<'p>(path: &'p str, folder: &str) -> Option<&'p str> {
     path.strip_prefix(folder).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -187,7 +190,7 @@ mod tests {
 
     #[test]
     fn folders_of_nothing_but_links_do_not_take_for_ever() {
-        // Two links each to the next: a billion ways to the last.
+        // Each directory has two links to the next, which makes a billion paths to the last.
         let links: Vec<(String, String)> = (0..30)
             .flat_map(|n| ["a", "b"].map(|name| (format!("d{n}/{name}"), format!("../d{}", n + 1))))
             .collect();
@@ -209,7 +212,7 @@ mod tests {
         let folder = scan("data").expect("lists");
         let names: Vec<&str> = folder.files.iter().map(|file| file.path.as_str()).collect();
         assert_eq!((names, copies(&folder)), (vec!["sub/y", "x.csv"], vec![("z.csv", "x.csv")]));
-        // The stage finds it by the name that its author gave.
+        // The stage sees the file under the name that the user gave, not that of the link's target.
         let file = scan("train.csv").expect("lists");
         let [found] = file.files.as_slice() else { panic!("{file:?}") };
         assert_eq!(file.in_tree(&found.path).expect("a name").as_str(), "train.csv");

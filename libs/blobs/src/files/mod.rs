@@ -1,5 +1,5 @@
-//! Files on disk as sources and destinations: walked and created relative to an open directory, never
-//! through a link.
+//! Local files as transfer sources and destinations. Files are listed and created relative to an
+//! open directory, never through a symlink.
 
 mod code_snapshot;
 mod links;
@@ -24,10 +24,10 @@ use std::path::PathBuf;
 
 use crate::tree::NameError;
 
-/// Why a file was refused or could not be read or written. Paths are relative to their root.
+/// Why a file was rejected or could not be read or written. Paths are relative to their root.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The operating system refused.
+    /// A file system operation failed.
     #[error("cannot {what} {path}")]
     Io {
         what: &'static str,
@@ -35,27 +35,27 @@ pub enum FileError {
         #[source]
         source: std::io::Error,
     },
-    /// A path leads through a link, or leaves its root.
+    /// A path traverses a symlink or escapes its root.
     #[error("`{0}` leads through a symbolic link; only files and directories below {1} are read")]
     Link(String, PathBuf),
-    /// Something that is neither file nor directory.
+    /// An entry is neither a regular file nor a directory.
     #[error(
         "`{path}` is {kind}; an artifact holds regular files and directories only: remove it or write its content to a file"
     )]
     Kind { path: String, kind: &'static str },
-    /// A hard link to another user's file.
+    /// An entry is a hard link to another user's file.
     #[error("`{0}` is a hard link to a file of another user; copy the file instead")]
     HardLink(String),
-    /// A name that a tree cannot hold.
+    /// A name is not valid in a tree.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// More than is allowed.
+    /// A limit was exceeded.
     #[error("{path} holds more than {limit} {what}")]
     TooLarge { path: PathBuf, what: &'static str, limit: u64 },
-    /// An output or input that is not there.
+    /// An input or output does not exist.
     #[error("`{0}` does not exist in {1}")]
     Missing(String, PathBuf),
-    /// Ignore rules that cannot be read.
+    /// The ignore rules could not be read.
     #[error("cannot apply the ignore rules of {0}: {1}")]
     Ignore(PathBuf, String),
 }

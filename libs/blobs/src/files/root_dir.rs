@@ -1,4 +1,4 @@
-//! An open directory, and files below it reached without ever following a link.
+//! Access to files below an open directory, without following symlinks.
 
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
@@ -12,21 +12,22 @@ use nix::sys::stat::{Mode, mkdirat};
 use super::FileError;
 use crate::tree::RelPath;
 
-/// An open directory. Its path is for messages only: the directory is held by its descriptor.
+/// An open directory, held by its file descriptor. The path is used only in messages.
 #[derive(Debug)]
 pub struct RootDir {
     fd: OwnedFd,
     path: PathBuf,
 }
 
-/// Kernels before 5.6 and some sandboxes have no openat2; there each name is opened by itself.
+/// Set if `openat2` is unavailable (kernels before 5.6, some sandboxes). Paths are then opened one
+/// component at a time.
 static NO_OPENAT2: AtomicBool = AtomicBool::new(false);
 
 const READ_ONLY: OFlag = OFlag::O_RDONLY.union(OFlag::O_CLOEXEC);
 const DIRECTORY: OFlag = READ_ONLY.union(OFlag::O_DIRECTORY);
 
 impl RootDir {
-    /// Opens a directory; the path to it is trusted, its last name must be no link.
+    /// Opens a directory. The parent path is trusted, but the last component must not be a symlink.
     pub fn open(path: &Path) -> Result<Self, FileError> {
         let flags = DIRECTORY | OFlag::O_NOFOLLOW;
         let fd = nix::fcntl::open(path, flags, Mode::empty()).map_err(|errno| match errno {
@@ -36,7 +37,7 @@ impl RootDir {
         Ok(Self { fd, path: path.to_owned() })
     }
 
-    /// Opens a directory, creating it and its parents first.
+    /// Opens a directory, creating it and its parents if necessary.
     pub fn create(path: &Path) -> Result<Self, FileError> {
         fs_err::create_dir_all(path).map_err(|source| FileError::Io {
             what: "create",
@@ -46,23 +47,25 @@ impl RootDir {
         Self::open(path)
     }
 
-    /// Opens a directory below this one as a root of its own, reached through no link.
+    /// Opens a subdirectory as a new root, without following symlinks.
     pub fn below(&self, path: &RelPath) -> Result<Self, FileError> {
         Ok(Self { fd: self.dir(path)?, path: self.path.join(path.as_str()) })
     }
 
-    /// A path to this very directory, whatever stands where it was opened. It is good for as long as this is open.
+    /// Returns a `/proc/self/fd` path that refers to this directory even if its original path has
+    /// been replaced. Valid while `self` is alive.
     pub fn by_descriptor(&self) -> PathBuf {
-        // By the dot the descriptor is no last name, which would be refused as a link.
+        // The trailing dot keeps the descriptor from being the last component, which would be
+        // rejected as a symlink.
         PathBuf::from(format!("/proc/self/fd/{}/.", self.fd.as_raw_fd()))
     }
 
-    /// The path it was opened by.
+    /// Returns the path by which the directory was opened.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Opens a file for reading. The caller checks what it got: opening waits for nothing.
+    /// Opens a file for reading, without blocking. The caller must check the file's type.
     pub fn read(&self, path: &RelPath) -> Result<File, FileError> {
         let flags = READ_ONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         self.open_at(path, flags, Mode::empty()).map(File::from)
@@ -73,7 +76,7 @@ impl RootDir {
         self.open_at(path, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty())
     }
 
-    /// Creates a file, which must not exist yet.
+    /// Creates a file. Fails if it already exists.
     pub fn create_file(&self, path: &RelPath, executable: bool) -> Result<File, FileError> {
         let flags =
             OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
@@ -81,14 +84,14 @@ impl RootDir {
         self.open_at(path, flags, Mode::from_bits_truncate(mode)).map(File::from)
     }
 
-    /// Creates a directory whose parent exists; one that exists already is fine.
+    /// Creates a directory whose parent exists. Succeeds if the directory already exists.
     pub fn create_dir(&self, path: &RelPath) -> Result<(), FileError> {
         let Some((parent, name)) = path.split() else { return Ok(()) };
         let made =
             self.within(&parent, |dir| mkdirat(dir, name, Mode::from_bits_truncate(0o755)))?;
         match made {
             Ok(()) => Ok(()),
-            // It must be a directory, and no link to one.
+            // The existing entry must be a directory, not a symlink to one.
             Err(Errno::EEXIST) => self.dir(path).map(drop),
             Err(errno) => Err(io("create", &self.path.join(path.as_str()), errno)),
         }
@@ -102,7 +105,7 @@ impl RootDir {
             .map_err(|errno| io("remove", &self.path.join(path.as_str()), errno))
     }
 
-    /// What stands at `path`, without following a link there.
+    /// Returns the metadata of `path`, without following a symlink.
     pub fn stat(&self, path: &RelPath) -> Result<nix::sys::stat::FileStat, FileError> {
         let Some((parent, name)) = path.split() else {
             return nix::sys::stat::fstat(&self.fd).map_err(|errno| io("read", &self.path, errno));
@@ -165,7 +168,7 @@ impl RootDir {
         for step in parent.names() {
             let at = dir.as_ref().map_or(self.fd.as_fd(), AsFd::as_fd);
             let next = openat(at, step, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty());
-            // O_DIRECTORY wins over O_NOFOLLOW in what the kernel answers for a link.
+            // With both `O_DIRECTORY` and `O_NOFOLLOW`, the kernel returns `ENOTDIR` for a symlink.
             dir = Some(
                 next.map_err(|errno| if errno == Errno::ENOTDIR { Errno::ELOOP } else { errno })?,
             );

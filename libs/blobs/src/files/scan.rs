@@ -1,4 +1,4 @@
-//! Listing what is to be published, without following links.
+//! Lists the files to publish, without following symlinks.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -10,14 +10,14 @@ use super::root_dir::io;
 use super::{FileError, FileStat, RootDir, links};
 use crate::tree::{RelPath, check_name};
 
-/// What a listing may hold.
+/// Limits on the size of a listing.
 #[derive(Debug, Clone, Copy)]
 pub struct ScanLimits {
-    /// Files and directories.
+    /// Maximum number of files and directories.
     pub entries: u64,
-    /// Bytes of all files.
+    /// Maximum total size of all files in bytes.
     pub bytes: u64,
-    /// Directories within each other.
+    /// Maximum directory nesting depth.
     pub depth: usize,
 }
 
@@ -27,44 +27,44 @@ impl Default for ScanLimits {
     }
 }
 
-/// A file that was found.
+/// A file found by a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScannedFile {
-    /// Relative to the listing's root.
+    /// Path relative to the listing's root.
     pub path: RelPath,
     pub executable: bool,
     pub stat: FileStat,
 }
 
-/// Something that was left out, and why.
+/// An entry omitted from a listing, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SkippedEntry {
     pub path: String,
     pub why: &'static str,
 }
 
-/// A file that stands in the tree once more, because a link leads to it.
+/// A symlink that is stored in the tree as a copy of its target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SymlinkCopy {
-    /// The link's place, relative to the listing's root.
+    /// The copy's path, relative to the listing's root.
     pub at: RelPath,
-    /// One of the listing's files.
+    /// The target, which is one of the listing's files.
     pub of: RelPath,
 }
 
-/// Files and directories below a root, sorted.
+/// A sorted list of the files and directories below a root.
 #[derive(Debug, Clone)]
 pub struct FileListing {
     pub root: Arc<RootDir>,
     pub dirs: Vec<RelPath>,
     pub files: Vec<ScannedFile>,
-    /// For links, where they are allowed.
+    /// Copies that replace symlinks, where symlinks are allowed.
     pub copies: Vec<SymlinkCopy>,
-    /// Left out because it is no file; only a code snapshot leaves anything out.
+    /// Entries omitted because they are not regular files. Only code snapshots omit entries.
     pub skipped: Vec<SkippedEntry>,
-    /// The part of each path that is dropped in the tree.
+    /// The prefix removed from each path in the tree.
     pub(crate) strip: RelPath,
-    /// What a single file is called in the tree, if not by its own name.
+    /// Overrides the name of a single file in the tree.
     pub(crate) name: Option<RelPath>,
 }
 
@@ -82,12 +82,12 @@ impl FileListing {
         }
     }
 
-    /// Bytes of all files, as they were when listed.
+    /// Returns the total size of all files in bytes, as of the scan.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.stat.size).sum()
     }
 
-    /// The path in the tree of something found at `path`.
+    /// Converts a path in the listing to its path in the tree.
     pub(crate) fn in_tree(&self, path: &RelPath) -> Result<RelPath, FileError> {
         if let Some(name) = &self.name {
             return Ok(name.clone());
@@ -100,7 +100,7 @@ impl FileListing {
         self.skipped.push(SkippedEntry { path: path.to_string(), why });
     }
 
-    /// Holds what was found, and `more` that was looked at for it, against the limits.
+    /// Checks the number of entries, plus `more` other visited entries, against the limit.
     pub(super) fn check(&self, limits: &ScanLimits, more: u64) -> Result<(), FileError> {
         let too_large = |what, limit| {
             Err(FileError::TooLarge { path: self.root.path().to_owned(), what, limit })
@@ -113,8 +113,10 @@ impl FileListing {
     }
 }
 
-/// Lists `path` below `root`: a directory's content becomes the tree; a single file stands in it by its
-/// name. Links, pipes, sockets and devices are refused by name.
+/// Lists `path` below `root`. A directory's contents become the tree; a single file appears in the
+/// tree under its name.
+///
+/// Symlinks, pipes, sockets and devices are rejected with an error that names them.
 pub fn scan_dir(
     root: RootDir,
     path: &RelPath,
@@ -134,8 +136,10 @@ pub fn scan_dir(
     Ok(scan.finish())
 }
 
-/// Lists what a person names on the own host, a directory's content or a single file: a link there is
-/// followed. Links in a directory stand for what they lead to in it; others are refused by name.
+/// Lists a local path given by the user: a directory's contents or a single file.
+///
+/// If `path` is a symlink, it is followed. Symlinks in a directory become copies of their targets
+/// if those are also inside it; others are rejected with an error that names them.
 pub fn scan_named(path: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
     let real = path.canonicalize().map_err(|source| FileError::Io {
         what: "open",
@@ -162,7 +166,7 @@ pub fn scan_named(path: &Path, limits: ScanLimits) -> Result<FileListing, FileEr
     }
 }
 
-/// Lists the named files and directories below `root`; each keeps its path in the tree.
+/// Lists the given files and directories below `root`. Each keeps its path in the tree.
 pub fn scan_paths(
     root: RootDir,
     paths: &[RelPath],
@@ -188,7 +192,7 @@ struct FileScanner {
     limits: ScanLimits,
     bytes: u64,
     owner: u32,
-    /// Those that were found; `None` refuses them.
+    /// The symlinks found so far, or `None` if symlinks are rejected.
     links: Option<Vec<RelPath>>,
 }
 
@@ -198,7 +202,7 @@ impl FileScanner {
         Ok(Self { listing: FileListing::new(root), limits, bytes: 0, owner, links: None })
     }
 
-    /// Lists a directory and all below it; the stack is ours, not the thread's.
+    /// Lists a directory and its descendants, using an explicit stack instead of recursion.
     fn directory(&mut self, top: RelPath) -> Result<(), FileError> {
         let mut todo = vec![(top, 0)];
         while let Some((path, depth)) = todo.pop() {
@@ -248,7 +252,8 @@ impl FileScanner {
         if let Some(kind) = odd_kind(stat) {
             return Err(FileError::Kind { path: path.to_string(), kind });
         }
-        // A stage may link what it cannot read into its outputs; its own files are its own to give.
+        // A stage could hard-link a file that it cannot read into its outputs. Links to its own
+        // files are allowed.
         if stat.st_nlink > 1 && stat.st_uid != self.owner {
             return Err(FileError::HardLink(path.to_string()));
         }
@@ -291,7 +296,7 @@ pub(super) fn kind(stat: &RawStat) -> SFlag {
     SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits())
 }
 
-/// What something is, if it is no regular file.
+/// Describes the file's type, or returns `None` for a regular file.
 pub(super) fn odd_kind(stat: &RawStat) -> Option<&'static str> {
     match kind(stat) {
         SFlag::S_IFREG => None,

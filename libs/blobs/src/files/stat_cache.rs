@@ -1,5 +1,5 @@
-//! What is known of files that were read before: a file whose inode, size and times did not change has
-//! the chunks that it had.
+//! Caches the chunks of previously read files. A file whose inode, size and timestamps are
+//! unchanged is assumed to have the same chunks.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -13,16 +13,17 @@ use serde::{Deserialize, Serialize};
 use crate::chunk::ChunkRef;
 use crate::tree::RelPath;
 
-/// What tells a file's state without reading it.
+/// The metadata used to detect changes to a file without reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileStat {
     pub dev: u64,
     pub ino: u64,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Nanoseconds since 1970 UTC.
+    /// Modification time (mtime), in nanoseconds since the Unix epoch.
     pub modified_ns: i64,
-    /// Change of the inode: a program can set the modification time back, but not this.
+    /// Inode change time (ctime), in nanoseconds since the Unix epoch. Unlike the mtime, a process
+    /// cannot set it back.
     pub changed_ns: i64,
 }
 
@@ -38,16 +39,18 @@ impl FileStat {
         }
     }
 
-    /// The state of an open file.
+    /// Returns the metadata of an open file.
     pub(crate) fn of_file(file: &std::fs::File) -> std::io::Result<Self> {
         Ok(Self::of(&nix::sys::stat::fstat(file)?))
     }
 
-    /// Whether a change after `seen` would show: the clock of the file system has moved on since.
+    /// Returns whether a change after `seen` would be detected, because the file system's clock has
+    /// ticked since the last change.
     fn settled(&self, seen: SystemTime) -> bool {
         let latest = self.modified_ns.max(self.changed_ns);
         let seen = seen.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos());
-        // Times without a fraction come from a file system that counts in (up to two) whole seconds.
+        // Timestamps without a fraction indicate a file system with a resolution of up to two
+        // seconds.
         let tick: i64 = if latest % 1_000_000_000 == 0 { 2_000_000_000 } else { 20_000_000 };
         i64::try_from(seen).is_ok_and(|seen| latest < seen.saturating_sub(tick))
     }
@@ -60,7 +63,7 @@ struct StatCacheEntry {
     chunks: Bytes,
 }
 
-/// The files of one root that were read before.
+/// The metadata and chunks of previously read files below one root.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct StatCache {
     files: BTreeMap<String, StatCacheEntry>,
@@ -69,7 +72,8 @@ pub struct StatCache {
 const MAGIC: &[u8; 8] = b"RYSTAT\x01\x00";
 
 impl StatCache {
-    /// Reads a cache file. One that is missing, damaged or of another version is an empty cache.
+    /// Loads a cache file. Returns an empty cache if the file is missing, corrupt or of another
+    /// version.
     pub fn load(path: &Path) -> Self {
         let Ok(bytes) = fs_err::read(path) else { return Self::default() };
         let Some((head, body)) = bytes.split_at_checked(12) else { return Self::default() };
@@ -79,7 +83,7 @@ impl StatCache {
         runyard_types::decode("a stat cache", body).unwrap_or_default()
     }
 
-    /// Writes the cache file, whole or not at all.
+    /// Replaces the cache file atomically.
     pub fn save(&self, path: &Path) -> std::io::Result<()> {
         let body = runyard_types::encode(self);
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -94,19 +98,19 @@ impl StatCache {
         fs_err::rename(&temp, path)
     }
 
-    /// The chunks of a file, if its state is the one that was noted.
+    /// Returns a file's chunks if `stat` matches the recorded metadata.
     pub fn get(&self, path: &RelPath, stat: &FileStat) -> Option<Vec<ChunkRef>> {
         let known = self.files.get(path.as_str()).filter(|known| known.stat == *stat)?;
         crate::tree::decode_refs(&known.chunks)
     }
 
-    /// Forgets all files but those for which `keep` says so.
+    /// Retains only the files for which `keep` returns `true`.
     pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
         self.files.retain(|path, _| keep(path));
     }
 
-    /// Notes a file that was read while its state was `stat`, at `seen`; one that changed too shortly
-    /// before to tell a later change is not noted.
+    /// Records a file that was read at time `seen` with metadata `stat`. Skips a file that changed
+    /// so recently that a later change could go undetected.
     pub fn note(&mut self, path: &RelPath, stat: FileStat, seen: SystemTime, chunks: &[ChunkRef]) {
         if stat.settled(seen) {
             let chunks = crate::tree::encode_refs(chunks);

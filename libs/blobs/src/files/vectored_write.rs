@@ -1,16 +1,17 @@
-//! Writing what lies in several places.
+//! Vectored writes of data held in several buffers.
 
 use std::io::{self, IoSlice, Write};
 
 use bytes::Bytes;
 
-/// Slices of one call; the kernel takes 1,024.
+/// Maximum slices per system call. The kernel's limit is 1,024.
 const SLICES_MAX: usize = 512;
-/// Bytes of one call. For more, the kernel looks for long runs of free memory; a virtual machine may have given
-/// those back to its host, and getting them again costs five times the copying.
+/// Maximum bytes per system call. Larger writes make the kernel allocate large contiguous ranges,
+/// which a virtual machine may have returned to its host; faulting them back in costs five times as
+/// much as the copy.
 pub(crate) const WRITE_BYTES: usize = 1 << 20;
 
-/// Writes all of `data`, in order, in few calls.
+/// Writes all of `data`, in order, with few system calls.
 pub(crate) fn write_slices(out: &mut impl Write, data: &[Bytes]) -> io::Result<()> {
     let mut rest = data;
     while !rest.is_empty() {
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
     use crate::testing::noise;
 
-    /// Takes a few bytes at a time, and is interrupted now and then.
+    /// A writer that accepts a few bytes at a time and sometimes returns `Interrupted`.
     struct SlowWriter(Vec<u8>, usize);
 
     impl Write for SlowWriter {

@@ -1,4 +1,4 @@
-//! Building a pack of slices, without copying them together.
+//! Builds a pack from chunk slices, without concatenating them.
 
 use std::io;
 
@@ -15,14 +15,14 @@ use crate::chunk::Chunk;
 pub struct Pack {
     pub id: PackId,
     pub index: Bytes,
-    /// Its bytes in order, from the header to the footer.
+    /// The pack's bytes in order, from header to footer.
     pub parts: Vec<Bytes>,
-    /// Bytes of all parts.
+    /// Total size of all parts in bytes.
     pub size: u64,
     pub entries: Vec<PackEntry>,
 }
 
-/// Collects chunks into a pack; it holds on to the buffers that they lie in.
+/// Collects chunks into a pack. Keeps the chunks' buffers alive instead of copying them.
 #[derive(Debug)]
 pub struct PackBuilder {
     squeezer: ChunkCompressor,
@@ -32,16 +32,16 @@ pub struct PackBuilder {
 }
 
 impl PackBuilder {
-    /// An empty pack; fails only where zstd has no memory.
+    /// Creates an empty builder. Fails only if zstd cannot allocate memory.
     pub fn new() -> io::Result<Self> {
         let squeezer = ChunkCompressor::new()?;
         Ok(Self { squeezer, parts: vec![header().into()], end: HEADER_BYTES, entries: Vec::new() })
     }
 
-    /// Adds a chunk unless the pack would grow beyond [`PACK_BYTES_MAX`] or [`PACK_CHUNKS_MAX`]; says whether
-    /// it was added.
+    /// Adds a chunk unless the pack would exceed [`PACK_BYTES_MAX`] or [`PACK_CHUNKS_MAX`]. Returns
+    /// whether it was added.
     ///
-    /// The same chunk added twice lies in the pack twice: the caller knows what it has sent.
+    /// A chunk added twice is stored twice: deduplication is up to the caller.
     pub fn push(&mut self, chunk: &Chunk) -> bool {
         let (encoding, stored) = self.squeezer.squeeze(&chunk.data);
         let tail = (self.entries.len() + 1) * ENTRY_BYTES + FOOTER_BYTES;
@@ -65,17 +65,17 @@ impl PackBuilder {
         true
     }
 
-    /// Bytes of stored chunks so far.
+    /// Returns the stored size of the chunks added so far.
     pub fn stored_bytes(&self) -> usize {
         self.end - HEADER_BYTES
     }
 
-    /// Whether no chunk was added.
+    /// Returns whether the builder holds no chunks.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Closes the pack; the builder is empty again.
+    /// Finishes the pack and resets the builder.
     pub fn finish(&mut self) -> Pack {
         let entries = std::mem::take(&mut self.entries);
         let mut parts = std::mem::replace(&mut self.parts, vec![header().into()]);
@@ -88,7 +88,7 @@ impl PackBuilder {
     }
 }
 
-/// The entries as they stand in a pack's index.
+/// Encodes entries in the pack index format.
 pub(crate) fn encode_index(entries: &[PackEntry]) -> Vec<u8> {
     let mut index = Vec::with_capacity(entries.len() * ENTRY_BYTES);
     for entry in entries {
@@ -97,7 +97,7 @@ pub(crate) fn encode_index(entries: &[PackEntry]) -> Vec<u8> {
     index
 }
 
-/// The footer behind `index`, which begins at `index_at`.
+/// Encodes the footer for an `index` that starts at offset `index_at`.
 pub(super) fn encode_footer(index_at: usize, index: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(FOOTER_BYTES);
     let count = index.len() / ENTRY_BYTES;

@@ -1,4 +1,4 @@
-//! Checking a pack while it arrives, by an index that came before it.
+//! Verifies a pack as it streams in, against an index received in advance.
 
 use bytes::Bytes;
 use runyard_types::Digest;
@@ -9,24 +9,25 @@ use super::{
     ChunkEncoding, FOOTER_BYTES, HEADER_BYTES, PACK_BYTES_MAX, PackEntry, PackError, open_stored,
 };
 
-/// What is checked so far. Every byte of a pack is covered: header, each chunk by its digest, index, footer.
+/// An incremental pack verifier. It covers every byte: the header, each chunk (by digest), the
+/// index and the footer.
 #[derive(Debug)]
 pub struct PackVerifier {
     entries: Vec<PackEntry>,
-    /// Index and footer, as they must come.
+    /// The expected index and footer.
     tail: Vec<u8>,
-    /// Bytes seen.
+    /// Number of bytes consumed.
     at: usize,
-    /// The entry that `at` lies in, if it lies in any.
+    /// Index of the entry that contains `at`, if any does.
     next: usize,
-    /// Of an uncompressed chunk of which a part was seen.
+    /// Hash state of a partially received uncompressed chunk.
     hasher: blake3::Hasher,
-    /// Of a compressed chunk, what was seen.
+    /// The received part of a compressed chunk.
     held: Vec<u8>,
 }
 
 impl PackVerifier {
-    /// Expects a pack of `size` bytes with this index.
+    /// Creates a verifier for a pack of `size` bytes with the given index.
     pub fn new(index: &[u8], size: u64) -> Result<Self, PackError> {
         let size = usize::try_from(size).ok().filter(|&size| size as u64 <= PACK_BYTES_MAX);
         let index_at = size
@@ -48,14 +49,14 @@ impl PackVerifier {
         Ok(Self { entries, tail, at: 0, next: 0, hasher, held })
     }
 
-    /// As if nothing had been seen.
+    /// Restarts verification from the first byte.
     pub fn reset(&mut self) {
         (self.at, self.next) = (0, 0);
         self.hasher.reset();
         self.held.clear();
     }
 
-    /// Takes the bytes that follow. After an error nothing more is to be pushed.
+    /// Verifies the next bytes. Must not be called again after an error.
     pub fn push(&mut self, mut data: &[u8]) -> Result<(), PackError> {
         while !data.is_empty() {
             let taken = match self.entries.get(self.next) {
@@ -75,17 +76,17 @@ impl PackVerifier {
         Ok(())
     }
 
-    /// Bytes seen.
+    /// Returns the number of bytes consumed.
     pub fn seen(&self) -> u64 {
         self.at as u64
     }
 
-    /// Bytes of the whole pack.
+    /// Returns the size of the whole pack in bytes.
     pub fn size(&self) -> u64 {
         (self.index_at() + self.tail.len()) as u64
     }
 
-    /// The entries, once all bytes were seen.
+    /// Returns the entries if the whole pack has been verified.
     pub fn finish(&self) -> Option<&[PackEntry]> {
         (self.seen() == self.size()).then_some(self.entries.as_slice())
     }
@@ -94,7 +95,7 @@ impl PackVerifier {
         self.entries.last().map_or(HEADER_BYTES, |entry| (entry.offset + entry.stored) as usize)
     }
 
-    /// Takes what of `data` belongs to the chunk.
+    /// Consumes the part of `data` that belongs to `entry`. Returns its length.
     fn chunk(&mut self, entry: &PackEntry, data: &[u8]) -> Result<usize, PackError> {
         let before = self.at - entry.offset as usize;
         let taken = data.len().min(entry.stored as usize - before);
@@ -127,7 +128,8 @@ impl PackVerifier {
     }
 }
 
-/// How many bytes of `data` are as expected; all that can be compared must be.
+/// Checks that `data` matches `expected` over the shorter of their lengths, and returns that
+/// length.
 fn expect(expected: &[u8], data: &[u8]) -> Result<usize, PackError> {
     let len = expected.len().min(data.len());
     if len == 0 {
@@ -187,7 +189,7 @@ mod tests {
         for at in 0..bytes.len() {
             let mut bad = bytes.clone();
             bad[at] ^= 0x10;
-            // A bit of a zstd frame that no decoder looks at gives the same chunk.
+            // Flipping a bit of a zstd frame that the decoder ignores yields the same chunk.
             let stored = pack.entries[1];
             let inside = (stored.offset..stored.offset + stored.stored).contains(&(at as u32));
             assert!(inside || check(&pack.index, &bad, 64).is_err(), "byte {at}");
@@ -207,7 +209,7 @@ mod tests {
         assert!(PackVerifier::new(&pack.index, pack.size + 1).is_err());
         assert!(PackVerifier::new(&pack.index, 3).is_err());
         assert!(PackVerifier::new(&pack.index, u64::MAX).is_err());
-        // Chunks in another order than they lie.
+        // The index lists the chunks in a different order than the pack stores them.
         let (first, rest) = pack.index.split_at(super::super::ENTRY_BYTES);
         assert!(PackVerifier::new(&[rest, first].concat(), bytes.len() as u64).is_err());
     }

@@ -1,4 +1,5 @@
-//! One chunk inside a pack: where it lies, how it is stored, and how it is opened again.
+//! A pack's index entries: each chunk's location and encoding, and chunk compression and
+//! decompression.
 
 use std::borrow::Cow;
 use std::io;
@@ -20,11 +21,11 @@ pub enum ChunkEncoding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PackEntry {
     pub id: Digest,
-    /// Where the stored bytes begin in the file.
+    /// Offset of the stored bytes in the file.
     pub offset: u32,
-    /// Bytes as stored.
+    /// Stored (possibly compressed) length in bytes.
     pub stored: u32,
-    /// Bytes of the chunk itself.
+    /// Uncompressed length in bytes.
     pub raw: u32,
     pub encoding: ChunkEncoding,
 }
@@ -59,7 +60,7 @@ impl PackEntry {
     }
 }
 
-/// Turns stored bytes into the chunk and checks its digest.
+/// Decodes a stored chunk and verifies its digest.
 pub fn open_stored(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
     let data = unpack(entry, stored)?;
     if Digest::of(&data) != entry.id {
@@ -69,7 +70,7 @@ pub fn open_stored(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError>
     Ok(data)
 }
 
-/// Turns stored bytes into as many as the chunk has; whether they are the chunk's is not looked at.
+/// Decodes a stored chunk and checks its length, but not its digest.
 pub(crate) fn unpack(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
     let corrupt = |why| PackError::Corrupt { chunk: entry.id, why };
     if stored.len() != entry.stored as usize {
@@ -87,10 +88,11 @@ pub(crate) fn unpack(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackErro
     Ok(data)
 }
 
-/// Chunks that lie side by side are read together, up to this much.
+/// Maximum size of a read that coalesces adjacent chunks.
 pub(crate) const RUN_BYTES: u32 = 1 << 20;
 
-/// Whether `next` is read together with `run`: it lies right behind it in the same file, and they are not too much.
+/// Returns whether `next` can be read together with `run`: it follows directly in the same file,
+/// and the total stays within `RUN_BYTES`.
 pub(crate) fn joins<H: PartialEq>(run: &[(H, PackEntry)], next: &(H, PackEntry)) -> bool {
     let end = |entry: &PackEntry| u64::from(entry.offset) + u64::from(entry.stored);
     let (Some((home, first)), Some((_, last))) = (run.first(), run.last()) else { return true };
@@ -99,7 +101,7 @@ pub(crate) fn joins<H: PartialEq>(run: &[(H, PackEntry)], next: &(H, PackEntry))
         && end(&next.1) - u64::from(first.offset) <= u64::from(RUN_BYTES)
 }
 
-/// Compresses where that pays.
+/// Compresses chunks when that saves enough space.
 pub(crate) struct ChunkCompressor(zstd::bulk::Compressor<'static>);
 
 impl std::fmt::Debug for ChunkCompressor {
@@ -110,7 +112,8 @@ impl std::fmt::Debug for ChunkCompressor {
 
 impl ChunkCompressor {
     const LEVEL: i32 = 1;
-    /// A chunk from this size on is judged by a sample of its middle first.
+    /// For chunks of at least this size, a sample from the middle is tested for compressibility
+    /// first.
     const PROBED_BYTES: usize = 32 << 10;
     const SAMPLE_BYTES: usize = 4 << 10;
 
@@ -118,7 +121,7 @@ impl ChunkCompressor {
         zstd::bulk::Compressor::new(Self::LEVEL).map(Self)
     }
 
-    /// The bytes to store: compressed if that saves at least a sixteenth.
+    /// Returns the bytes to store, compressed if that saves at least a sixteenth.
     pub(crate) fn squeeze<'a>(&mut self, data: &'a [u8]) -> (ChunkEncoding, Cow<'a, [u8]>) {
         let raw = (ChunkEncoding::Raw, Cow::Borrowed(data));
         if data.len() < 128 {

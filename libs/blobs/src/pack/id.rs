@@ -1,20 +1,20 @@
-//! The name of a pack.
+//! The identifier of a pack.
 
 use std::fmt;
 
 use runyard_types::Digest;
 
-/// The BLAKE3 of a pack's index, which names each of its chunks by its own digest: so it stands for all
-/// content, and is known before any of it has moved.
+/// The BLAKE3 digest of a pack's index. The index contains every chunk's digest, so the ID covers
+/// all content and is known before any data is transferred.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PackId(Digest);
 
 impl PackId {
-    /// The name of the pack with this index.
+    /// Computes the ID of the pack with the given index.
     pub fn of_index(index: &[u8]) -> Self {
         Self(Digest::of(index))
     }
-    /// Reads a name from a message; `None` unless it has 32 bytes.
+    /// Converts the bytes from a message. Returns `None` unless there are exactly 32.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         Digest::from_slice(bytes).ok().map(Self)
     }
@@ -22,7 +22,7 @@ impl PackId {
     pub fn parse(text: &str) -> Option<Self> {
         Digest::parse(text).ok().map(Self)
     }
-    /// The raw bytes.
+    /// Returns the raw bytes.
     pub const fn as_bytes(&self) -> &[u8; 32] {
         self.0.as_bytes()
     }

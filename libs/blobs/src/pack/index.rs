@@ -1,4 +1,4 @@
-//! Reading a pack's index back, and checking a whole pack.
+//! Reads and validates a pack's header, footer and index.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -14,7 +14,7 @@ struct PackFooter {
     crc: u32,
 }
 
-/// Reads the index from the footer of a file of `len` bytes. Chunks are verified when they are read.
+/// Reads the index of a pack file of `len` bytes. Chunks are verified later, when they are read.
 pub fn read_index(file: &File, len: u64) -> Result<Vec<PackEntry>, PackError> {
     let len = usize::try_from(len).ok().filter(|&len| len as u64 <= PACK_BYTES_MAX);
     let len = len.ok_or(PackError::Malformed("it is larger than any pack"))?;
@@ -32,12 +32,12 @@ pub fn read_index(file: &File, len: u64) -> Result<Vec<PackEntry>, PackError> {
     parse_index(&footer, &index)
 }
 
-/// Reads what [`super::encode_index`] wrote, of files of any size.
+/// Decodes the output of [`super::encode_index`], without checking entries against a file size.
 pub(crate) fn decode_index(index: &[u8]) -> Result<Vec<PackEntry>, PackError> {
     parse_entries(index, usize::MAX)
 }
 
-/// Parses the bytes of an index that is not yet part of a pack.
+/// Parses index entries and checks that each chunk lies between the header and `index_at`.
 pub(super) fn parse_entries(index: &[u8], index_at: usize) -> Result<Vec<PackEntry>, PackError> {
     let (entries, rest) = index.as_chunks::<ENTRY_BYTES>();
     if !rest.is_empty() {
@@ -56,7 +56,8 @@ pub(super) fn parse_entries(index: &[u8], index_at: usize) -> Result<Vec<PackEnt
         .collect()
 }
 
-/// Header and footer both say the version, so that a flipped bit in it is not taken for a newer format.
+/// Checks the format version. Both header and footer contain it, so that a flipped bit is not
+/// mistaken for a newer format.
 fn check_versions(
     header: &[u8; HEADER_BYTES],
     footer: &[u8; FOOTER_BYTES],
@@ -71,7 +72,7 @@ fn check_versions(
         (true, false) | (false, true) if ends_alike => {
             Err(PackError::Malformed("its beginning and its end are of different formats"))
         }
-        // What ends otherwise is torn; [`parse_footer`] says so.
+        // A pack without the end marker is torn; [`parse_footer`] reports that.
         (true, _) => Ok(()),
         (false, _) => Err(PackError::Version(version)),
     }
@@ -117,7 +118,7 @@ mod tests {
         builder.finish()
     }
 
-    /// All chunks of a pack file with these bytes.
+    /// Writes `pack` to a file and reads all its chunks back.
     fn read_all(pack: &[u8]) -> Result<Vec<Chunk>, PackError> {
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(pack).expect("writes");
@@ -161,7 +162,7 @@ mod tests {
             bad[bit / 8] ^= 1 << (bit % 8);
             match read_all(&bad) {
                 Err(_) => {}
-                // zstd frames have a few bits that no decoder looks at.
+                // zstd frames have a few bits that the decoder ignores.
                 Ok(same) if same == chunks => harmless += 1,
                 Ok(_) => panic!("bit {bit} gave other bytes"),
             }

@@ -1,6 +1,7 @@
-//! Packs: many chunks in one file of at most [`PACK_BYTES_MAX`], named by the BLAKE3 of its index.
+//! The pack format: many chunks in one file of at most [`PACK_BYTES_MAX`], named by the BLAKE3
+//! digest of its index.
 //!
-//! Layout, version 1, little endian:
+//! Layout (version 1, little-endian):
 //!
 //! ```text
 //! "RYPACK" version:u16 | stored chunks … | index: count × entry | footer
@@ -24,13 +25,14 @@ pub(crate) use builder::encode_index;
 pub(crate) use entry::{ChunkCompressor, RUN_BYTES, joins, unpack};
 pub(crate) use index::decode_index;
 
-/// The largest pack that is accepted, in bytes.
+/// Maximum size of a pack, in bytes.
 pub const PACK_BYTES_MAX: u64 = 64 << 20;
-/// The size at which an uploader closes a pack: a quarter of the largest, to bound its memory (nine of them may
-/// be under way) and the time at the end in which only the last one moves.
+/// The size at which an uploader finishes a pack. It is a quarter of the maximum, to bound memory
+/// use (up to nine packs may be in flight) and the tail of an upload, when only the last pack is
+/// being sent.
 pub const PACK_BYTES_TARGET: usize = 16 << 20;
 
-/// The most chunks in one pack, so that its index fits in a message: 45 bytes each.
+/// Maximum chunks per pack, so that the index (45 bytes per chunk) fits in one message.
 pub const PACK_CHUNKS_MAX: usize = 32_768;
 
 const MAGIC: &[u8; 6] = b"RYPACK";
@@ -40,19 +42,19 @@ const HEADER_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 32 + 4 + 4 + 4 + 1;
 const FOOTER_BYTES: usize = 4 + 4 + 4 + 2 + 6;
 
-/// Why bytes are not a usable pack or chunk.
+/// An error reading or verifying a pack or chunk.
 #[derive(Debug, thiserror::Error)]
 pub enum PackError {
     /// The file could not be read.
     #[error("cannot read the pack")]
     Io(#[from] std::io::Error),
-    /// The file is not a pack, or torn.
+    /// The file is not a pack, or is torn.
     #[error("not a pack: {0}")]
     Malformed(&'static str),
-    /// The format is newer than this program.
+    /// The format version is newer than this binary supports.
     #[error("pack format {0} is not known to this version of runyard; upgrade it")]
     Version(u16),
-    /// The bytes of a chunk do not have its digest.
+    /// A chunk's data does not match its digest.
     #[error("chunk {chunk} is corrupt: {why}")]
     Corrupt { chunk: runyard_types::Digest, why: &'static str },
 }

@@ -1,39 +1,40 @@
-//! The list of a log's sealed segments.
+//! The manifest that lists a log's sealed segments.
 
 use runyard_types::{DecodeError, Digest};
 use serde::{Deserialize, Serialize};
 
-/// A sealed part of a log.
+/// A reference to a sealed log segment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentRef {
-    /// The first offset.
+    /// Start offset in the log (inclusive).
     pub from: u64,
-    /// The offset behind the last.
+    /// End offset in the log (exclusive).
     pub to: u64,
     pub digest: Digest,
-    /// Line ends in it.
+    /// Number of newlines in the segment.
     pub lines: u64,
-    /// The time of its last record, in milliseconds since 1970 UTC; 0 where unknown.
+    /// Timestamp of the last record in milliseconds since the Unix epoch, or 0 if unknown.
     #[serde(default)]
     pub last_at_ms: u64,
 }
 
-/// Segments in one list, of which each new one writes a new version.
+/// Maximum segments per manifest. Each new segment writes a new version of the whole manifest.
 const SEGMENTS_MAX: usize = 64;
 
-/// A log's newest segments without gap, in order. [`segments_from`](super::segments_from) reads on in the lists before.
+/// A log's newest segments, in order and without gaps. [`segments_from`](super::segments_from)
+/// follows the chain to older manifests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentManifest {
     pub segments: Vec<SegmentRef>,
-    /// Nothing follows: the worker's log is complete.
+    /// Whether the worker's log is complete, so that no more segments follow.
     #[serde(default)]
     pub last: bool,
-    /// The list of the segments before these; `None`: they are all.
+    /// The manifest of the preceding segments, or `None` if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Digest>,
 }
 
-/// Why a segment does not continue a manifest.
+/// Why a segment cannot be appended to a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
     #[error("the log is sealed to {sealed_to}; a segment from {from} to {to} does not follow")]
@@ -43,12 +44,12 @@ pub enum ManifestError {
 }
 
 impl SegmentManifest {
-    /// The offset up to which the log is sealed.
+    /// Returns the offset up to which the log is sealed.
     pub fn sealed_to(&self) -> u64 {
         self.segments.last().map_or(0, |segment| segment.to)
     }
 
-    /// Appends a segment. The same one again changes nothing, so that a seal can be repeated.
+    /// Appends a segment. Idempotent for the most recent segment, so that sealing can be retried.
     pub fn push(&mut self, segment: SegmentRef, last: bool) -> Result<(), ManifestError> {
         let repeated = self.segments.last() == Some(&segment);
         if !repeated {
@@ -65,8 +66,10 @@ impl SegmentManifest {
         Ok(())
     }
 
-    /// The same to a list that lies in the store as `stored`. Behind a full one another begins: so what is written of a long
-    /// log's lists grows with the log, and not with its square.
+    /// Appends a segment to a manifest that is stored under the digest `stored`.
+    ///
+    /// If the manifest is full, starts a new one that links to it. The total manifest data written
+    /// is therefore linear in the log's length, not quadratic.
     pub fn push_behind(
         &mut self,
         stored: Digest,
@@ -82,11 +85,11 @@ impl SegmentManifest {
         Ok(())
     }
 
-    /// Its bytes, to be stored as a blob.
+    /// Encodes the manifest for storage as a blob.
     pub fn encode(&self) -> Vec<u8> {
         runyard_types::encode(self)
     }
-    /// Reads what [`Self::encode`] wrote.
+    /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         runyard_types::decode("a log manifest", bytes)
     }

@@ -1,11 +1,12 @@
-//! Reading a log's segments from its lists, of which each names the one before it.
+//! Lists a log's segments by following its chain of manifests, each of which links to its
+//! predecessor.
 
 use runyard_types::{DecodeError, Digest, ProjectName};
 
 use super::{SegmentManifest, SegmentRef};
 use crate::{LocalStore, StoreError};
 
-/// Why a log's segments are not known.
+/// An error reading a log's manifests.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestChainError {
     #[error("cannot read a list of a log's segments")]
@@ -14,8 +15,8 @@ pub enum ManifestChainError {
     Decode(#[from] DecodeError),
 }
 
-/// A log's segments, the newest first. A list is read when the first of its segments is asked for; behind an error there is
-/// nothing.
+/// Iterates over a log's segments, newest first. Manifests are read lazily, and iteration ends
+/// after an error.
 pub fn newest_first<'a>(
     store: &'a LocalStore,
     project: &'a ProjectName,
@@ -33,10 +34,10 @@ pub fn newest_first<'a>(
     })
 }
 
-/// The segments of a log that hold `offset` and what follows it, in order.
+/// Returns the segments that cover the log from `offset` onward, in order.
 ///
 /// # Errors
-/// One of the lists is damaged or lost; what lies in those before it is not asked for.
+/// Fails if a required manifest is corrupt or missing. Older manifests are not read.
 pub fn segments_from(
     store: &LocalStore,
     project: &ProjectName,
@@ -71,7 +72,7 @@ fn read(
 mod tests {
     use super::*;
 
-    /// Ten bytes of a log.
+    /// Returns a segment that covers ten bytes.
     fn segment(number: u64) -> SegmentRef {
         let digest = Digest::of(&number.to_le_bytes());
         SegmentRef { from: 10 * number, to: 10 * number + 10, digest, lines: 1, last_at_ms: 7 }

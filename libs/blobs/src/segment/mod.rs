@@ -1,7 +1,7 @@
-//! Sealed segments: log records in compressed blocks with an index by offset, and the list of a log's
-//! segments.
+//! Sealed log segments and their manifests. A segment holds log records in compressed blocks,
+//! indexed by offset.
 //!
-//! Layout, version 1, little endian:
+//! Layout (version 1, little-endian):
 //!
 //! ```text
 //! "RYSEGM" version:u16 | zstd blocks … | index: count × block | footer
@@ -10,7 +10,7 @@
 //! record = at_ms_delta:varint flags:u8 [cut:varint] len:varint data     (inside a block)
 //! ```
 //!
-//! Offsets are bytes of the worker's log. A record covers `data.len() + cut_bytes` of them.
+//! Offsets count bytes of the worker's log. A record covers `data.len() + cut_bytes` of them.
 
 mod manifest;
 mod manifest_chain;
@@ -30,47 +30,47 @@ const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 8;
 const BLOCK_ENTRY_BYTES: usize = 8 + 8 + 4 * 5;
 const FOOTER_BYTES: usize = 8 + 4 * 3 + 2 + 6;
-/// A block is closed at this many bytes before compression.
+/// The uncompressed size at which a block is closed.
 const BLOCK_BYTES: usize = 256 << 10;
-/// The most bytes of a single block, and so of one record's data, before compression.
+/// Maximum uncompressed size of a block, which also limits a single record's data.
 const BLOCK_BYTES_MAX: usize = 8 << 20;
 
-/// A part of a worker's log, as the shim received it.
+/// A piece of a worker's log, as received by the shim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentRecord {
-    /// Of the first byte of `data` in the worker's log.
+    /// Offset of the first byte of `data` in the worker's log.
     pub offset: u64,
-    /// When it arrived, in milliseconds since 1970 UTC.
+    /// Arrival time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     pub stderr: bool,
     pub data: Bytes,
-    /// Bytes that a quota or a lost disk dropped right behind `data`.
+    /// Number of bytes dropped directly after `data`, because of a quota or a lost disk.
     pub cut_bytes: u64,
 }
 
 impl SegmentRecord {
-    /// The offset behind the record.
+    /// Returns the offset just past the record.
     pub fn end(&self) -> u64 {
         self.offset.saturating_add(self.data.len() as u64).saturating_add(self.cut_bytes)
     }
 }
 
-/// Why a segment was not made or not read.
+/// An error writing or reading a segment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SegmentError {
-    /// A record does not follow the one before it.
+    /// A record does not start where the previous one ended.
     #[error("a log record begins at {got}, but {expected} bytes are there")]
     Gap { expected: u64, got: u64 },
-    /// A record is larger than a block may be.
+    /// A record exceeds the maximum block size.
     #[error("a log record of {0} bytes; at most {BLOCK_BYTES_MAX} are possible")]
     TooLarge(usize),
-    /// The segment is damaged or no segment.
+    /// The data is corrupt or is not a segment.
     #[error("not a log segment: {0}")]
     Malformed(&'static str),
-    /// The format is newer than this program.
+    /// The format version is newer than this binary supports.
     #[error("segment format {0} is not known to this version of runyard; upgrade it")]
     Version(u16),
-    /// zstd failed.
+    /// zstd compression failed.
     #[error("cannot compress a log segment: {0}")]
     Compress(String),
 }

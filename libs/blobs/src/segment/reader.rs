@@ -1,4 +1,4 @@
-//! Reading a segment, from any offset.
+//! Reads a segment's records, starting at any offset.
 
 use bytes::{Buf as _, Bytes};
 
@@ -7,7 +7,7 @@ use super::{
     SegmentRecord, VERSION,
 };
 
-/// A segment whose index was checked; its blocks are checked as they are read.
+/// A segment with a verified index. Its blocks are verified as they are read.
 #[derive(Debug, Clone)]
 pub struct Segment {
     bytes: Bytes,
@@ -27,7 +27,7 @@ struct SegmentBlock {
 }
 
 impl Segment {
-    /// Reads the index.
+    /// Parses and verifies the segment's index.
     pub fn open(bytes: Bytes) -> Result<Self, SegmentError> {
         use SegmentError::Malformed;
         if bytes.len() < HEADER_BYTES + FOOTER_BYTES || !bytes.starts_with(MAGIC) {
@@ -48,7 +48,7 @@ impl Segment {
             return Err(Malformed("its index lies outside it"));
         }
         let index = bytes.slice(index_pos..footer_at);
-        // The checksum covers the index; the end is checked against the last block when that is read.
+        // The checksum covers only the index. `end` is validated when the last block is read.
         if crc32c::crc32c(&index) != crc {
             return Err(Malformed("its index is damaged"));
         }
@@ -59,33 +59,35 @@ impl Segment {
         Ok(Self { bytes, blocks, end })
     }
 
-    /// The first offset, or the end of an empty segment.
+    /// Returns the start offset, which equals the end offset for an empty segment.
     pub fn from(&self) -> u64 {
         self.blocks.first().map_or(self.end, |block| block.first)
     }
-    /// The offset behind the last record.
+    /// Returns the offset just past the last record.
     pub fn end(&self) -> u64 {
         self.end
     }
-    /// Line ends in the segment.
+    /// Returns the number of newlines in the segment.
     pub fn lines(&self) -> u64 {
         self.blocks.iter().map(|block| u64::from(block.lines)).sum()
     }
 
-    /// The records from `offset` on. A record that `offset` cuts is answered from there.
+    /// Iterates over the records from `offset` onward. A record that spans `offset` is trimmed to
+    /// start there.
     pub fn records_from(&self, offset: u64) -> SegmentRecords<'_> {
         let block = self.blocks.partition_point(|block| block.first <= offset).saturating_sub(1);
         self.records(block, offset)
     }
 
-    /// The records from the block on in which the first record at or after `at_ms` can lie; some may be
-    /// older.
+    /// Iterates over the records, starting at the first block that may contain a record at or after
+    /// `at_ms`. Some of them may be older.
     pub fn records_since(&self, at_ms: u64) -> SegmentRecords<'_> {
         let block = self.blocks.partition_point(|block| block.at_ms < at_ms).saturating_sub(1);
         self.records(block, 0)
     }
 
-    /// The offset of the block from which at least `lines` line ends remain: where a tail begins to look.
+    /// Returns where to start searching for the last `lines` lines: the offset of the last block
+    /// that has more than `lines` newlines from there on, or else the segment's start.
     pub fn tail_offset(&self, lines: u64) -> u64 {
         let mut seen = 0;
         for block in self.blocks.iter().rev() {
@@ -142,7 +144,7 @@ fn parse_blocks(mut index: Bytes, data_end: usize) -> Result<Vec<SegmentBlock>, 
     Ok(blocks)
 }
 
-/// The records of a segment, in order; ends after an error.
+/// An iterator over a segment's records, in order. It ends after an error.
 #[derive(Debug)]
 pub struct SegmentRecords<'a> {
     segment: &'a Segment,
@@ -202,7 +204,7 @@ impl SegmentRecords<'_> {
 const SHORT: SegmentError = SegmentError::Malformed("a record is cut short");
 const ENDS: &str = "its records do not reach its end";
 
-/// Drops what of a record lies before `from`.
+/// Removes the part of `record` before offset `from`.
 fn trim(mut record: SegmentRecord, from: u64) -> SegmentRecord {
     if record.offset >= from {
         return record;

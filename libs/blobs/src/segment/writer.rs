@@ -1,4 +1,4 @@
-//! Writing a segment.
+//! Encodes log records as a segment.
 
 use bytes::Bytes;
 
@@ -7,14 +7,15 @@ use super::{
     SegmentRecord, VERSION,
 };
 
-/// The compression level: logs shrink several-fold, at far more than their production rate.
+/// The zstd level. It shrinks logs several-fold, much faster than they are produced.
 const LEVEL: i32 = 3;
-/// A segment that outgrows the first of these gets room for the second at once, which is more than the 8 MiB of output that one
-/// is made of: were its room doubled again and again, it would be in memory twice each time. Unused room takes no memory.
+/// Once the output buffer reaches this size, it grows directly to `LARGE_CAPACITY_BYTES`, which
+/// exceeds the 8 MiB of log output in a segment. Repeated doubling would hold the data in memory
+/// twice at each step, whereas unused capacity takes no physical memory.
 const SMALL_BYTES: usize = 1 << 20;
 const LARGE_CAPACITY_BYTES: usize = 9 << 20;
 
-/// Collects records into a segment, in the order of their offsets.
+/// Builds a segment from records, in offset order.
 pub struct SegmentWriter {
     zstd: zstd::bulk::Compressor<'static>,
     out: Vec<u8>,
@@ -40,7 +41,7 @@ impl std::fmt::Debug for SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// A segment that begins at `from` of the worker's log.
+    /// Starts a segment at offset `from` of the worker's log.
     pub fn new(from: u64) -> Result<Self, SegmentError> {
         let zstd = zstd::bulk::Compressor::new(LEVEL).map_err(compress)?;
         let mut out = MAGIC.to_vec();
@@ -61,7 +62,7 @@ impl SegmentWriter {
         })
     }
 
-    /// Appends the record that follows; one that covers nothing is passed over.
+    /// Appends the next record. A record that covers no bytes is skipped.
     pub fn push(&mut self, record: &SegmentRecord) -> Result<(), SegmentError> {
         if record.offset != self.end {
             return Err(SegmentError::Gap { expected: self.end, got: record.offset });
@@ -69,7 +70,7 @@ impl SegmentWriter {
         if record.end() == record.offset {
             return Ok(());
         }
-        // A worst-case head is 31 bytes; blocks stay below their limit with it.
+        // A record header takes at most 31 bytes, so this margin keeps blocks within their limit.
         if record.data.len() > BLOCK_BYTES_MAX - 64 {
             return Err(SegmentError::TooLarge(record.data.len()));
         }
@@ -79,7 +80,7 @@ impl SegmentWriter {
         if self.block.is_empty() {
             (self.block_first, self.block_at_ms) = (self.end, record.at_ms);
         }
-        // Clocks go back at times: the difference to the block's beginning is signed.
+        // The clock can go backward, so the delta from the block's first timestamp is signed.
         put_varint(&mut self.block, zigzag(record.at_ms, self.block_at_ms));
         self.block.push(u8::from(record.stderr) | (u8::from(record.cut_bytes > 0) << 1));
         if record.cut_bytes > 0 {
@@ -95,20 +96,20 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// The offset behind the last record.
+    /// Returns the offset just past the last record.
     pub fn end(&self) -> u64 {
         self.end
     }
-    /// Line ends so far.
+    /// Returns the number of newlines written so far.
     pub fn lines(&self) -> u64 {
         self.lines
     }
-    /// The last record's time.
+    /// Returns the timestamp of the last record.
     pub fn last_at_ms(&self) -> u64 {
         self.last_at_ms
     }
 
-    /// The segment's bytes.
+    /// Finishes the segment and returns its bytes.
     pub fn finish(mut self) -> Result<Bytes, SegmentError> {
         if !self.block.is_empty() {
             self.close_block()?;

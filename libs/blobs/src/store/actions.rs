@@ -1,13 +1,17 @@
-//! Action objects: small answers of the stage cache, of which the least recently used are dropped first.
+//! Action objects: the small results of the stage cache, evicted least recently used first.
 //!
-//! They lie behind each other in files that are only appended to, for there is one for nearly each task, and a file of its
-//! own costs more than all else that is kept of a task. What is read from an old file is appended again; so what lies in the
-//! oldest was not used for long, and goes with it.
+//! Objects are stored in append-only files, because nearly every task has one and a file per object
+//! would cost more than everything else stored for a task. An object read from an old file is
+//! appended again, so the oldest file holds only objects that have long been unused and can be
+//! deleted whole.
 //!
-//! Nothing is synced: what a crash loses is a cache miss. Of several processes that share a store one writes at a time, but
-//! for one that does not know yet that it was overtaken; each appends to files that it made, and what the late one still
-//! writes or drops is a cache miss, too. A file is `RYACTS` version:u16, then records
-//! `head_crc:u32 value_crc:u32 length:u32 key:32 value`; numbers are little-endian.
+//! Nothing is fsynced: data lost in a crash is only a cache miss. Processes that share a store
+//! write one at a time, except for a stale writer that has not yet noticed that it was fenced. Each
+//! process appends only to files that it created, so a stale writer's writes and deletions also
+//! cause only cache misses.
+//!
+//! A file is `RYACTS` version:u16, followed by records
+//! `head_crc:u32 value_crc:u32 length:u32 key:32 value`. Numbers are little-endian.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
@@ -22,37 +26,37 @@ use super::durable::{create, list, make_name, remove};
 
 const MAGIC: &[u8; 8] = b"RYACTS\x01\x00";
 const HEAD_BYTES: usize = 4 + 4 + 4 + 32;
-/// The largest action object, in bytes.
+/// Maximum size of an action object, in bytes.
 pub(super) const ACTION_BYTES_MAX: usize = 1 << 20;
-/// So many full files are within the limit.
+/// Number of full files that fit within the size limit.
 const FILES: u64 = 64;
 
 /// One project's action objects.
 #[derive(Debug)]
 pub(super) struct ActionCache {
     dir: PathBuf,
-    /// Of all files together, in bytes.
+    /// Maximum total size of all files, in bytes.
     limit: u64,
-    /// What is there; `None` until somebody asks.
+    /// The index, loaded on first use.
     known: Option<ActionIndex>,
 }
 
 #[derive(Debug, Default)]
 struct ActionIndex {
     places: HashMap<Digest, ActionLocation>,
-    /// Each file's length, by its number; a later one has the higher.
+    /// File lengths by file number. Newer files have higher numbers.
     files: BTreeMap<u64, u64>,
     /// The file that this process appends to.
     open: Option<(u64, File)>,
 }
 
 impl ActionIndex {
-    /// Of all files.
+    /// Returns the total size of all files.
     fn bytes(&self) -> u64 {
         self.files.values().sum()
     }
 
-    /// The oldest file, if there is another.
+    /// Returns the oldest file, unless it is the only one.
     fn oldest(&self) -> Option<u64> {
         self.files.first_key_value().filter(|_| self.files.len() > 1).map(|(file, _)| *file)
     }
@@ -63,12 +67,12 @@ impl ActionIndex {
     }
 }
 
-/// Where a record lies.
+/// The location of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ActionLocation {
     file: u64,
     at: u64,
-    /// Of the record, in bytes.
+    /// Length of the record in bytes, including its header.
     length: usize,
 }
 
@@ -77,12 +81,12 @@ impl ActionCache {
         Self { dir, limit, known: None }
     }
 
-    /// Looks again when somebody asks: another process may have written since.
+    /// Drops the index so that it is reloaded on next use, since another process may have written.
     pub(super) fn forget(&mut self) {
         self.known = None;
     }
 
-    /// The object of `key`, if it is still there. That it is used is noted if this process `may_write`.
+    /// Returns the object for `key`, if it is still cached. Records the use if `may_write` is set.
     pub(super) fn get(&mut self, key: &Digest, may_write: bool) -> Option<Vec<u8>> {
         let place = *self.known().places.get(key)?;
         let Some(value) = self.read(key, place) else {
@@ -91,13 +95,13 @@ impl ActionCache {
             return None;
         };
         if may_write && self.is_old(place) {
-            // Failing to note the use makes the object go a little earlier, nothing more.
+            // If this fails, the object is merely evicted a little earlier.
             let _ = self.keep(key, &value);
         }
         Some(value)
     }
 
-    /// Keeps an action object; what has not been used for longest goes when there is too much.
+    /// Stores an action object, evicting the least recently used objects if the limit is exceeded.
     pub(super) fn put(&mut self, key: &Digest, value: &[u8]) -> Result<(), StoreError> {
         if value.len() > ACTION_BYTES_MAX {
             return Err(StoreError::ActionSize(value.len(), ACTION_BYTES_MAX));
@@ -141,7 +145,7 @@ impl ActionCache {
                     known.places.extend(records(file, &bytes));
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                // Its turn to go comes like any other's.
+                // Track the file anyway, so that it is eventually evicted like any other.
                 Err(error) => {
                     known.files.insert(file, 0);
                     tracing::warn!(%error, "results in a file of the stage cache are missed");
@@ -160,7 +164,7 @@ impl ActionCache {
         (crc32c::crc32c(&value) == head.value_crc).then_some(value)
     }
 
-    /// Whether something lies in the older half of the files.
+    /// Returns whether a record is in the older half of the files.
     fn is_old(&mut self, place: ActionLocation) -> bool {
         let files = &self.known().files;
         let newer = files.range(place.file + 1..).count();
@@ -175,7 +179,7 @@ impl ActionCache {
         let record = record(key, value);
         let (_, open) = known.open.as_ref().expect("it was just opened");
         if let Err(source) = open.file().write_all_at(&record, at) {
-            // Half a record may be there; the next one begins a file.
+            // A partial record may have been written, so the next record starts a new file.
             known.open = None;
             return Err(StoreError::io("append to", path)(source));
         }
@@ -184,7 +188,7 @@ impl ActionCache {
         Ok(())
     }
 
-    /// The file that the next record goes to.
+    /// Returns the number of the file to append to, creating a new file if necessary.
     fn open_file(&mut self) -> Result<u64, StoreError> {
         let full = self.limit / FILES;
         let known = self.known();
@@ -198,13 +202,13 @@ impl ActionCache {
         let (path, made) = loop {
             let path = self.path(next);
             match create(&path) {
-                // Another process, that was overtaken or overtook this one, has it.
+                // Another process, an earlier or later writer of this store, created this file.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => next += 1,
                 made => break (path, made),
             }
         };
         let begun = made.and_then(|file| {
-            // On a full disk it would be in the way of the next.
+            // Remove the file on failure; on a full disk it would obstruct the next one.
             let begun = file.file().write_all_at(MAGIC, 0).inspect_err(|_| drop(remove(&path)));
             begun.map(|()| file)
         });
@@ -215,8 +219,8 @@ impl ActionCache {
         Ok(next)
     }
 
-    /// Drops the oldest files when there is too much. As long as most of what the files hold was replaced since, what still
-    /// counts in them moves on.
+    /// Deletes the oldest files while the size limit is exceeded. If live records take at most half
+    /// the limit, they are first copied to the newest file (compaction).
     fn retire(&mut self) {
         let limit = self.limit;
         let known = self.known();
@@ -237,13 +241,13 @@ impl ActionCache {
                 }
             }
             self.known().files.remove(&oldest);
-            // One that stays is found at the next start, and goes then.
+            // A file that cannot be removed is found and evicted after the next start.
             let _ = remove(&self.path(oldest));
         }
     }
 }
 
-/// What stands before a value.
+/// The header of a record.
 struct ActionHeader {
     value_crc: u32,
     length: usize,
@@ -274,8 +278,8 @@ fn record(key: &Digest, value: &[u8]) -> Vec<u8> {
     record
 }
 
-/// Where the records of a file lie, as far as it can be understood: a later version's says nothing to this one, and behind a
-/// torn record there is none.
+/// Iterates over the keys and locations of a file's records. Yields nothing for an unknown format
+/// version, and stops at a torn record.
 fn records(file: u64, bytes: &[u8]) -> impl Iterator<Item = (Digest, ActionLocation)> {
     let mut at = if bytes.starts_with(MAGIC) { MAGIC.len() } else { bytes.len() };
     std::iter::from_fn(move || {

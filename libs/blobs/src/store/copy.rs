@@ -1,8 +1,8 @@
-//! Copies a store's folder to another one, also while the store is written to.
+//! Copies a store's directory to another location, even while the store is being written.
 //!
-//! Packs, and what lies beside the store, never change once they have their names, and files of action objects only grow. So
-//! most can be copied while the store is in use, in as many rounds as are wanted, each of which copies what is new. Journals
-//! come and go: they are copied when nobody writes any more.
+//! Packs and the other files kept with the store are immutable once named, and action object files
+//! only grow. Most data can therefore be copied while the store is in use, in any number of
+//! incremental rounds. Journals are short-lived, so they are copied only after writes have stopped.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -14,35 +14,38 @@ use fs_err::{self as fs, File};
 use super::StoreError;
 use super::durable::{TEMP_PREFIX, create, list, make_dir, remove, rename, sync_dir, temp_path};
 
-/// How a store is copied.
+/// Options for copying a store.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreCopyOptions<'a> {
-    /// The store's folder.
+    /// The source store's directory.
     pub from: &'a Path,
     pub to: &'a Path,
-    /// What is on its way lies in this folder, on the same file system as `to`.
+    /// Directory for temporary files. Must be on the same file system as `to`.
     pub making: &'a Path,
-    /// Somebody may write to the store meanwhile.
+    /// Whether the store may be written during the copy.
     pub in_use: bool,
 }
 
-/// How far a round is, in bytes.
+/// Progress of one round of copying, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CopyProgress {
-    /// What is there, with what was there before.
+    /// Bytes present at the destination, including those from earlier rounds.
     pub there: u64,
     pub all: u64,
 }
 
 impl StoreCopyOptions<'_> {
-    /// Copies what `to` lacks; durable when this returns, with the bytes that were copied. `goes_on` is told how far it is after
-    /// each file, and ends it there with `false`.
+    /// Copies the files that `to` lacks and returns the number of bytes copied. The copies are
+    /// durable on return.
+    ///
+    /// Calls `goes_on` with the progress after each file, and stops if it returns `false`.
     ///
     /// # Errors
-    ///
-    /// If a file can't be read or written. What is there then is whole; the next round goes on from it.
+    /// Fails if a file cannot be read or written. The files already copied are complete, and the
+    /// next round resumes from them.
     pub fn run(&self, goes_on: impl Fn(CopyProgress) -> bool) -> Result<u64, StoreError> {
-        // Whoever was cut off may have had this process's number, and so the names that it gives.
+        // An interrupted process may have had the same PID, and therefore the same temporary file
+        // names.
         let left = list(self.making)?;
         for (_, path) in left.iter().filter(|(name, _)| name.starts_with(TEMP_PREFIX)) {
             remove(path).map_err(StoreError::io("remove", path))?;
@@ -58,13 +61,15 @@ impl StoreCopyOptions<'_> {
                 break;
             }
         }
-        // Also where nothing was missing: an earlier round may have been cut off before it came to this.
+        // Sync even if nothing was copied: an earlier round may have been interrupted before this
+        // point.
         let folders: BTreeSet<&Path> = files.iter().filter_map(|(file, _)| file.parent()).collect();
         folders.iter().try_for_each(|folder| sync_dir(&self.to.join(folder)))?;
         Ok(copied)
     }
 
-    /// The files in a folder of the store and below it, with their sizes; folders are made.
+    /// Recursively collects the files to copy from `folder`, with their sizes, and creates the
+    /// destination directories.
     fn find(&self, folder: &Path, files: &mut Vec<(PathBuf, u64)>) -> Result<(), StoreError> {
         make_dir(&self.to.join(folder))?;
         for (name, path) in list(&self.from.join(folder))? {
@@ -83,17 +88,17 @@ impl StoreCopyOptions<'_> {
     }
 
     fn is_wanted(&self, folder: &Path, name: &str) -> bool {
-        // Files in the store's own folder say whose it is, and who uses it.
+        // Skip the top-level files, which record who owns and uses the store.
         let is_below = !folder.as_os_str().is_empty();
         let comes_and_goes = name.starts_with(TEMP_PREFIX) || (self.in_use && is_journal(name));
         is_below && !comes_and_goes
     }
 
-    /// The bytes that had to be copied.
+    /// Copies a file unless the destination already has it. Returns the number of bytes copied.
     fn copy(&self, file: &Path, bytes: u64) -> Result<u64, StoreError> {
         let (from, to) = (self.from.join(file), self.to.join(file));
         let is_there = fs::metadata(&to).is_ok_and(|known| known.len() == bytes);
-        // A journal's name is given again.
+        // Journal names are reused, so the same name and size do not imply the same content.
         if is_there && !is_journal(&file.to_string_lossy()) {
             return Ok(0);
         }
@@ -107,14 +112,15 @@ impl StoreCopyOptions<'_> {
         })();
         copied.or_else(|error: io::Error| {
             let _ = remove(&temp);
-            // Its place is taken by another by now.
+            // The source file has since been removed and superseded by another.
             let is_gone = error.kind() == ErrorKind::NotFound && !from.exists();
             if is_gone { Ok(0) } else { Err(StoreError::io("copy", &from)(error)) }
         })
     }
 }
 
-/// Folders with what is in the making: whoever sends it begins anew.
+/// Returns whether `folder` holds work in progress. It is not copied; clients restart their
+/// uploads.
 fn is_of_writers(folder: &Path) -> bool {
     let names: Vec<&OsStr> = folder.iter().collect();
     match names.as_slice() {
@@ -144,7 +150,7 @@ mod tests {
         fs::create_dir(&making).expect("made");
         fs::write(making.join(format!("{TEMP_PREFIX}7-0")), "cut off").expect("written");
         let in_use = StoreCopyOptions { from: &from, to: &to, making: &making, in_use: true };
-        // As odd as names may be.
+        // Include project names that match the store's own directory names.
         let projects = ["default", "uploads", "writers"].map(|n| ProjectName::new(n).expect("ok"));
         let store = LocalStore::open(&from).expect("opens");
         let mut kept: Vec<Vec<Digest>> = Vec::new();

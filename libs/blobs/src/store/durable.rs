@@ -1,4 +1,5 @@
-//! Files that are there whole or not at all. What changes names in the store goes through here.
+//! Atomic, durable file operations. The store creates, renames and removes files through this
+//! module.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,22 +11,23 @@ use fs_err::{self as fs, File};
 use super::StoreError;
 use crate::files::write_slices;
 
-/// Names of files that are being written; removed by the next writer.
+/// Name prefix of temporary files. The next writer removes leftovers.
 pub(super) const TEMP_PREFIX: &str = ".tmp-";
 
-/// A path in `dir` that no other caller of this process uses.
+/// Returns a temporary path in `dir` that is unique within this process.
 pub(super) fn temp_path(dir: &Path) -> PathBuf {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let n = NEXT.fetch_add(1, Ordering::Relaxed);
     dir.join(format!("{TEMP_PREFIX}{}-{n}", std::process::id()))
 }
 
-/// Makes the names in `dir` durable.
+/// Fsyncs `dir`, making its entries durable.
 pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(StoreError::io("sync", dir))
 }
 
-/// Writes `parts` to `path` by way of a temporary file in `making`; durable, name and all, if `durable`.
+/// Atomically writes `parts` to `path` through a temporary file in `making`. If `durable` is set,
+/// fsyncs both the file and its directory.
 pub(super) fn write_atomic(
     path: &Path,
     making: &Path,
@@ -42,7 +44,7 @@ pub(super) fn write_atomic(
         rename(&temp, path)
     })();
     if let Err(source) = written {
-        // The first failure is what is told; a temporary file left behind goes with the next writer.
+        // Report the original error. The next writer removes a leftover temporary file.
         let _ = remove(&temp);
         return Err(StoreError::io("write", path)(source));
     }
@@ -50,7 +52,7 @@ pub(super) fn write_atomic(
     if durable { sync_dir(dir) } else { Ok(()) }
 }
 
-/// Creates `dir` and its parents below an existing directory; the names of all that it created are durable.
+/// Creates `dir` and any missing parents, and makes each new directory entry durable.
 pub(super) fn make_dir(dir: &Path) -> Result<(), StoreError> {
     let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else { return Ok(()) };
     make_dir(parent)?;
@@ -58,12 +60,12 @@ pub(super) fn make_dir(dir: &Path) -> Result<(), StoreError> {
     sync_dir(parent)
 }
 
-/// The same, but somebody else makes the names durable.
+/// Creates `dir` and any missing parents without fsync; the caller must make them durable.
 pub(super) fn make_name(dir: &Path) -> Result<(), StoreError> {
     alive().and_then(|()| fs::create_dir_all(dir)).map_err(StoreError::io("create", dir))
 }
 
-/// Creates a file that is not there yet; its name is not durable.
+/// Creates a new file, without syncing its directory. Fails if the file exists.
 pub(super) fn create(path: &Path) -> io::Result<File> {
     alive()?;
     File::create_new(path)
@@ -84,10 +86,10 @@ pub(super) fn remove_all(dir: &Path) -> io::Result<()> {
     fs::remove_dir_all(dir)
 }
 
-/// Names in a folder, with their paths.
+/// The names and paths of a directory's entries.
 pub(super) type DirListing = Vec<(String, PathBuf)>;
 
-/// What `dir` holds; nothing, if it is not there.
+/// Lists `dir`. A missing directory counts as empty.
 pub(super) fn list(dir: &Path) -> Result<DirListing, StoreError> {
     let read = || -> io::Result<DirListing> {
         let entries = match fs::read_dir(dir) {
@@ -110,7 +112,7 @@ fn alive() -> io::Result<()> {
 #[cfg(test)]
 pub(super) use steps::{alive, killed_after, meanwhile};
 
-/// What happens to a writer between two of its steps.
+/// Fault injection for tests: kills or interrupts a writer between two file system steps.
 #[cfg(test)]
 mod steps {
     use std::cell::{Cell, RefCell};
@@ -119,19 +121,21 @@ mod steps {
     type Event = Box<dyn FnOnce()>;
 
     thread_local! {
-        /// Steps left until it happens, and until the writer is dead.
+        /// Steps remaining until the event fires, and until the writer is killed.
         static LEFT: Cell<(u32, u32)> = const { Cell::new((u32::MAX, u32::MAX)) };
         static EVENT: RefCell<Option<Event>> = const { RefCell::new(None) };
     }
 
-    /// Does `work`, which changes no names any more after so many times, as if it had been killed; says whether it was.
+    /// Runs `work`, failing every step after the first `steps` as if the process had been killed.
+    /// Also returns whether that point was reached.
     pub(in crate::store) fn killed_after<T>(steps: u32, work: impl FnOnce() -> T) -> (T, bool) {
         LEFT.set((u32::MAX, steps));
         let done = work();
         (done, LEFT.replace((u32::MAX, u32::MAX)).1 == 0)
     }
 
-    /// Does `work`, and `act` before the step of that number; with what it came to, if there was such a step.
+    /// Runs `work`, and runs `act` just before step number `step`. Also returns the result of `act`
+    /// if that step was reached.
     pub(in crate::store) fn meanwhile<T, A: 'static>(
         step: u32,
         act: impl FnOnce() -> A + 'static,

@@ -1,27 +1,31 @@
-//! Who of several may write to a store that they share.
+//! Fencing: decides which coordinator may write to a shared store.
 //!
-//! A coordinator alone holds the store's lock. The peers of a group cannot live with one: who holds it and stands
-//! still (stopped by a signal, cut off from a file server) keeps out all who come after him. They have a fence
-//! instead: each peer that leads has a folder `writers/TERM-PEER`, in which lies what it has in the making, and the
-//! highest term is the one that writes.
+//! A standalone coordinator holds an exclusive lock on the store. A cluster cannot use one, because
+//! a holder that stalls (stopped by a signal, or partitioned from the file server) would block all
+//! its successors. Instead, each leader creates a directory `writers/TERM-PEER` for its work in
+//! progress, and only the highest term may write.
 //!
-//! Invariant: what any writer acknowledged, every later one finds. For
+//! Invariant: every write acknowledged by any writer is found by every later writer. This holds
+//! because:
 //!
-//! * a new writer makes its folder, durably, before it reads what others left;
-//! * a writer acknowledges only after its bytes are durable and, after that, it has listed the folders anew and
-//!   found none higher than its own. So whatever was acknowledged was durable before the fence rose, and the new
-//!   writer reads after it;
-//! * bytes move one way only: a journal is removed when packs hold durably what was in it, and packs stay. The new
-//!   writer looks for journals first and for packs then, and once more for packs if a journal was gone when it came
-//!   to read it. So it finds them wherever they were on their way;
-//! * a folder is removed by higher terms only, or by a coordinator alone, who has the lock. The highest one stays, and
-//!   the fence never falls, though one that was stopped in the middle of taking over goes on years later.
+//! * A new writer durably creates its directory before it reads what others left.
+//! * A writer acknowledges a write only after the data is durable and it has then listed the
+//!   directories again and found none higher than its own. Every acknowledged write was therefore
+//!   durable before the fence was raised, and the new writer reads after that.
+//! * Data moves in only one direction: a journal is removed only once packs durably hold its
+//!   contents, and packs are never removed. The new writer scans journals first, then packs, and
+//!   scans packs again if a journal vanished before it could be read. It therefore finds the data
+//!   at any point of the move.
+//! * A writer's directory is removed only by a higher term, or by a standalone coordinator that
+//!   holds the lock. The highest directory remains, so the fence is never lowered, even if a
+//!   process that was stopped during a takeover resumes years later.
 //!
-//! One that was overtaken and does not know it does no harm: chunks and packs are named by what they hold, action
-//! objects are a cache, all else that it writes lies in its own folder, and nobody is told that it is kept.
+//! A stale writer that does not know it was fenced does no harm: chunks and packs are
+//! content-addressed, action objects are only a cache, everything else it writes is in its own
+//! directory, and none of its writes are acknowledged.
 //!
-//! Over NFS this stands on close-to-open consistency: whoever opens a folder sees what it holds now. The mount
-//! option `nocto` takes that away.
+//! On NFS this relies on close-to-open consistency, so that opening a directory shows its current
+//! contents. The `nocto` mount option breaks this guarantee.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -32,10 +36,10 @@ use runyard_types::ProjectName;
 use super::StoreError;
 use super::durable::{list, make_dir, make_name, remove_all, sync_dir};
 
-/// A peer that leads, or led.
+/// The fencing token of a current or former leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FenceOwner {
-    /// Raft's, which has one leader in each; from 1 on.
+    /// The Raft term, starting at 1. Each term has at most one leader.
     pub(super) term: u64,
     pub(super) peer: u64,
 }
@@ -54,7 +58,7 @@ impl fmt::Display for FenceOwner {
     }
 }
 
-/// The folders of all who write, or wrote.
+/// Returns the directory that contains the directories of all current and former writers.
 pub(super) fn folder(store: &Path) -> PathBuf {
     store.join("writers")
 }
@@ -64,21 +68,21 @@ fn owners(store: &Path) -> Result<Vec<FenceOwner>, StoreError> {
     Ok(all.iter().filter_map(|(name, _)| FenceOwner::parse(name)).collect())
 }
 
-/// The one that writes, if several share the store.
+/// Returns the current writer of a shared store: the one with the highest term.
 pub(super) fn highest(store: &Path) -> Result<Option<FenceOwner>, StoreError> {
     Ok(owners(store)?.into_iter().max())
 }
 
-/// The term in which the store in `dir` was last written to by one of several; 0 if it never was.
+/// Returns the term of the last cluster leader that wrote to the store in `dir`, or 0 if there was
+/// none.
 ///
 /// # Errors
-///
-/// If the folder can't be read.
+/// Fails if the directory cannot be read.
 pub fn last_term(dir: &Path) -> Result<u64, StoreError> {
     Ok(highest(dir)?.map_or(0, |writer| writer.term))
 }
 
-/// What a caller is told for whom this store may not write.
+/// Returns the error for a write that this process has no claim to make.
 pub(super) fn fenced(store: &Path) -> StoreError {
     match last_term(store) {
         Ok(term) => StoreError::Fenced { dir: store.to_owned(), term },
@@ -86,44 +90,46 @@ pub(super) fn fenced(store: &Path) -> StoreError {
     }
 }
 
-/// By what right a store is written to. Whatever is begun under it is acknowledged under it, or not at all.
+/// The right to write to a store. A write started under a claim is acknowledged under that same
+/// claim or not at all.
 #[derive(Debug)]
 pub(super) struct WriteClaim {
     store: PathBuf,
-    /// `None`: the store's lock is held.
+    /// `None` for a standalone coordinator, which holds the store's exclusive lock.
     owner: Option<FenceOwner>,
     resigned: AtomicBool,
 }
 
 impl WriteClaim {
-    /// That of a coordinator alone.
+    /// Creates the claim of a standalone coordinator.
     pub(super) fn alone(store: &Path) -> Self {
         Self { store: store.to_owned(), owner: None, resigned: AtomicBool::new(false) }
     }
 
-    /// Raises the fence; fails if it is higher already.
+    /// Raises the fence to `owner`. Fails if it is already higher.
     pub(super) fn raise(store: &Path, owner: FenceOwner) -> Result<Self, StoreError> {
         let claim = Self { owner: Some(owner), ..Self::alone(store) };
         let all = folder(store);
         make_dir(&all)?;
         make_dir(&all.join(owner.to_string()))?;
-        // It may have been there, and not durable.
+        // The directory may have existed already without being durable.
         sync_dir(&all)?;
         claim.confirm()?;
         Ok(claim)
     }
 
-    /// The term that writes; 0 for a coordinator alone.
+    /// Returns the claim's term, or 0 for a standalone coordinator.
     pub(super) fn term(&self) -> u64 {
         self.owner.map_or(0, |owner| owner.term)
     }
 
-    /// Whether there may be others.
+    /// Returns whether other coordinators may share the store.
     pub(super) fn is_shared(&self) -> bool {
         self.owner.is_some()
     }
 
-    /// Whether nobody else writes by now. To be asked when all is durable, and before anyone is told so.
+    /// Checks that this writer has not been fenced. Call after the data is durable and before
+    /// acknowledging it.
     pub(super) fn confirm(&self) -> Result<(), StoreError> {
         let Some(own) = self.owner else { return Ok(()) };
         let highest = highest(&self.store)?;
@@ -134,7 +140,7 @@ impl WriteClaim {
         Ok(())
     }
 
-    /// What a write came to, once it was tried.
+    /// Returns the outcome of an attempted write, or `Fenced` if this writer has been fenced.
     pub(super) fn judge<T>(&self, tried: Result<T, StoreError>) -> Result<T, StoreError> {
         match tried {
             Ok(done) => self.confirm().map(|()| done),
@@ -142,7 +148,8 @@ impl WriteClaim {
         }
     }
 
-    /// Why a write failed: that another one writes by now outweighs how it showed.
+    /// Replaces a write error with `Fenced` if this writer has been fenced, which takes precedence
+    /// over the symptom.
     pub(super) fn explain(&self, error: StoreError) -> StoreError {
         match self.confirm() {
             Err(fenced @ StoreError::Fenced { .. }) => fenced,
@@ -150,17 +157,18 @@ impl WriteClaim {
         }
     }
 
-    /// From now on nothing is acknowledged under it.
+    /// Gives up the claim. No further writes are acknowledged under it.
     pub(super) fn resign(&self) {
         self.resigned.store(true, Ordering::Release);
     }
 
-    /// Its own folder; `None`: a coordinator alone writes where everything lies.
+    /// Returns this writer's directory, or `None` for a standalone coordinator, which writes in the
+    /// project directories.
     pub(super) fn own_folder(&self) -> Option<PathBuf> {
         self.owner.map(|own| folder(&self.store).join(own.to_string()))
     }
 
-    /// Makes a folder for each of these projects in its own, with one sync for all.
+    /// Creates a subdirectory for each project in this writer's directory, with a single fsync.
     pub(super) fn make_room<'a>(
         &self,
         mut projects: impl Iterator<Item = &'a ProjectName>,
@@ -170,8 +178,10 @@ impl WriteClaim {
         sync_dir(&own)
     }
 
-    /// The folders of those who wrote before: all, for one that has the lock. Its own is among them, for a peer
-    /// whose disk was put back to an older state may lead in a term that was.
+    /// Returns the directories of earlier writers, or of all writers for a standalone coordinator.
+    ///
+    /// Includes this writer's own directory, because a peer whose disk was rolled back may lead a
+    /// term that was already used.
     pub(super) fn before(&self) -> Result<Vec<PathBuf>, StoreError> {
         let all = owners(&self.store)?.into_iter();
         let before = all.filter(|owner| self.owner.is_none_or(|own| *owner <= own));
@@ -179,11 +189,13 @@ impl WriteClaim {
         Ok(before.map(|owner| folder.join(owner.to_string())).collect())
     }
 
-    /// Removes what those before left unfinished; all else of theirs was taken up.
+    /// Removes the directories of earlier writers. Their data has been recovered, so only
+    /// unfinished files remain.
     pub(super) fn sweep(&self, before: &[PathBuf]) {
         let own = self.own_folder();
         for folder in before.iter().filter(|folder| own.as_ref() != Some(*folder)) {
-            // Somebody may still write there, or hold a file open, as NFS shows it. The next one tries again.
+            // A stale writer may still be writing there, or hold a file open on NFS. The next
+            // writer retries.
             if let Err(error) = remove_all(folder) {
                 tracing::warn!(%error, "what a writer before left unfinished could not be removed");
             }
@@ -203,7 +215,7 @@ mod tests {
         five.confirm().expect("nobody else");
         let ten = raise(10, 2).expect("higher, though it sorts lower as text");
         assert!(matches!(five.confirm(), Err(StoreError::Fenced { term: 10, .. })));
-        // One that was stopped before it made its folder.
+        // A writer that was stopped before it created its directory.
         assert!(matches!(raise(7, 3), Err(StoreError::Fenced { term: 10, .. })));
         ten.sweep(&ten.before().expect("lists"));
         ten.confirm().expect("it stays");

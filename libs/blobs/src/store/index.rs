@@ -1,4 +1,4 @@
-//! Which chunk lies where, in memory.
+//! The in-memory index from chunk digests to their locations on disk.
 
 use std::collections::hash_map::Entry as Slot;
 use std::collections::{HashMap, HashSet};
@@ -11,7 +11,8 @@ use crate::pack::{ChunkEncoding, PackEntry, PackId};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ChunkFile {
     Pack(PackId),
-    /// One of this process: in which term it was begun (0 alone), and its number there.
+    /// A journal of this process, identified by the term in which it was created (0 if standalone)
+    /// and its number in that term.
     Journal {
         term: u64,
         number: u64,
@@ -24,33 +25,33 @@ impl ChunkFile {
     }
 }
 
-/// A chunk's place: 16 bytes, of which there is one per chunk of the project.
+/// A chunk's location. Kept to 16 bytes, because there is one per chunk of the project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChunkLocation {
     home: u32,
     offset: u32,
     stored: u32,
-    /// The chunk's length; the highest bit says that it is compressed.
+    /// The uncompressed length. The highest bit is set if the chunk is compressed.
     raw: u32,
 }
 
 const COMPRESSED_FLAG: u32 = 1 << 31;
 
-/// The index of a project.
+/// A project's chunk index.
 #[derive(Debug, Default)]
 pub(super) struct ChunkIndex {
     chunks: HashMap<Digest, ChunkLocation>,
-    /// What they take on disk, each counted once.
+    /// Total stored size of the chunks, counting each once.
     bytes: u64,
     homes: Vec<ChunkFile>,
     numbers: HashMap<ChunkFile, u32>,
-    /// Files of which a chunk was found damaged. What else they hold is still read from them.
+    /// Files in which a corrupt chunk was found. Their other chunks are still served.
     damaged: HashSet<ChunkFile>,
 }
 
 impl ChunkIndex {
-    /// Adds a file's chunks. A chunk that is known already keeps its place, but moves from a journal to a pack, for
-    /// journals go.
+    /// Adds a file's chunks. A known chunk keeps its location, except that a pack takes precedence
+    /// over a journal, because journals are deleted.
     pub(super) fn add(&mut self, home: ChunkFile, entries: &[PackEntry]) {
         let number = self.number(home);
         for entry in entries {
@@ -71,19 +72,20 @@ impl ChunkIndex {
         }
     }
 
-    /// Adds the chunks of a file that was just written whole, perhaps in the place of a damaged one.
+    /// Adds the chunks of a newly written file, which may replace a corrupt one.
     pub(super) fn renew(&mut self, home: ChunkFile, entries: &[PackEntry]) {
         self.damaged.remove(&home);
         self.add(home, entries);
     }
 
-    /// Notes a pack that can't be read, so that it isn't looked at again and again.
+    /// Records a pack as unreadable, so that it is not scanned repeatedly.
     pub(super) fn add_damaged(&mut self, pack: PackId) {
         self.number(ChunkFile::Pack(pack));
         self.damaged.insert(ChunkFile::Pack(pack));
     }
 
-    /// Forgets what is in journals only: all of them have become packs, and what did not is lost.
+    /// Removes chunks that are only in journals. All journals have been converted to packs by now,
+    /// so such chunks are lost.
     pub(super) fn leave_journals(&mut self) {
         if self.homes.iter().any(|home| home.is_journal()) {
             self.chunks.retain(|_, place| !self.homes[place.home as usize].is_journal());
@@ -91,7 +93,7 @@ impl ChunkIndex {
         }
     }
 
-    /// Where a chunk lies.
+    /// Returns the file that holds a chunk, and the chunk's entry.
     pub(super) fn find(&self, id: &Digest) -> Option<(ChunkFile, PackEntry)> {
         let place = self.chunks.get(id)?;
         let encoding =
@@ -110,8 +112,8 @@ impl ChunkIndex {
         self.chunks.contains_key(id)
     }
 
-    /// Forgets a chunk that was found damaged at `home`, unless it has moved meanwhile; the file is no longer
-    /// said to be there, so that it can be sent anew.
+    /// Removes a chunk that was found corrupt in `home`, unless it has moved since. The file is
+    /// then reported as absent, so that it can be uploaded again.
     pub(super) fn forget(&mut self, id: &Digest, home: ChunkFile) {
         if self.find(id).is_some_and(|(at, _)| at == home) {
             let gone = self.chunks.remove(id);
@@ -120,12 +122,12 @@ impl ChunkIndex {
         }
     }
 
-    /// Whether a pack's index was read, or found damaged.
+    /// Returns whether a pack's index has been read or found corrupt.
     pub(super) fn knows_pack(&self, pack: PackId) -> bool {
         self.numbers.contains_key(&ChunkFile::Pack(pack))
     }
 
-    /// Whether a pack is there, and nothing of it was found damaged.
+    /// Returns whether a pack is present and has no known corruption.
     pub(super) fn has_pack(&self, pack: PackId) -> bool {
         let home = ChunkFile::Pack(pack);
         self.numbers.contains_key(&home) && !self.damaged.contains(&home)
@@ -142,7 +144,7 @@ impl ChunkIndex {
         self.chunks.len()
     }
 
-    /// What the chunks take on disk, each counted once.
+    /// Returns the total stored size of the chunks, counting each once.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -177,7 +179,7 @@ mod tests {
         let mut index = ChunkIndex::default();
         index.add(journal(1), &[entry(b"a", 10), entry(b"b", 20), entry(b"a", 10)]);
         assert_eq!(index.bytes(), 30);
-        // Packed better than it was.
+        // The pack compresses chunk `a` better than the journal did.
         let pack = ChunkFile::Pack(PackId::from_slice(&[7; 32]).expect("an id"));
         index.add(pack, &[entry(b"a", 4), entry(b"c", 5)]);
         assert_eq!(index.bytes(), 29);

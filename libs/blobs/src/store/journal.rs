@@ -1,9 +1,11 @@
-//! Small puts: appended to one file and made durable together, until there are enough for a pack.
+//! The journal: a write-ahead log (WAL) that holds small puts until there are enough for a pack.
 //!
-//! Many callers at once share one write and one fdatasync: whoever comes first writes for all that wait.
-//! A record is `head_crc:u32 digest:32 stored:u32 raw:u32 encoding:u8 data_crc:u32 data`. When a store
-//! opens, what its journals hold becomes a pack; a torn tail was never acknowledged. A file begins with
-//! "RYJRNL" version:u8 0.
+//! Concurrent puts use group commit: the first caller writes for all waiting callers, with one
+//! write and one fdatasync. When a store is opened, its journals are converted to packs. A torn
+//! tail was never acknowledged.
+//!
+//! A file begins with `"RYJRNL" version:u8 0`. A record is
+//! `head_crc:u32 digest:32 stored:u32 raw:u32 encoding:u8 data_crc:u32 data`.
 
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::FileExt as _;
@@ -23,7 +25,7 @@ const HEAD_BYTES: usize = 4 + 32 + 4 + 4 + 1 + 4;
 const VERSION: u8 = 1;
 const MAGIC: &[u8; 8] = b"RYJRNL\x01\x00";
 
-/// Puts that wait, and the turn to write.
+/// Batches concurrent puts, and lets one caller at a time write a batch.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
     state: Mutex<GroupCommitState>,
@@ -38,11 +40,11 @@ struct GroupCommitState {
 
 type CommitResultSlot = Arc<Mutex<Option<Result<(), Arc<StoreError>>>>>;
 
-/// A group writes at most about this much at once.
+/// Approximate maximum size of one batch.
 const GROUP_BYTES: usize = 16 << 20;
 
 impl GroupCommit {
-    /// Hands `chunks` to the next group and waits until `write` has made that group durable.
+    /// Adds `chunks` to the next batch and blocks until `write` has made that batch durable.
     pub(super) fn commit(
         &self,
         chunks: Vec<Chunk>,
@@ -94,7 +96,7 @@ fn take_group(
     (group, tickets)
 }
 
-/// The journal that is being written.
+/// A journal that is open for appending.
 #[derive(Debug)]
 pub(super) struct Journal {
     pub(super) number: u64,
@@ -110,7 +112,7 @@ pub(super) fn journal_path(making: &Path, number: u64) -> PathBuf {
 }
 
 impl Journal {
-    /// Begins a journal in its writer's folder; its name is durable.
+    /// Creates a journal in the writer's directory `making` and fsyncs the directory.
     pub(super) fn create(making: &Path, number: u64) -> Result<Self, StoreError> {
         let path = journal_path(making, number);
         let io = StoreError::io("create", &path);
@@ -126,7 +128,7 @@ impl Journal {
         Ok(Self { number, path, file, squeezer, len, entries: Vec::new() })
     }
 
-    /// Appends chunks and makes them durable. After an error the journal must not be written again.
+    /// Appends chunks and fsyncs them. After an error, the journal must not be written again.
     pub(super) fn append(&mut self, chunks: &[Chunk]) -> Result<Vec<PackEntry>, StoreError> {
         let mut out = Vec::new();
         let mut entries = Vec::with_capacity(chunks.len());
@@ -162,16 +164,16 @@ fn head(entry: &PackEntry, stored: &[u8]) -> [u8; HEAD_BYTES] {
     head
 }
 
-/// What a journal left behind by an earlier process holds.
+/// The contents of a journal left by an earlier process.
 pub(super) struct RecoveredJournal {
     pub(super) chunks: Vec<Chunk>,
-    /// Where these lie, in their order.
+    /// The locations of `chunks`, in the same order.
     pub(super) entries: Vec<PackEntry>,
-    /// Bytes behind the last whole record, that could not be understood: a crash tore a put that was never
+    /// Unparsable bytes after the last valid record: a crash tore a put that was never
     /// acknowledged.
     pub(super) torn_bytes: u64,
-    /// Bytes before a whole record, that could not be understood: the disk damaged puts, perhaps acknowledged
-    /// ones.
+    /// Unparsable bytes before a valid record: the disk corrupted puts that may have been
+    /// acknowledged.
     pub(super) damaged_bytes: u64,
 }
 
@@ -181,15 +183,15 @@ impl RecoveredJournal {
     }
 }
 
-/// Reads a journal; chunks are verified. Behind a place that cannot be understood, it goes on with the next
-/// record that can.
+/// Reads a journal and verifies its chunks. After unparsable data, resumes at the next valid
+/// record.
 pub(super) fn recover(path: &Path) -> Result<RecoveredJournal, StoreError> {
     let bytes = Bytes::from(fs::read(path).map_err(StoreError::io("read", path))?);
     check_version(path, &bytes)?;
     let (chunks, entries) = (Vec::new(), Vec::new());
     let mut recovered = RecoveredJournal { chunks, entries, torn_bytes: 0, damaged_bytes: 0 };
     let mut at = MAGIC.len().min(bytes.len());
-    // Bytes not understood since the last whole record.
+    // Unparsable bytes since the last valid record.
     let mut odd = if bytes.starts_with(MAGIC) { 0 } else { at };
     while at < bytes.len() {
         let (step, chunk) = record(&bytes, at).unwrap_or((1, None));
@@ -208,12 +210,13 @@ pub(super) fn recover(path: &Path) -> Result<RecoveredJournal, StoreError> {
     Ok(recovered)
 }
 
-/// Whether a file went away, perhaps while it was being read from a file server.
+/// Returns whether `error` means that the file was deleted, possibly while it was being read from a
+/// file server.
 pub(super) fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle)
 }
 
-/// Refuses a journal of a newer format, for what this version makes of it might lose what is there.
+/// Rejects a journal in a newer format, because recovering it with this version could lose data.
 pub(super) fn refuse_newer(path: &Path) -> Result<(), StoreError> {
     let begin = || {
         let mut begin = Vec::new();
@@ -236,7 +239,8 @@ fn check_version(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     }
 }
 
-/// The length of the record at `at`, if there is one, and its chunk, if that is what it should be.
+/// Parses the record at `at`, if there is one. Returns its length, and its chunk if that passes
+/// verification.
 fn record(bytes: &Bytes, at: usize) -> Option<(usize, Option<(PackEntry, Chunk)>)> {
     let entry = parse_head(&bytes[at..], at)?;
     let begin = entry.offset as usize;
@@ -252,7 +256,7 @@ fn parse_head(bytes: &[u8], at: usize) -> Option<PackEntry> {
     let head: &[u8; HEAD_BYTES] = bytes.get(..HEAD_BYTES)?.try_into().ok()?;
     let number = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
     let (stored, raw) = (number(36), number(40));
-    // First what is cheap: behind damage, this is asked at every byte.
+    // Do the cheap checks first: after corruption, this runs at every byte offset.
     let encoding = match head[44] {
         0 => ChunkEncoding::Raw,
         1 => ChunkEncoding::Zstd,

@@ -1,4 +1,4 @@
-//! The store of all projects.
+//! `LocalStore`, the on-disk blob store for all projects.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{Error, ErrorKind};
@@ -24,19 +24,20 @@ use crate::pack::{PackEntry, PackId};
 use crate::tree::{ChunkSource, Tree, TreeLimits, is_tree_complete, merge};
 
 const FORMAT: &str = "runyard blobs 1\n";
-/// A store that was written by one of several. What they leave in their folders, an older version would not see.
+/// The format of a store that a cluster has written to. Older versions must reject it, because they
+/// would miss the data in the writers' directories.
 const SHARED_FORMAT: &str = "runyard blobs 2\n";
 
 /// Limits of a store.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreOptions {
-    /// Bytes of action objects per project.
+    /// Maximum bytes of action objects per project.
     pub action_bytes_max: u64,
-    /// Packs that arrive at once per project.
+    /// Maximum concurrent pack uploads per project.
     pub uploads_max: usize,
-    /// Bytes per project of packs that arrived in part and that nobody sends any more; the oldest go.
+    /// Maximum bytes of abandoned partial uploads per project. The oldest are removed first.
     pub part_bytes_max: u64,
-    /// Threads that read footers at opening.
+    /// Number of threads that read pack footers when the store is opened.
     pub open_threads: usize,
 }
 
@@ -47,30 +48,33 @@ impl Default for StoreOptions {
     }
 }
 
-/// A store on a disk, or on a file system that the peers of a group share. Its calls block; all may be made from
-/// many threads at once. Those that read hold up no other task where a task makes them.
+/// A blob store on a local disk, or on a file system shared by a cluster's coordinators.
+///
+/// Methods block and may be called from many threads at once. When called from an async task,
+/// methods that read do not stall other tasks.
 #[derive(Debug)]
 pub struct LocalStore {
     dir: PathBuf,
     options: StoreOptions,
-    /// Who this process is among those that share the store; `None`: it has it alone.
+    /// This coordinator's peer ID if the store is shared, or `None` if it is standalone.
     peer: Option<u64>,
     projects: RwLock<HashMap<ProjectName, Arc<ProjectStore>>>,
     right: RwLock<ClaimState>,
-    /// Whoever looks for what others wrote.
+    /// Serializes scans for data written by other coordinators.
     looking: Mutex<()>,
     /// Whether this process has ever seen the store's files.
     is_there: AtomicBool,
-    /// Held from the first writing on, until this is dropped. Those who share the store hold it together, against one that
-    /// wants it alone; who only reads needs none. `None` in it: the file system has no locks.
+    /// The store's lock, held from the first write until drop. A cluster's coordinators hold it in
+    /// shared mode, to exclude a standalone coordinator. Readers do not need it. The inner value is
+    /// `None` if the file system does not support locks.
     lock: OnceLock<Option<Flock<std::fs::File>>>,
 }
 
 #[derive(Debug, Default)]
 struct ClaimState {
-    /// By what this process writes; none as long as another one does.
+    /// This process's write claim, or `None` while another process is the writer.
     claim: Option<Arc<WriteClaim>>,
-    /// The last term in which this process led and does no more.
+    /// The last term in which this process resigned as leader.
     over: u64,
 }
 
@@ -80,7 +84,8 @@ impl LocalStore {
         Self::open_with(dir.as_ref(), StoreOptions::default())
     }
 
-    /// Opens or creates the store in `dir`: takes its lock, clears what a crash left, rebuilds the index.
+    /// Opens or creates the store in `dir`: takes its lock, recovers from any crash and rebuilds
+    /// the index.
     pub fn open_with(dir: &Path, options: StoreOptions) -> Result<Self, StoreError> {
         let store = Self::over(dir, options, None)?;
         store.lock()?;
@@ -88,14 +93,16 @@ impl LocalStore {
         Ok(store)
     }
 
-    /// Opens the store in `dir` as `peer`, one of several that share it. It has what was found at the last
-    /// [look](Self::look), and refuses writes until it [takes over](Self::take_over).
+    /// Opens the shared store in `dir` as cluster member `peer`.
+    ///
+    /// The store serves the data found by the last [scan](Self::look), and rejects writes until it
+    /// [takes over](Self::take_over).
     pub fn share(dir: impl AsRef<Path>, peer: u64) -> Result<Self, StoreError> {
         Self::over(dir.as_ref(), StoreOptions::default(), Some(peer))
     }
 
-    /// Opens the store in `dir` as it is now, to be read. Whoever uses it is not disturbed, and nothing is changed there; what
-    /// he moves or puts there later is not seen.
+    /// Opens a read-only view of the store in `dir`, without modifying it or disturbing its user.
+    /// Data that is later added or moved is not visible.
     pub fn view(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
         let dir = dir.as_ref();
         fs::metadata(dir).map_err(StoreError::io("look into", dir))?;
@@ -108,7 +115,8 @@ impl LocalStore {
     }
 
     fn over(dir: &Path, options: StoreOptions, peer: Option<u64>) -> Result<Self, StoreError> {
-        // Its files are named to clients on the same machine, who have a working directory of their own.
+        // Use an absolute path: file paths are sent to local clients, which have a different
+        // working directory.
         let dir = std::path::absolute(dir).map_err(StoreError::io("find", dir))?;
         make_dir(&dir)?;
         let is_there = format(&dir)?.is_some();
@@ -124,17 +132,20 @@ impl LocalStore {
         })
     }
 
-    /// Takes the store's lock, unless it is held.
+    /// Takes the store's lock, unless this process already holds it.
     fn lock(&self) -> Result<(), StoreError> {
         if self.lock.get().is_none() {
-            // Of two that come at once both get it, and one gives it back.
+            // If two threads race, both acquire the lock and one releases its copy.
             let _ = self.lock.set(lock(&self.dir, self.peer.is_some())?);
         }
         Ok(())
     }
 
-    /// Whether the store can be seen from here: an error, or no answer for long, says that its file system is out of
-    /// reach. A store that was there stays, so an empty folder in its place is no new one: nothing is mounted there.
+    /// Checks that the store is accessible. An error or a long delay means that its file system is
+    /// unreachable.
+    ///
+    /// If the store was seen before, an empty directory in its place means that the file system is
+    /// not mounted, and is an error.
     pub fn reach(&self) -> Result<(), StoreError> {
         list(&fence::folder(&self.dir))?;
         if format(&self.dir)?.is_some() {
@@ -147,8 +158,8 @@ impl LocalStore {
         Ok(())
     }
 
-    /// Learns of what the peer that writes has written since, so that taking over is quick. Does nothing where
-    /// this one writes.
+    /// Indexes the packs that the current writer has added since the last call, so that a takeover
+    /// is fast. Does nothing if this process is the writer.
     pub fn look(&self) -> Result<(), StoreError> {
         let _looking = self.looking.lock().unwrap_or_else(PoisonError::into_inner);
         if self.claim().is_some() {
@@ -159,14 +170,17 @@ impl LocalStore {
             .try_for_each(|project| project.look(self.options.open_threads))
     }
 
-    /// Writes from now on, as the leader of a term (1 or higher). All that was ever acknowledged is there when
-    /// this returns, and whoever wrote before acknowledges nothing any more, though it may not know it yet.
-    /// After an error it can be tried again. A store that this process has alone needs none of it.
+    /// Makes this process the writer, as leader of `term` (1 or higher).
+    ///
+    /// On return, every write ever acknowledged is available, and the previous writer can no longer
+    /// acknowledge writes, even if it does not know that yet. May be retried after an error. Does
+    /// nothing for a standalone store.
     pub fn take_over(&self, term: u64) -> Result<(), StoreError> {
         match self.peer {
             Some(peer) => {
                 self.reach()?;
-                // Before the fence: who has the store alone may take that down.
+                // Lock before raising the fence, which a standalone coordinator could otherwise
+                // remove.
                 self.lock()?;
                 self.begin(WriteClaim::raise(&self.dir, FenceOwner { term, peer })?)
             }
@@ -174,17 +188,18 @@ impl LocalStore {
         }
     }
 
-    /// Where it lies.
+    /// Returns the store's directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Whether it was opened as one that several share.
+    /// Returns whether the store was opened as shared by a cluster.
     pub fn is_shared(&self) -> bool {
         self.peer.is_some()
     }
 
-    /// Acknowledges no more writes of a term, those that are under way among them: another one leads, or nobody.
+    /// Stops acknowledging writes of `term`, including those in flight, because this process is no
+    /// longer the leader.
     pub fn resign(&self, term: u64) {
         let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
         right.over = right.over.max(term);
@@ -202,7 +217,8 @@ impl LocalStore {
         let claim = Arc::new(claim);
         let begun = self.take_up(&claim);
         if begun.is_err() {
-            // Some projects may write by it already, and nobody else could end that with the term.
+            // Some projects may already be using the claim, and `resign` could not revoke it when
+            // the term ends.
             claim.resign();
         }
         begun
@@ -220,7 +236,8 @@ impl LocalStore {
         claim.sweep(&before);
         let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
         if claim.is_shared() && claim.term() <= right.over {
-            // It took so long that the term is over. Whoever resigns must not wait for the file system.
+            // The term ended during the takeover. Release the lock first, so that `resign` never
+            // waits for the file system.
             drop(right);
             return Err(fenced(&self.dir));
         }
@@ -228,8 +245,9 @@ impl LocalStore {
         Ok(())
     }
 
-    /// Those whose folders are there, and those in which writers `before` left something, in order: when the power fails,
-    /// either may be all that stays of a new one.
+    /// Returns, sorted by name, the projects that have a project directory or a subdirectory in one
+    /// of the writer directories `before`. After a power failure, either may be the only trace of a
+    /// new project.
     fn all_projects(&self, before: &[PathBuf]) -> Result<Vec<Arc<ProjectStore>>, StoreError> {
         let mut names = BTreeSet::new();
         for folder in before.iter().chain([&self.dir.join("projects")]) {
@@ -250,7 +268,7 @@ impl LocalStore {
         self.projects.read().unwrap_or_else(PoisonError::into_inner).get(project).cloned()
     }
 
-    /// The project, made if it is not there, and what to write by.
+    /// Returns the project and its writer, creating the project if necessary.
     fn writer(
         &self,
         name: &ProjectName,
@@ -262,9 +280,10 @@ impl LocalStore {
         });
         let writer = match project.writer().filter(|writer| writer.is_for(&claim)) {
             Some(writer) => writer,
-            // What a writer before acknowledged was there when this one took over.
+            // Everything that earlier writers acknowledged was recovered during the takeover.
             None => {
-                // Where the folder is not mounted any more, it would be made on the disk below.
+                // If the file system has been unmounted, the project would be created on the
+                // underlying disk.
                 claim.confirm()?;
                 project.begin(&claim, &[], 1)?
             }
@@ -272,7 +291,7 @@ impl LocalStore {
         Ok((project, writer))
     }
 
-    /// Those of `chunks` that the project lacks, in their order.
+    /// Returns the chunks among `chunks` that the project lacks, in the same order.
     pub fn find_missing(&self, project: &ProjectName, chunks: &[Digest]) -> Vec<Digest> {
         match self.existing(project) {
             Some(project) => project.missing(chunks),
@@ -280,17 +299,17 @@ impl LocalStore {
         }
     }
 
-    /// How many chunks the project has.
+    /// Returns the number of chunks in the project.
     pub fn chunk_count(&self, project: &ProjectName) -> usize {
         self.existing(project).map_or(0, |project| project.chunk_count())
     }
 
-    /// What the project's chunks take on disk, in bytes.
+    /// Returns the size of the project's chunks on disk, in bytes.
     pub fn stored_bytes(&self, project: &ProjectName) -> u64 {
         self.existing(project).map_or(0, |project| project.stored_bytes())
     }
 
-    /// How much of a pack has arrived.
+    /// Returns how much of a pack has been received.
     pub fn pack_status(
         &self,
         project: &ProjectName,
@@ -302,14 +321,14 @@ impl LocalStore {
         }
     }
 
-    /// The file that a pack's bytes are to lie in, for an uploader who writes them there himself before he begins
-    /// its upload at their end.
+    /// Returns the file for a pack's partial upload. A client on the local fast path writes the
+    /// pack there itself, then starts its upload at the end offset.
     pub fn part_file(&self, project: &ProjectName, pack: PackId) -> Result<PathBuf, StoreError> {
         self.writer(project)?.1.part_file(pack)
     }
 
-    /// Begins or goes on with the upload of a pack of `size` bytes, named by its index: each chunk is verified
-    /// when it has come, so that nothing is read again at the end.
+    /// Starts or resumes the upload of a pack of `size` bytes, identified by its index. Each chunk
+    /// is verified on arrival, so that nothing has to be reread at the end.
     pub fn upload_pack(
         &self,
         project: &ProjectName,
@@ -321,7 +340,7 @@ impl LocalStore {
         project.upload(&writer, pack, check(pack, index, size)?)
     }
 
-    /// Stores small chunks; returns when they are durable. Calls at the same time share one sync.
+    /// Stores small chunks and returns once they are durable. Concurrent calls share one fsync.
     pub fn put_chunks(
         &self,
         project: &ProjectName,
@@ -331,7 +350,8 @@ impl LocalStore {
         project.put(&writer, chunks)
     }
 
-    /// Stores one blob (a manifest, record or segment; not empty); durable when it returns.
+    /// Stores a single non-empty blob, such as a manifest, record or segment. The blob is durable
+    /// on return.
     pub fn put_blob(
         &self,
         project: &ProjectName,
@@ -343,26 +363,27 @@ impl LocalStore {
         Ok(id)
     }
 
-    /// Lets others that share the store find what was put here so far: with their next [look](Self::look), where small chunks
-    /// would else wait until there are many. What was put is durable, whatever this says.
+    /// Flushes the project's journal to a pack, so that other coordinators find its chunks at their
+    /// next [scan](Self::look) instead of only when the journal is full. The chunks are durable
+    /// even if this fails.
     pub fn settle(&self, project: &ProjectName) -> Result<(), StoreError> {
         let (project, writer) = self.writer(project)?;
         project.settle(&writer)
     }
 
-    /// A blob's verified bytes.
+    /// Reads and verifies a blob.
     pub fn get_blob(&self, project: &ProjectName, id: &Digest) -> Result<Bytes, StoreError> {
         self.read_chunk(project, id)
     }
 
-    /// A chunk's verified bytes.
+    /// Reads and verifies a chunk.
     pub fn read_chunk(&self, project: &ProjectName, id: &Digest) -> Result<Bytes, StoreError> {
         let project = self.existing(project).ok_or(StoreError::NotFound(*id))?;
         run_blocking(|| project.read(id))
     }
 
-    /// The first of `ids`, and those that lie behind it on disk in the same order, verified: at least one
-    /// answer, if there are ids. So a file comes back in few readings.
+    /// Reads and verifies the first of `ids`, and as many of the following ones as are adjacent on
+    /// disk, so that a file needs few reads. Returns at least one result unless `ids` is empty.
     pub fn read_run(
         &self,
         project: &ProjectName,
@@ -374,28 +395,33 @@ impl LocalStore {
         }
     }
 
-    /// The file that a chunk lies in, and where in it.
+    /// Returns the path of the file that holds a chunk, and the chunk's entry.
     pub fn place(&self, project: &ProjectName, id: &Digest) -> Option<(PathBuf, PackEntry)> {
         let project = self.existing(project)?;
         let (home, entry) = project.locate(id)?;
         Some((project.path(home), entry))
     }
 
-    /// The chunks that trees are read from.
+    /// Returns a chunk source for reading the project's trees.
     pub fn source<'a>(&'a self, project: &'a ProjectName) -> StoreSource<'a> {
         StoreSource { store: self, project }
     }
 
-    /// Reads the tree at `root`, without its files' bytes.
+    /// Reads the structure of the tree at `root`, without file contents.
     pub fn tree(&self, project: &ProjectName, root: Digest) -> Result<Tree, StoreError> {
         run_blocking(|| Tree::walk(&self.source(project), root, TreeLimits::default()))
     }
 
-    /// Whether every chunk of the tree at `root` is in the store: nodes, lists and bytes.
+    /// Returns whether the store has every chunk of the tree at `root`: nodes, chunk lists and file
+    /// data.
     ///
-    /// Nodes are read and verified, each once, bytes are looked up. Damage counts as absence. A tree that is
-    /// evil, or unfolds to more than a walk takes, is an error; so is a node that cannot be read now
-    /// ([`StoreError::is_transient`]), which is no absence: nobody needs to send anything again.
+    /// Each node is read and verified once; file data is only looked up in the index. A corrupt
+    /// chunk counts as missing.
+    ///
+    /// # Errors
+    /// Fails if the tree is malicious or expands beyond the walk limits. Also fails if a node is
+    /// temporarily unreadable ([`StoreError::is_transient`]), which does not mean that it must be
+    /// uploaded again.
     pub fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
         let Some(known) = self.existing(project) else { return Ok(false) };
         let has = |id: &Digest| known.contains(id);
@@ -407,10 +433,11 @@ impl LocalStore {
         }
     }
 
-    /// Stores one tree with all that is in several; durable when it returns its root.
+    /// Stores the union of several trees and returns its root. The result is durable on return.
     ///
     /// # Errors
-    /// Two of them want one path for themselves ([`TreeError::Clash`](crate::tree::TreeError::Clash)), or the store can't do it now.
+    /// Fails if two trees conflict at a path ([`TreeError::Clash`](crate::tree::TreeError::Clash)),
+    /// or if the store is currently unavailable.
     pub fn merge_trees(
         &self,
         project: &ProjectName,
@@ -423,7 +450,8 @@ impl LocalStore {
         Ok(merged.root)
     }
 
-    /// Where the chunks of the tree at `root` lie. Chunks still in a journal have no pack yet: not listed.
+    /// Returns the pack locations of the chunks of the tree at `root`. Chunks that are still in a
+    /// journal are omitted.
     pub fn locate(&self, project: &ProjectName, root: Digest) -> Result<ChunkLocator, StoreError> {
         let tree = self.tree(project, root)?;
         let mut locator = ChunkLocator { version: 1, ..ChunkLocator::default() };
@@ -439,7 +467,7 @@ impl LocalStore {
         Ok(locator)
     }
 
-    /// The action object `ac/KEY`, if the cache still has it.
+    /// Returns the action object `ac/KEY`, if it is still cached.
     pub fn ac_get(&self, project: &ProjectName, key: &Digest) -> Option<Vec<u8>> {
         let project = self.existing(project)?;
         let may_write = project.writer().is_some();
@@ -448,7 +476,8 @@ impl LocalStore {
         })
     }
 
-    /// Stores the action object `ac/KEY`; the least recently used go when there are too many bytes.
+    /// Stores the action object `ac/KEY`, evicting the least recently used objects if the size
+    /// limit is exceeded.
     pub fn ac_put(
         &self,
         project: &ProjectName,
@@ -469,7 +498,8 @@ fn lock(dir: &Path, is_shared: bool) -> Result<Option<Flock<std::fs::File>>, Sto
         if is_shared { FlockArg::LockSharedNonblock } else { FlockArg::LockExclusiveNonblock };
     match Flock::lock(file, how) {
         Ok(lock) => Ok(Some(lock)),
-        // The fence guards them, on file systems without locks too.
+        // Fencing protects a cluster's coordinators from each other even on file systems without
+        // locks.
         Err((_, error)) if is_shared && error != Errno::EWOULDBLOCK => {
             tracing::warn!(%error, "the shared blob store can't be locked against a coordinator alone");
             Ok(None)
@@ -478,7 +508,8 @@ fn lock(dir: &Path, is_shared: bool) -> Result<Option<Flock<std::fs::File>>, Sto
     }
 }
 
-/// The store's format, if it has one by now; an error for one that this version does not know.
+/// Returns the store's format, or `None` if it has none yet. Fails if this version does not know
+/// the format.
 fn format(dir: &Path) -> Result<Option<String>, StoreError> {
     let path = dir.join("format");
     match fs::read_to_string(&path) {
@@ -489,24 +520,26 @@ fn format(dir: &Path) -> Result<Option<String>, StoreError> {
     }
 }
 
-/// Whether there is a store in `dir`. In the place of one that was there, an empty folder says that nothing is mounted.
+/// Returns whether `dir` contains a store. If it did before and no longer does, its file system is
+/// not mounted.
 pub fn store_exists(dir: &Path) -> bool {
     matches!(format(dir), Ok(Some(_)))
 }
 
-/// Says the format before anything is written that needs it.
+/// Writes the format file if necessary, before any data that requires that format.
 fn write_format(dir: &Path, claim: &WriteClaim) -> Result<(), StoreError> {
     let known = format(dir)?;
     let needed = if claim.is_shared() { SHARED_FORMAT } else { FORMAT };
     if known.is_none() || (claim.is_shared() && known.as_deref() != Some(SHARED_FORMAT)) {
-        // Several may do so at once, and in their containers they may all have the same process id.
+        // Use the writer's own directory: several coordinators may do this at once, and in
+        // containers they may all have the same PID.
         let making = claim.own_folder().unwrap_or_else(|| dir.to_owned());
         write_atomic(&dir.join("format"), &making, &[needed.into()], true)?;
     }
     Ok(())
 }
 
-/// A project of a store, as a source of chunks.
+/// A `ChunkSource` that reads from one project of a store.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreSource<'a> {
     store: &'a LocalStore,

@@ -1,21 +1,21 @@
-//! Where a published root's chunks lie, so that a reader goes straight to the packs.
+//! The pack locations of a published tree's chunks, so that a reader can go directly to the packs.
 
 use std::collections::BTreeMap;
 
 use runyard_types::{DecodeError, Digest};
 use serde::{Deserialize, Serialize};
 
-/// A chunk's place in a pack.
+/// A chunk's location in a pack.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocatedChunk {
     pub chunk: Digest,
-    /// Bytes from the beginning of the pack.
+    /// Byte offset from the start of the pack.
     pub offset: u32,
-    /// Bytes as stored.
+    /// Stored length in bytes.
     pub length: u32,
 }
 
-/// The places of all chunks of a root, by pack (in hexadecimal), in the order in which they lie there.
+/// The locations of a tree's chunks, keyed by hexadecimal pack ID and sorted by offset.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkLocator {
     pub version: u32,
@@ -23,11 +23,11 @@ pub struct ChunkLocator {
 }
 
 impl ChunkLocator {
-    /// Its bytes, for [`crate::LocalStore::put_blob`].
+    /// Encodes the locator for [`crate::LocalStore::put_blob`].
     pub fn encode(&self) -> Vec<u8> {
         runyard_types::encode(self)
     }
-    /// Reads what [`Self::encode`] wrote.
+    /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         runyard_types::decode("a locator", bytes)
     }

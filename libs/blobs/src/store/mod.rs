@@ -1,20 +1,22 @@
-//! The coordinator's store: per project a folder of packs, an index of chunks in memory, and the
-//! stage cache's action objects.
+//! The coordinator's blob store. Each project has a directory of packs, an in-memory chunk index,
+//! and the stage cache's action objects.
 //!
 //! ```text
 //! DIR/format, DIR/lock
-//! DIR/projects/NAME/packs/ID.pack             finished packs, named by the BLAKE3 of their index
-//! DIR/projects/NAME/packs/N.journal           small puts, until there are enough for a pack
-//! DIR/projects/NAME/uploads/ID.part           packs that are arriving
-//! DIR/projects/NAME/actions/N.log             action objects
-//! DIR/writers/TERM-PEER/NAME/                 where peers of a group share DIR: journals, and what is arriving
+//! DIR/projects/NAME/packs/ID.pack     finished packs, named by the BLAKE3 of their index
+//! DIR/projects/NAME/packs/N.journal   small puts, until there are enough for a pack
+//! DIR/projects/NAME/uploads/ID.part   partial pack uploads
+//! DIR/projects/NAME/actions/N.log     action objects
+//! DIR/writers/TERM-PEER/NAME/         journals and partial uploads, if a cluster shares DIR
 //! ```
 //!
-//! All else in DIR is not the store's, and left alone, such as the coordinators' `backups/`.
+//! The store does not touch anything else in DIR, such as the coordinators' `backups/`.
 //!
-//! Invariant: a chunk is in the index only when its bytes are durable; what is not verified is never
-//! answered; deduplication and existence stay inside a project. Several processes may have one store open, of
-//! which one writes: `fence` says why nothing is lost when another takes over.
+//! Invariant: a chunk is in the index only once its data is durable; unverified data is never
+//! returned; deduplication and existence checks are scoped to a project.
+//!
+//! Several processes may have a store open, but only one writes. The `fence` module explains why a
+//! takeover loses nothing.
 
 mod actions;
 mod blocking;
@@ -46,10 +48,10 @@ use runyard_types::Digest;
 use crate::pack::{PackError, PackId};
 use crate::tree::TreeError;
 
-/// Why the store refused or failed.
+/// An error from the blob store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The operating system refused; a full disk is told apart by [`StoreError::is_full`].
+    /// A file system operation failed. Use [`StoreError::is_full`] to detect a full disk.
     #[error("cannot {what} {path}")]
     Io {
         what: &'static str,
@@ -60,17 +62,17 @@ pub enum StoreError {
     /// Another process has the store open.
     #[error("the blob store {0} is in use by another process; stop that one first")]
     InUse(PathBuf),
-    /// Another peer of the group writes, or is to; nothing was acknowledged.
+    /// Another coordinator is, or is about to become, the writer. The write was not acknowledged.
     #[error(
         "the blob store {} is not this coordinator's to write to: {}; try again",
         dir.display(),
         whose(*term)
     )]
     Fenced { dir: PathBuf, term: u64 },
-    /// The directory holds something else, or a newer format.
+    /// The directory is not a blob store, or has a newer format.
     #[error("{0} is not a blob store of a format this version of runyard knows: `{1}`")]
     Format(PathBuf, String),
-    /// A file could not be read while the store opened; nothing was moved or changed.
+    /// A file could not be read while opening the store. Nothing was moved or changed.
     #[error(
         "cannot read {path} of the blob store, and will not open without it: see to its disk, its permissions \
          and the limit of open files (`ulimit -n`), then start again"
@@ -80,7 +82,7 @@ pub enum StoreError {
         #[source]
         source: std::io::Error,
     },
-    /// A file was written by a newer version; nothing was moved or changed.
+    /// A file was written by a newer version. Nothing was moved or changed.
     #[error(
         "{path} of the blob store has format {version}, which this version of runyard does not know: upgrade \
          to the version that wrote it"
@@ -89,10 +91,10 @@ pub enum StoreError {
     /// The project has no such chunk.
     #[error("chunk {0} is not in the store")]
     NotFound(Digest),
-    /// The chunk is damaged on disk; it counts as missing until it is sent again.
+    /// The chunk is corrupt on disk. It counts as missing until it is uploaded again.
     #[error("chunk {0} is corrupt in the store; publish its source again")]
     Corrupt(Digest),
-    /// An uploaded pack is not what its name says.
+    /// An uploaded pack does not match its ID.
     #[error("pack {pack} was refused: {why}")]
     BadPack {
         pack: PackId,
@@ -100,16 +102,16 @@ pub enum StoreError {
         #[source]
         source: Option<PackError>,
     },
-    /// Bytes came that do not follow those that are there.
+    /// Uploaded data does not continue from the bytes already received.
     #[error("pack {pack} has {received} bytes; an upload goes on there, not at {offset}")]
     Gap { pack: PackId, received: u64, offset: u64 },
-    /// One chunk is larger than allowed, or empty.
+    /// A chunk is empty or too large.
     #[error("a chunk of {0} bytes: 1 to {max} are possible", max = crate::chunk::CHUNK_BYTES_MAX)]
     ChunkSize(usize),
-    /// An action object is larger than allowed.
+    /// An action object is too large.
     #[error("an action object of {0} bytes; at most {1} are possible")]
     ActionSize(usize, usize),
-    /// Too many uploads at once.
+    /// Too many uploads are in progress.
     #[error("{0} packs are arriving in this project already; try again later")]
     Busy(usize),
     /// A tree is malformed.
@@ -117,10 +119,10 @@ pub enum StoreError {
     Tree(#[from] TreeError),
 }
 
-/// Who writes to a shared store in whose folder this term was the last.
+/// Describes the writer of a shared store whose highest term is `term`.
 fn whose(term: u64) -> String {
     match term {
-        // No writer has a folder there.
+        // There are no writer directories.
         0 => "no writer is known there, as when its folder is not mounted".to_owned(),
         term => format!("another one leads in term {term}"),
     }
@@ -134,11 +136,12 @@ impl StoreError {
         let path = path.into();
         move |source| Self::Io { what, path, source }
     }
-    /// Whether the store could not answer, which says nothing about what it holds: to be asked again later.
+    /// Returns whether the error is transient: it says nothing about the store's contents, and the
+    /// caller should retry later.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Io { .. } | Self::Fenced { .. })
     }
-    /// Whether the disk or a quota is full.
+    /// Returns whether the disk is full or a disk quota is exceeded.
     pub fn is_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Self::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))

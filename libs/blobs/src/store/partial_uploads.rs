@@ -1,4 +1,4 @@
-//! What has arrived of packs whose senders are gone: kept for their return, but not without end.
+//! Partial pack uploads, retained for a limited time so that their clients can resume.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -8,20 +8,20 @@ use fs_err as fs;
 use super::StoreError;
 use crate::pack::PackId;
 
-/// What arrived of a pack is kept this long for its upload to go on.
+/// How long a partial upload is retained for resumption.
 const PARTIAL_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
-/// Parts kept for their senders at most, however small they are.
+/// Maximum number of idle partial uploads, regardless of their size.
 const COUNT_MAX: usize = 1_024;
 
 const SUFFIX: &str = ".part";
 
-/// Where the bytes of an arriving pack are.
+/// Returns the path of a pack's partial upload.
 pub(crate) fn part_path(uploads: &Path, pack: PackId) -> PathBuf {
     uploads.join(format!("{pack}{SUFFIX}"))
 }
 
-/// Removes what has not grown for a day, then the oldest until the rest has at most `bytes_max` bytes.
-/// What is `busy`, which somebody sends just now, stays and is not counted.
+/// Removes partial uploads that have not grown for a day, then the oldest until at most `bytes_max`
+/// bytes remain. Active uploads, for which `busy` returns `true`, are neither removed nor counted.
 pub(super) fn sweep(
     uploads: &Path,
     bytes_max: u64,
@@ -32,12 +32,12 @@ pub(super) fn sweep(
     for file in fs::read_dir(uploads).map_err(StoreError::io("list", uploads))? {
         let file = file.map_err(StoreError::io("list", uploads))?;
         let name = file.file_name().to_string_lossy().into_owned();
-        // A writer of a group keeps other things beside them.
+        // In a cluster, the writer keeps other files in the same directory.
         let Some(name) = name.strip_suffix(SUFFIX) else { continue };
         if PackId::parse(name).is_some_and(&busy) {
             continue;
         }
-        // One that is gone by now needs no sweeping.
+        // The file may have been removed in the meantime.
         let Ok(meta) = file.metadata() else { continue };
         let grown = meta.modified().unwrap_or(now);
         idle.push((grown, meta.len(), file.path()));

@@ -1,4 +1,4 @@
-//! One project's packs, and what a writer has in the making there.
+//! One project's part of the store: its packs and the writer's work in progress.
 
 mod opening;
 mod reading;
@@ -22,31 +22,33 @@ use crate::pack::{PackEntry, PackId, RUN_BYTES};
 use opening::read_footer;
 pub(super) use writing::ProjectWriter;
 
-/// Buffers of that size kept for the next reading; a coordinator that rests must stay small.
+/// Maximum free read buffers retained for reuse. Kept low so that an idle coordinator uses little
+/// memory.
 const FREE_RUNS: usize = 3;
 
 #[derive(Debug)]
 pub(super) struct ProjectStore {
     store: PathBuf,
     pub(super) name: ProjectName,
-    /// Who this process is among those that share the store.
+    /// This coordinator's peer ID, or 0 if it is standalone.
     peer: u64,
     pub(super) packs: PathBuf,
     uploads: PathBuf,
     options: StoreOptions,
     index: RwLock<ChunkIndex>,
-    /// Whether packs were found whose names may not be durable yet: another writer may be about to see to it.
+    /// Set when packs were found whose directory entries may not be durable yet, because their
+    /// writer may not have fsynced the directory.
     is_loose: AtomicBool,
-    /// Of the last term in which this process wrote; none before the first.
+    /// The writer of the last term in which this process wrote, if any.
     writer: RwLock<Option<Arc<ProjectWriter>>>,
     files: Mutex<VecDeque<(ChunkFile, Arc<File>)>>,
-    /// What runs of chunks are read into.
+    /// Buffers for reading runs of adjacent chunks.
     runs: BlockPool,
     pub(super) actions: Mutex<ActionCache>,
 }
 
 impl ProjectStore {
-    /// The project as nobody has looked at it yet.
+    /// Creates the project's state with an empty index, without accessing the disk.
     pub(super) fn new(store: &Path, name: &ProjectName, peer: u64, options: &StoreOptions) -> Self {
         let dir = store.join("projects").join(name.as_str());
         Self {
@@ -65,10 +67,10 @@ impl ProjectStore {
         }
     }
 
-    /// The folder in which this process keeps journals and temporary files of a term.
+    /// Returns the directory for this process's journals and temporary files in `term`.
     fn making(&self, term: u64) -> PathBuf {
         match term {
-            // A coordinator alone has them among the packs.
+            // A standalone coordinator keeps them in the packs directory.
             0 => self.packs.clone(),
             _ => {
                 let owner = FenceOwner { term, peer: self.peer };
@@ -77,7 +79,7 @@ impl ProjectStore {
         }
     }
 
-    /// What may be written by; none before this process wrote for the first time.
+    /// Returns the most recent writer, or `None` if this process has never written.
     pub(super) fn writer(&self) -> Option<Arc<ProjectWriter>> {
         self.writer.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -98,7 +100,7 @@ impl ProjectStore {
         self.index.write().unwrap_or_else(PoisonError::into_inner).add(home, entries);
     }
 
-    /// Adds a pack that was just written, perhaps in the place of a damaged one.
+    /// Indexes a newly written pack, which may replace a corrupt one.
     pub(super) fn renew_pack(&self, pack: PackId, entries: &[PackEntry]) {
         let home = ChunkFile::Pack(pack);
         self.close(home);

@@ -1,4 +1,4 @@
-//! What happens between two steps of a take-over.
+//! Tests that inject crashes and races between the steps of a takeover.
 
 use std::path::Path;
 
@@ -18,7 +18,8 @@ fn chunk(text: &str) -> Chunk {
     Chunk::new(text.as_bytes().to_vec().into())
 }
 
-/// A store in which a coordinator alone and two leaders left journals, packs and a half-sent pack.
+/// Fills a store with journals, packs and partial uploads from a standalone coordinator and two
+/// successive leaders. Returns the acknowledged chunks.
 fn left_by_three(dir: &Path) -> Vec<Digest> {
     let mut kept = Vec::new();
     let mut fill = |store: &LocalStore, name: &str| {
@@ -66,7 +67,7 @@ fn f12_a_take_over_that_is_killed_at_any_step_loses_nothing() {
                 true => LocalStore::open(dir.path()).map(drop),
                 false => LocalStore::share(dir.path(), 3).and_then(|store| store.take_over(3)),
             });
-            // Whoever comes next, and the same one in its next try.
+            // Later leaders take over, and the killed one retries.
             for term in [4, 3, 5] {
                 let next = LocalStore::share(dir.path(), term).expect("opens");
                 if next.take_over(term).is_err() {
@@ -97,7 +98,7 @@ fn f12_a_journal_that_becomes_a_pack_while_another_takes_over_is_found_there() {
     for step in 0..40 {
         let dir = tempfile::tempdir().expect("a folder");
         let mut kept = left_by_three(dir.path());
-        // Another one, which is taken up first.
+        // Add a second journal, which is recovered first.
         let other = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(other.path()).expect("opens");
         kept.push(store.put_blob(&project(), "of term 1").expect("is durable"));
@@ -113,7 +114,7 @@ fn f12_a_journal_that_becomes_a_pack_while_another_takes_over_is_found_there() {
         }
         let pack = builder.finish();
         let next = LocalStore::share(dir.path(), 3).expect("opens");
-        // What its writer had begun before the fence rose, and ends only now.
+        // The old writer finishes a conversion that it started before the fence was raised.
         let act = move || {
             fs::write(packs.join(format!("{}.pack", pack.id)), pack.parts.concat())
                 .expect("writes");
@@ -130,7 +131,7 @@ fn f12_a_journal_that_becomes_a_pack_while_another_takes_over_is_found_there() {
     assert!(was_late, "the last steps come when the journal was taken up");
 }
 
-/// The first try took up one project and failed at another.
+/// The first attempt recovers one project and fails on another.
 #[test]
 fn f12_a_second_try_to_take_over_leaves_no_writer_that_outlives_the_term() {
     let names = ["first", "second"].map(|name| ProjectName::new(name).expect("a name"));
@@ -166,7 +167,8 @@ fn f12_a_second_try_to_take_over_leaves_no_writer_that_outlives_the_term() {
     assert!(tried >= 5, "{tried} tries failed");
 }
 
-/// The power fails when a new project's journal is durable and the project's own folder is not.
+/// Simulates a power failure after a new project's journal is durable but before its project
+/// directory is.
 #[test]
 fn f12_a_journal_whose_projects_folder_was_lost_is_taken_up() {
     let dir = tempfile::tempdir().expect("a folder");
@@ -180,7 +182,7 @@ fn f12_a_journal_whose_projects_folder_was_lost_is_taken_up() {
     assert_has(&two, &[id]);
 }
 
-/// In containers peers often have the same process id, and so the same names of temporary files.
+/// In containers, coordinators often have the same PID and therefore the same temporary file names.
 #[test]
 fn peers_that_take_over_at_once_write_nothing_where_the_other_does() {
     for step in 0.. {

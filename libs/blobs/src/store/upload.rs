@@ -1,5 +1,5 @@
-//! A pack that is arriving: appended in order, checked as it comes, resumed where it stopped, visible only
-//! when it is whole.
+//! Resumable pack uploads. Data is appended in order and verified on arrival, and the pack becomes
+//! visible only when it is complete.
 
 use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
@@ -13,31 +13,32 @@ use super::durable::{rename, sync_dir};
 use super::project::{ProjectStore, ProjectWriter};
 use crate::pack::{PACK_BYTES_MAX, PackEntry, PackError, PackId, PackVerifier};
 
-/// Writing back is started whenever so many bytes have arrived.
+/// Writeback is started each time this many bytes have arrived.
 const WRITEBACK_BYTES: u64 = 4 << 20;
-/// What is there already is read again in pieces of this size.
+/// Buffer size for re-verifying the existing data when an upload resumes.
 const RESUME_READ_BYTES: usize = 256 << 10;
 
-/// How much of a pack is there.
+/// The upload status of a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PackStatus {
-    /// It is verified, durable and readable.
+    /// Whether the pack is verified, durable and readable.
     pub complete: bool,
-    /// Bytes of it that have arrived; an upload goes on there.
+    /// Number of bytes received, which is the offset at which an upload resumes.
     pub received_bytes: u64,
 }
 
-/// The arriving bytes, shared by all who send the same pack.
+/// A partially received pack, shared by all clients that upload it.
 #[derive(Debug)]
 pub(super) struct PartialPack {
     path: PathBuf,
     file: Option<File>,
     check: PackVerifier,
-    /// Its number of chunks, once it is a pack.
+    /// The number of chunks, once the pack is complete.
     done: Option<u64>,
 }
 
-/// One sender's hold on an arriving pack. Several may send the same one: each byte is taken once.
+/// One client's handle on a pack upload. Several clients may upload the same pack; each byte is
+/// written only once.
 #[derive(Debug)]
 pub struct PackUpload {
     project: Arc<ProjectStore>,
@@ -46,7 +47,7 @@ pub struct PackUpload {
     part: Arc<Mutex<PartialPack>>,
 }
 
-/// The check of a pack of `size` bytes, by the index that it is named for.
+/// Validates a pack's size and checks its index against its ID. Returns a verifier for its data.
 pub(super) fn check(pack: PackId, index: &[u8], size: u64) -> Result<PackVerifier, StoreError> {
     let refused = |why: String, source| StoreError::BadPack { pack, why, source };
     if size > PACK_BYTES_MAX {
@@ -65,7 +66,7 @@ impl PartialPack {
         Self { path, file: None, check, done: None }
     }
 
-    /// Opens the file, taking up what an earlier process received.
+    /// Opens the file if necessary, re-verifying any data received earlier.
     fn ready(&mut self) -> Result<&File, StoreError> {
         if self.file.is_none() {
             let open = || {
@@ -79,7 +80,7 @@ impl PartialPack {
                     break;
                 }
                 if self.check.push(&buffer[..got]).is_err() {
-                    // Damaged while it lay: it is sent anew.
+                    // The data was corrupted on disk, so restart the upload.
                     file.set_len(0).map_err(StoreError::io("empty", &self.path))?;
                     self.check.reset();
                     break;
@@ -99,13 +100,14 @@ impl PartialPack {
         let at = self.received()?;
         let written = self.ready()?.file().write_all_at(data, at);
         if let Err(source) = written {
-            // What a failed write left behind its known end is written over when the upload goes on.
+            // Anything that the failed write left past the verified length is overwritten when the
+            // upload resumes.
             return Err(StoreError::io("append to", &self.path)(source));
         }
         if let Err(damage) = self.check.push(data) {
             return Ok(Err(damage));
         }
-        // The disk works while the rest is on its way.
+        // Overlap writeback with the rest of the transfer.
         let (before, now) = (at / WRITEBACK_BYTES, self.check.seen() / WRITEBACK_BYTES);
         if now > before {
             let (from, len) = (before * WRITEBACK_BYTES, (now - before) * WRITEBACK_BYTES);
@@ -114,7 +116,7 @@ impl PartialPack {
         Ok(Ok(()))
     }
 
-    /// Throws the bytes away, so that the next sender begins anew.
+    /// Discards the received data, so that the next upload starts from the beginning.
     fn discard(&mut self) {
         self.check.reset();
         self.file = None;
@@ -136,7 +138,7 @@ impl PackUpload {
         self.part.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Its number of chunks, if it is a pack by now.
+    /// Returns the number of chunks if the pack is already complete.
     fn complete(&self, part: &PartialPack) -> Result<Option<u64>, StoreError> {
         match part.done {
             None if self.project.has_pack(self.pack) => self.project.chunks_in(self.pack).map(Some),
@@ -148,7 +150,7 @@ impl PackUpload {
         StoreError::BadPack { pack: self.pack, why, source }
     }
 
-    /// How much has arrived.
+    /// Returns how much of the pack has been received.
     pub fn status(&self) -> Result<PackStatus, StoreError> {
         let mut part = self.lock();
         if self.complete(&part)?.is_some() {
@@ -157,7 +159,7 @@ impl PackUpload {
         Ok(PackStatus { complete: false, received_bytes: part.received()? })
     }
 
-    /// Takes the bytes at `offset`; those that are there already are passed over.
+    /// Writes `data` at `offset`, skipping bytes that were already received.
     pub fn append(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
         self.take(offset, data).map_err(|error| self.writer.claim.explain(error))
     }
@@ -187,8 +189,7 @@ impl PackUpload {
         })
     }
 
-    /// Makes the whole pack durable and visible; answers with its number of chunks. Done twice it answers the
-    /// same.
+    /// Makes the complete pack durable and visible, and returns its number of chunks. Idempotent.
     pub fn finish(&self) -> Result<u64, StoreError> {
         let mut part = self.lock();
         if let Some(chunks) = self.complete(&part)? {
@@ -206,11 +207,12 @@ impl PackUpload {
         Ok(entries.len() as u64)
     }
 
-    /// Makes what has arrived a pack: durable first, then visible.
+    /// Fsyncs the received data, then renames it into the packs directory.
     fn keep(&self, part: &mut PartialPack) -> Result<(), StoreError> {
         if let Err(error) = part.ready()?.sync_data() {
             let error = StoreError::io("sync", &part.path)(error);
-            // What did not reach the disk may still be read from memory, and a second sync would say that all is well.
+            // After a failed fsync, the page cache may still serve data that never reached the
+            // disk, and a second fsync would falsely succeed.
             part.discard();
             return Err(error);
         }

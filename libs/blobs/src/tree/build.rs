@@ -1,4 +1,4 @@
-//! From a list of files to the nodes of a tree.
+//! Builds a tree's nodes from a list of files.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use runyard_types::Digest;
 use super::{ContentRef, DirEntry, DirEntryKind, RelPath, TreeError, encode_dir};
 use crate::chunk::{Chunk, ChunkRef};
 
-/// A tree's root and the chunks of its nodes and lists (not of its files' bytes).
+/// A tree's root digest and the chunks of its nodes and chunk lists, without file data.
 #[derive(Debug, Clone)]
 pub struct BuiltTree {
     pub root: Digest,
     pub chunks: Vec<Chunk>,
 }
 
-/// Collects files and directories in any order.
+/// Builds a tree from files and directories added in any order.
 #[derive(Debug, Default)]
 pub struct TreeBuilder {
     root: PendingDir,
@@ -31,12 +31,12 @@ enum PendingDirEntry {
 }
 
 impl TreeBuilder {
-    /// An empty tree.
+    /// Creates a builder for an empty tree.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a file made of `parts`; its directories come into being with it.
+    /// Adds a file that consists of `parts`, creating its parent directories.
     pub fn file(
         &mut self,
         path: &RelPath,
@@ -52,12 +52,12 @@ impl TreeBuilder {
         }
     }
 
-    /// Adds a directory, which may stay empty.
+    /// Adds a directory, which may remain empty.
     pub fn dir(&mut self, path: &RelPath) -> Result<(), TreeError> {
         self.root.at(path).map(|_| ())
     }
 
-    /// The nodes.
+    /// Encodes the tree's nodes.
     pub fn finish(mut self) -> Result<BuiltTree, TreeError> {
         let mut chunks = std::mem::take(&mut self.lists);
         let root = self.root.encode(&mut chunks)?;
@@ -79,7 +79,7 @@ impl PendingDir {
         })
     }
 
-    /// Recursion is bounded: a path's length bounds its depth.
+    /// Encodes this directory recursively. The limit on path length bounds the recursion depth.
     fn encode(self, chunks: &mut Vec<Chunk>) -> Result<Digest, TreeError> {
         let mut entries = Vec::with_capacity(self.0.len());
         for (name, slot) in self.0 {

@@ -1,8 +1,9 @@
-//! Whether a tree is whole, without unfolding it.
+//! Checks that a tree is complete without expanding it.
 //!
-//! A few nodes that name each other twice unfold to millions of paths. Here every distinct node and list is
-//! read once, however often it is named, and what it would unfold to is added up in numbers: no path is
-//! ever made. So the answer costs what was uploaded, and a tree that no walk would take is refused.
+//! A few nodes that each reference the next one twice expand to millions of paths. This check reads
+//! each distinct node and list once and computes the expanded size arithmetically, without building
+//! any path. Its cost is therefore proportional to what was uploaded, and it rejects the same
+//! oversized trees as a walk.
 
 use std::collections::HashMap;
 
@@ -16,8 +17,10 @@ use super::walk::{DIR_BYTES_MAX, malformed};
 use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, TreeError, TreeLimits};
 use crate::chunk::ChunkRef;
 
-/// Whether all bytes of the tree at `root` are there: nodes and lists are read from `source`, chunks of files
-/// are looked up by `has`. A tree beyond `limits` when unfolded is an error, as in [`super::read_tree`].
+/// Returns whether all data of the tree at `root` is present. Reads nodes and lists from `source`,
+/// and looks up file chunks with `has`.
+///
+/// Like [`super::read_tree`], fails if the expanded tree exceeds `limits`.
 pub fn is_tree_complete<S: ChunkSource>(
     source: &S,
     root: Digest,
@@ -28,25 +31,25 @@ pub fn is_tree_complete<S: ChunkSource>(
     CompletenessCheck { source, limits, has, lists, read: 0, missing }.run(root)
 }
 
-/// What a directory unfolds to. Sums stop at the largest number, which is beyond any limit that matters.
+/// The totals of a fully expanded directory. Sums saturate at a value beyond any practical limit.
 #[derive(Debug, Clone, Copy, Default)]
 struct SubtreeTotals {
-    /// Files and directories below it.
+    /// Number of files and directories below it.
     paths: u64,
-    /// Entries of the lists that they need.
+    /// Number of entries in their chunk lists.
     parts: u64,
-    /// Bytes of all files.
+    /// Total size of all files in bytes.
     bytes: u64,
-    /// Bytes of all paths, each with a `/` before every name.
+    /// Total length of all paths in bytes, counting a `/` before every component.
     path_bytes: u64,
-    /// Bytes of the longest of them.
+    /// Length of the longest path in bytes.
     path_bytes_max: u64,
-    /// Directories within each other below it.
+    /// Maximum depth of nested directories below it.
     height: usize,
 }
 
 impl SubtreeTotals {
-    /// Adds a directory whose name and `/` have `step` bytes.
+    /// Adds a subdirectory. `step` is the length of its name plus one for the `/`.
     fn add_dir(&mut self, step: u64, below: &Self) {
         self.add_path(step.saturating_add(below.path_bytes_max), step);
         let steps = step.saturating_mul(below.paths);
@@ -71,7 +74,7 @@ impl SubtreeTotals {
         if self.bytes > limits.bytes {
             return too_large("bytes", limits.bytes);
         }
-        // The first name of a path has no `/` before it.
+        // A path's first component has no leading `/`.
         if self.path_bytes - self.paths.min(self.path_bytes) > limits.path_bytes {
             return too_large("bytes of paths", limits.path_bytes);
         }
@@ -82,21 +85,21 @@ impl SubtreeTotals {
     }
 }
 
-/// What a list leads to.
+/// The totals of a chunk list.
 #[derive(Debug, Clone, Copy)]
 struct ListTotals {
     bytes: u64,
     parts: u64,
 }
 
-/// A directory that is being added up, inside the one before it.
+/// A stack frame for a directory being summed. The previous frame is its parent.
 #[derive(Debug)]
 struct DirFrame {
     node: Digest,
-    /// Bytes of its name in the one before it, and of a `/`.
+    /// Length of the directory's name plus one for the `/`.
     step: u64,
     sums: SubtreeTotals,
-    /// Directories in it that are not added up yet, with the lengths of their names.
+    /// Subdirectories not yet summed, with the lengths of their names.
     todo: Vec<(Digest, u8)>,
 }
 
@@ -105,9 +108,9 @@ struct CompletenessCheck<'a, S, H> {
     limits: TreeLimits,
     has: H,
     lists: HashMap<(Digest, u8), ListTotals>,
-    /// Entries of what was read so far.
+    /// Number of directory and list entries read so far.
     read: u64,
-    /// A file's chunk is not there.
+    /// Whether a file chunk was found to be missing.
     missing: bool,
 }
 
@@ -119,7 +122,8 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
             if self.missing {
                 return Ok(false);
             }
-            // Digests make a circle impossible: what is still open is not named again below.
+            // Content addressing rules out cycles: a node on the stack cannot reappear below
+            // itself.
             if let Some((node, name_len)) = frame.todo.pop() {
                 let step = u64::from(name_len) + 1;
                 match known.get(&node) {
@@ -145,7 +149,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         Ok(!self.missing)
     }
 
-    /// Reads a directory and adds up its files.
+    /// Reads a directory node and sums its files.
     fn open(&mut self, node: Digest, step: u64) -> Result<DirFrame, S::Error> {
         let mut frame = DirFrame { node, step, sums: SubtreeTotals::default(), todo: Vec::new() };
         let entries = match decode_node(self.source.chunk(&node)?).map_err(malformed(node))? {
@@ -177,7 +181,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         Ok(frame)
     }
 
-    /// Looks a file's chunks up; answers with the number of entries of its lists.
+    /// Looks up a file's chunks. Returns the number of entries in its chunk lists.
     fn file(&mut self, content: &ContentRef) -> Result<u64, S::Error> {
         if content.depth == 0 {
             if u32::try_from(content.size).is_err() {
@@ -201,7 +205,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         let mut listed = ListTotals { bytes: 0, parts: refs.len() as u64 };
         for part in refs {
             if depth > 1 {
-                // A file's lists are at most two deep.
+                // The recursion is bounded: a file's lists are at most two levels deep.
                 let inner = self.list(part.id, depth - 1)?;
                 listed.bytes = listed.bytes.saturating_add(inner.bytes);
                 listed.parts = listed.parts.saturating_add(inner.parts);
@@ -214,7 +218,8 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         Ok(listed)
     }
 
-    /// Reads a directory that is larger than a chunk; answers with the number of entries of its lists too.
+    /// Reads a directory that spans several chunks. Also returns the number of entries in its chunk
+    /// lists.
     fn indirect(&mut self, content: &ContentRef) -> Result<(Vec<DirEntry>, u64), S::Error> {
         let bad = malformed(content.id);
         if content.size > DIR_BYTES_MAX {
@@ -255,7 +260,8 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         Ok(refs)
     }
 
-    /// Bounds what is held in memory, before the sums of the whole tree are known.
+    /// Counts entries against the limit, which bounds memory use before the whole tree's totals are
+    /// known.
     fn count(&mut self, more: u64) -> Result<(), TreeError> {
         self.read = self.read.saturating_add(more);
         if self.read > self.limits.entries {
@@ -310,7 +316,7 @@ mod tests {
             self.chunks.extend(chunks.into_iter().map(|chunk| (chunk.id, chunk.data)));
             id
         }
-        /// Directories within each other, each naming the next one twice.
+        /// Builds nested directories, each of which references the next one twice.
         fn doubled(&mut self, levels: usize) -> Digest {
             (0..levels).fold(self.dir(&[]), |node, _| {
                 self.dir(&[("a", DirEntryKind::Dir(node)), ("b", DirEntryKind::Dir(node))])
@@ -338,7 +344,7 @@ mod tests {
     fn a12_a_node_that_is_named_often_is_read_once_and_never_unfolded() {
         let mut memory = CountingSource::default();
         let root = memory.doubled(60);
-        // 2^60 paths: only what never makes one comes to an end.
+        // With 2^60 paths, this terminates only if no path is ever built.
         assert!(is_tree_complete(&memory, root, BOUNDLESS, |_| true).expect("it is whole"));
         assert_eq!(memory.reads.get(), 61);
         let found = is_tree_complete(&memory, root, TreeLimits::default(), |_| true);
@@ -349,7 +355,7 @@ mod tests {
     fn a12_the_bytes_of_paths_are_limited_alike_whole_and_walked() {
         let mut memory = CountingSource::default();
         let root = memory.doubled(8);
-        // 2^n paths of n names, for n from 1 to 8: their letters, and the slashes between them.
+        // There are 2^n paths of n components for n from 1 to 8; count their letters and slashes.
         let bytes: u64 = (1..=8u64).map(|n| (1 << n) * (2 * n - 1)).sum();
         for (path_bytes, fits) in [(bytes, true), (bytes - 1, false)] {
             let limits = TreeLimits { path_bytes, ..TreeLimits::default() };
@@ -367,7 +373,7 @@ mod tests {
                 );
             }
         }
-        // Eight million paths of 23 names: gigabytes, if they were made.
+        // Eight million paths of 23 components would take gigabytes if they were built.
         let root = memory.doubled(22);
         let walked = Tree::walk(
             &memory,
@@ -391,7 +397,8 @@ mod tests {
             |memory: &CountingSource, root| is_tree_complete(memory, root, BOUNDLESS, |_| true);
         assert!(whole(&memory, roots[127]).expect("128 are allowed"));
         assert_eq!(too_large(whole(&memory, roots[128])), "directories within each other");
-        // The last entry is read first, high up; the first leads to it once more, too far down.
+        // The last entry is read first, at a shallow depth. The first entry reaches the same node
+        // again, beyond the depth limit.
         let mut long = roots[100];
         for _ in 0..40 {
             long = memory.dir(&[("e", DirEntryKind::Dir(long))]);
@@ -456,7 +463,8 @@ mod tests {
     }
 
     proptest! {
-        /// Nodes that name earlier ones as they like: the verdict is that of the walk, which unfolds.
+        /// For nodes that reference earlier nodes arbitrarily, the check agrees with the walk,
+        /// which expands the tree.
         #[test]
         fn a12_the_verdict_is_that_of_the_walk(
             nodes in prop::collection::vec(prop::collection::vec((0usize..8, 1usize..40, any::<bool>()), 0..4), 1..8),

@@ -1,4 +1,5 @@
-//! The bytes of one file or large node: a chunk, or a list of chunks, or a list of lists.
+//! References to the content of a file or large node: a chunk, a list of chunks, or a list of
+//! lists.
 
 use bytes::Bytes;
 use runyard_types::Digest;
@@ -6,24 +7,27 @@ use runyard_types::Digest;
 use super::TreeError;
 use crate::chunk::{Chunk, ChunkRef};
 
-/// Chunks that one list names.
+/// Maximum number of chunks in one list.
 pub const FAN_OUT: usize = 4_096;
 const REF_BYTES: usize = 36;
-/// A list of lists reaches a tebibyte of average chunks; nothing deeper is accepted.
+/// Maximum list depth. A list of lists covers one tebibyte of average-sized chunks.
 pub(super) const DEPTH_MAX: u8 = 2;
 
-/// Where bytes are: at `depth` 0 `id` names their one chunk, at 1 a list of chunks, at 2 a list of lists.
-/// Empty content is depth 0 with the digest of nothing; no chunk is stored for it.
+/// A reference to content. `id` is the digest of a single chunk at `depth` 0, of a list of chunks
+/// at depth 1, and of a list of lists at depth 2.
+///
+/// Empty content has depth 0 and the digest of the empty string; no chunk is stored for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ContentRef {
-    /// Bytes in all.
+    /// Total size in bytes.
     pub size: u64,
     pub depth: u8,
     pub id: Digest,
 }
 
 impl ContentRef {
-    /// The content made of `parts` in order; list chunks that it needs are appended to `lists`.
+    /// Creates a reference to the concatenation of `parts`. Appends any list chunks that it needs
+    /// to `lists`.
     pub fn of(parts: &[ChunkRef], lists: &mut Vec<Chunk>) -> Result<Self, TreeError> {
         let size = parts.iter().map(|part| u64::from(part.len)).sum();
         match parts {
@@ -52,7 +56,7 @@ impl ContentRef {
     }
 }
 
-/// The canonical bytes of a list of chunks: digest and length of each.
+/// Encodes a chunk list in its canonical form: each chunk's digest and length.
 pub(crate) fn encode_list(parts: &[ChunkRef]) -> Chunk {
     let mut out = Vec::with_capacity(parts.len() * REF_BYTES);
     for part in parts {
@@ -62,7 +66,7 @@ pub(crate) fn encode_list(parts: &[ChunkRef]) -> Chunk {
     Chunk::new(out.into())
 }
 
-/// Reads a list; no length in it is zero.
+/// Decodes a chunk list, rejecting zero-length chunks.
 pub(crate) fn decode_list(bytes: &Bytes) -> Result<Vec<ChunkRef>, &'static str> {
     let (entries, []) = bytes.as_chunks::<REF_BYTES>() else {
         return Err("a chunk list has an odd length");
@@ -82,12 +86,12 @@ pub(crate) fn decode_list(bytes: &Bytes) -> Result<Vec<ChunkRef>, &'static str> 
         .collect()
 }
 
-/// The bytes of a list, for caches.
+/// Encodes a chunk list for storage in a cache.
 pub(crate) fn encode_refs(parts: &[ChunkRef]) -> Bytes {
     encode_list(parts).data
 }
 
-/// Reads what [`encode_refs`] wrote.
+/// Decodes the output of [`encode_refs`].
 pub(crate) fn decode_refs(bytes: &Bytes) -> Option<Vec<ChunkRef>> {
     decode_list(bytes).ok()
 }

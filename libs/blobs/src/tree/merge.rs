@@ -1,11 +1,12 @@
-//! One tree of several.
+//! Merges several trees into one.
 
 use super::{BuiltTree, RelPath, Tree, TreeBuilder, TreeError};
 
-/// Puts trees together. Directories of one name become one; a file of one tree is nothing in any other.
+/// Merges trees. Directories with the same path are combined; a file's path must not exist in any
+/// other tree.
 ///
 /// # Errors
-/// [`TreeError::Clash`] names a path that two of them want for themselves.
+/// Returns [`TreeError::Clash`] with a path at which two trees conflict.
 pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
     let mut builder = TreeBuilder::new();
     for (second, tree) in trees.iter().enumerate() {
@@ -27,7 +28,7 @@ pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
     builder.finish()
 }
 
-/// Whether a tree has something at `path`, or a file where one of its directories would be.
+/// Returns whether `tree` has an entry at `path`, or a file at one of its ancestors.
 fn is_taken(tree: &Tree, path: &RelPath) -> bool {
     let is_above = |file: &RelPath| {
         path.as_str().strip_prefix(file.as_str()).is_some_and(|rest| rest.starts_with('/'))

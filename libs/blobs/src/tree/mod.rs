@@ -1,7 +1,8 @@
-//! Trees: directories as Merkle nodes of content only, so that equal content has an equal digest.
+//! Directory trees as Merkle trees of content only, so that equal content has equal digests.
 //!
-//! A tree holds names, the executable bit, sizes and bytes; no times, owners or links. Every part of a
-//! tree is a chunk: directory nodes, the lists of a large file's chunks, and the bytes themselves.
+//! A tree holds names, the executable bit, sizes and data, but no timestamps, owners or links.
+//! Every part of a tree is a chunk: directory nodes, the chunk lists of large files, and the file
+//! data.
 
 mod build;
 mod completeness;
@@ -24,22 +25,23 @@ pub use walk::{Tree, TreeFile, TreeLimits, TreeWalk};
 
 use runyard_types::Digest;
 
-/// Why bytes are not a tree, or a tree is not acceptable.
+/// Why a tree is malformed or not acceptable.
 #[derive(Debug, thiserror::Error)]
 pub enum TreeError {
-    /// A node's bytes are not a canonical node.
+    /// A node is not canonically encoded.
     #[error("node {node} is not a tree: {why}")]
     Malformed { node: Digest, why: &'static str },
-    /// A name inside the tree could escape or confuse.
+    /// A name in the tree is invalid or could escape its directory.
     #[error("the tree has an evil name")]
     Name(#[from] NameError),
-    /// The tree is larger than allowed.
+    /// The tree exceeds a limit.
     #[error("the tree has more than {limit} {what}")]
     TooLarge { what: &'static str, limit: u64 },
-    /// Two entries want the same path.
+    /// Two entries have the same path.
     #[error("`{0}` is named twice, or is a file as well as a directory")]
     Duplicate(String),
-    /// The same of two trees that were to become one, by their places among those that were given.
+    /// Two trees being merged conflict at `path`. `first` and `second` are their positions in the
+    /// input.
     #[error("both of the trees {first} and {second} have `{path}`")]
     Clash { path: String, first: usize, second: usize },
 }

@@ -1,13 +1,13 @@
-//! Names and relative paths that may stand in a tree.
+//! Validation of the names and relative paths allowed in a tree.
 
 use std::fmt;
 
-/// Bytes of the longest name that file systems take.
+/// The longest name that file systems accept, in bytes.
 const NAME_BYTES_MAX: usize = 255;
-/// Bytes of the longest path, well within Linux' `PATH_MAX`.
+/// Maximum path length in bytes; well below Linux's `PATH_MAX`.
 pub(super) const PATH_BYTES_MAX: usize = 3_000;
 
-/// Why a name or path was refused. Texts are shown escaped and shortened.
+/// Why a name or path was rejected. The offending text is escaped and truncated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("`{0}` is absolute; write a path relative to the working directory")]
@@ -28,7 +28,8 @@ pub(crate) fn shown(text: &str) -> String {
     text.chars().take(120).flat_map(char::escape_default).collect()
 }
 
-/// Checks one name: not empty, `.` or `..`, at most 255 bytes, neither `/` nor NUL in it.
+/// Validates one path component. It must not be empty, `.` or `..`, exceed 255 bytes, or contain
+/// `/` or NUL.
 pub fn check_name(name: &str) -> Result<(), NameError> {
     if name.contains('\0') {
         return Err(NameError::Nul(shown(name)));
@@ -45,13 +46,16 @@ pub fn check_name(name: &str) -> Result<(), NameError> {
     Ok(())
 }
 
-/// A path below some directory, each part of which is a checked name. Empty: the directory itself.
+/// A relative path whose components are all valid names. The empty path is the base directory
+/// itself.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct RelPath(String);
 
 impl RelPath {
-    /// Checks a path that a person or program wrote. A leading `./`, single `.` parts and a trailing `/`
-    /// are dropped; absolute paths, `..` and NUL are refused. Nothing is percent-decoded.
+    /// Parses and validates a path from a user or program.
+    ///
+    /// Drops a leading `./`, `.` components and a trailing `/`. Rejects absolute paths, `..` and
+    /// NUL. Does not percent-decode.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         if text.starts_with('/') {
             return Err(NameError::Absolute(shown(text)));
@@ -68,7 +72,7 @@ impl RelPath {
         Ok(path)
     }
 
-    /// The path of `name` in this directory.
+    /// Returns this path with `name` appended.
     pub fn join(&self, name: &str) -> Result<Self, NameError> {
         check_name(name)?;
         if self.0.len() + 1 + name.len() > PATH_BYTES_MAX {
@@ -77,19 +81,19 @@ impl RelPath {
         Ok(Self(if self.0.is_empty() { name.to_owned() } else { format!("{}/{name}", self.0) }))
     }
 
-    /// The path as text, without a leading or trailing `/`.
+    /// Returns the path as a string, without a leading or trailing `/`.
     pub fn as_str(&self) -> &str {
         &self.0
     }
-    /// Whether it names the directory itself.
+    /// Returns whether this is the empty path, meaning the base directory itself.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-    /// Its names, from the top.
+    /// Iterates over the path's components, from first to last.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.split('/').filter(|name| !name.is_empty())
     }
-    /// The directory it lies in, and its last name; `None` for the directory itself.
+    /// Returns the parent path and the last component, or `None` for the empty path.
     pub fn split(&self) -> Option<(RelPath, &str)> {
         match self.0.rsplit_once('/') {
             _ if self.0.is_empty() => None,
@@ -136,7 +140,7 @@ mod tests {
 
     #[test]
     fn a10_what_looks_encoded_is_just_a_name() {
-        // Decoding is the caller's, once; here `%2e%2e` and backslashes are characters of a name.
+        // The caller decodes, exactly once. Here `%2e%2e` and backslashes are ordinary characters.
         for odd in ["%2e%2e", "%252e%252e/x", "..\\..\\x", "...", "a;b"] {
             let path = RelPath::parse(odd).expect(odd);
             assert!(path.names().all(|name| name != ".."));

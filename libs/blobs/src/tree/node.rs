@@ -1,8 +1,8 @@
-//! The canonical bytes of a directory.
+//! The canonical encoding of a directory node.
 //!
 //! ```text
-//! node  = 1 entry*                      (sorted by name, strictly)
-//!       | 2 content                     (the bytes of a node of form 1, too large for one chunk)
+//! node  = 1 entry*    (strictly sorted by name)
+//!       | 2 content   (refers to a node of form 1 that is too large for one chunk)
 //! entry = kind:u8 name_len:u16 name digest:32 [size:u64 depth:u8, for files]
 //! kind  = 0 file, 1 executable file, 2 directory
 //! ```
@@ -17,14 +17,14 @@ use crate::chunk::{Chunk, WHOLE_BYTES_MAX, cut_bytes};
 const PLAIN: u8 = 1;
 const INDIRECT: u8 = 2;
 
-/// What an entry is.
+/// The type and content of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DirEntryKind {
     File {
         executable: bool,
         content: ContentRef,
     },
-    /// The digest of the directory's node.
+    /// A subdirectory, given by the digest of its node.
     Dir(Digest),
 }
 
@@ -39,11 +39,11 @@ pub struct DirEntry {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum TreeNode {
     Entries(Vec<DirEntry>),
-    /// The entries are these bytes.
+    /// A large directory whose entries are stored in the referenced content.
     Indirect(ContentRef),
 }
 
-/// Encodes a directory whose entries are sorted; all chunks it takes are appended to `chunks`.
+/// Encodes a directory and appends the resulting chunks to `chunks`. The entries must be sorted.
 pub fn encode_dir(
     entries: &[DirEntry],
     chunks: &mut Vec<Chunk>,
@@ -85,7 +85,7 @@ fn write_content(content: &ContentRef, out: &mut Vec<u8>) {
     out.push(content.depth);
 }
 
-/// Decodes a directory that fits one chunk; strict: one content has one encoding.
+/// Decodes a directory that fits in one chunk. Accepts only the canonical encoding.
 pub fn decode_dir(bytes: &Bytes) -> Result<Vec<DirEntry>, &'static str> {
     match decode_node(bytes.clone())? {
         TreeNode::Entries(entries) => Ok(entries),
@@ -110,7 +110,7 @@ pub(super) fn decode_node(mut bytes: Bytes) -> Result<TreeNode, &'static str> {
     }
 }
 
-/// The bytes behind an indirect node, which are a node of the plain form.
+/// Decodes the content that an indirect node refers to, which must be a plain node.
 pub(super) fn decode_plain(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
     if bytes.is_empty() || bytes.get_u8() != PLAIN {
         return Err("an indirect directory leads to no plain one");
@@ -189,7 +189,7 @@ mod tests {
         }
         assert!(decode_dir(&raw(&[file("b", 1), file("a", 1)])).is_err(), "unsorted");
         assert!(decode_dir(&raw(&[file("a", 1), file("a", 1)])).is_err(), "twice");
-        // There is no kind for links, pipes and devices, nor for a file with a setuid bit.
+        // No kind exists for links, pipes, devices or setuid files.
         for kind in 3..=u8::MAX {
             let mut odd = raw(&[file("a", 1)]).to_vec();
             odd[1] = kind;
@@ -210,7 +210,7 @@ mod tests {
             if plain && !bytes.is_empty() { bytes[0] = PLAIN; }
             let bytes = Bytes::from(bytes);
             if let Ok(TreeNode::Entries(entries)) = decode_node(bytes.clone()) {
-                // Canonical: what decodes, encodes to the same bytes.
+                // The encoding is canonical: anything that decodes re-encodes to the same bytes.
                 let mut again = vec![PLAIN];
                 entries.iter().for_each(|entry| write_entry(entry, &mut again));
                 prop_assert_eq!(again, bytes);

@@ -1,4 +1,4 @@
-//! Reading trees and files from a source of chunks that answers at once.
+//! Reads trees and files from a synchronous chunk source.
 
 use std::collections::HashMap;
 
@@ -7,15 +7,15 @@ use runyard_types::Digest;
 
 use super::{RelPath, Tree, TreeError, TreeFile, TreeLimits, TreeWalk};
 
-/// A store that has chunks at hand. What it answers is verified.
+/// A synchronous source of verified chunks.
 pub trait ChunkSource {
-    /// Why a chunk could not be had.
+    /// The error returned when a chunk cannot be read.
     type Error: From<TreeError>;
-    /// The bytes of a chunk.
+    /// Returns a chunk's data.
     fn chunk(&self, id: &Digest) -> Result<Bytes, Self::Error>;
 }
 
-/// Reads the tree at `root`, without its files' bytes.
+/// Reads the structure of the tree at `root`, without file contents.
 pub fn read_tree<S: ChunkSource>(
     source: &S,
     root: Digest,
@@ -35,7 +35,7 @@ pub fn read_tree<S: ChunkSource>(
     }
 }
 
-/// Reads a file's bytes, at most `bytes_max` of them.
+/// Reads a whole file into memory. Fails if it is larger than `bytes_max`.
 pub fn read_file<S: ChunkSource>(
     source: &S,
     file: &TreeFile,
@@ -67,7 +67,7 @@ impl Tree {
         read_tree(source, root, limits)
     }
 
-    /// The bytes of the file at `path`, or `None` if there is none.
+    /// Reads the file at `path`, or returns `None` if there is no such file.
     pub fn read<S: ChunkSource>(
         &self,
         source: &S,

@@ -1,5 +1,5 @@
-//! Reading a tree without doing the reading: the walk says which chunks it needs, round by round, and
-//! whoever has a store or a connection supplies them.
+//! A sans-I/O tree reader. In each round the walk lists the chunks that it needs, and the caller
+//! supplies them from a store or a connection.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -11,20 +11,21 @@ use super::node::{TreeNode, decode_node, decode_plain};
 use super::{ContentRef, DirEntryKind, RelPath, TreeError};
 use crate::chunk::ChunkRef;
 
-/// What a tree may hold before it is refused, so that a small evil one cannot unfold without end.
+/// Limits on a tree's expanded size, so that a small malicious tree cannot expand without bound.
 #[derive(Debug, Clone, Copy)]
 pub struct TreeLimits {
-    /// Files, directories and chunks in all.
+    /// Maximum total number of files, directories and chunks.
     pub entries: u64,
-    /// Bytes of all files.
+    /// Maximum total size of all files in bytes.
     pub bytes: u64,
-    /// Bytes of all paths: a node that is named often is small itself, its paths are not.
+    /// Maximum total length of all paths in bytes. A small node that is referenced often can
+    /// produce many paths.
     pub path_bytes: u64,
-    /// Directories within each other.
+    /// Maximum directory nesting depth.
     pub depth: usize,
 }
 
-/// Bytes of the largest directory, encoded; it is read into memory whole.
+/// Maximum encoded size of a directory, which is read into memory whole.
 pub(super) const DIR_BYTES_MAX: u64 = 256 << 20;
 
 impl Default for TreeLimits {
@@ -33,39 +34,39 @@ impl Default for TreeLimits {
     }
 }
 
-/// A file of a tree.
+/// A file in a tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TreeFile {
     pub path: RelPath,
     pub executable: bool,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Its bytes, in order.
+    /// The file's chunks, in order.
     pub chunks: Vec<ChunkRef>,
 }
 
-/// A tree that was read whole, without its files' bytes.
+/// The complete structure of a tree, without file contents.
 #[derive(Debug, Clone)]
 pub struct Tree {
     pub root: Digest,
-    /// All directories but the root, parents before children.
+    /// All directories except the root, parents before children.
     pub dirs: Vec<RelPath>,
     /// All files, sorted by path.
     pub files: Vec<TreeFile>,
-    /// The chunks of nodes and lists.
+    /// The digests of all directory nodes and chunk lists.
     pub nodes: BTreeSet<Digest>,
 }
 
 impl Tree {
-    /// Bytes of all files.
+    /// Returns the total size of all files in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.size).sum()
     }
-    /// The file at `path`.
+    /// Returns the file at `path`, if any.
     pub fn file(&self, path: &RelPath) -> Option<&TreeFile> {
         self.files.binary_search_by(|file| file.path.cmp(path)).ok().map(|at| &self.files[at])
     }
-    /// The files at or below `path`; all for the empty path.
+    /// Iterates over the files at or below `path`. The empty path matches all files.
     pub fn list<'a>(&'a self, path: &'a RelPath) -> impl Iterator<Item = &'a TreeFile> {
         self.files.iter().filter(move |file| {
             path.is_empty()
@@ -77,21 +78,21 @@ impl Tree {
                     .is_some_and(|r| r.starts_with('/'))
         })
     }
-    /// Every chunk of the tree once: nodes, lists and files.
+    /// Returns the set of all the tree's chunks: nodes, lists and file data.
     pub fn all_chunks(&self) -> BTreeSet<Digest> {
         let files = self.files.iter().flat_map(|file| file.chunks.iter().map(|chunk| chunk.id));
         self.nodes.iter().copied().chain(files).collect()
     }
 }
 
-/// Where a pending content's bytes go.
+/// The entry whose content is being resolved.
 #[derive(Debug)]
 enum ContentOwner {
     File {
         path: RelPath,
         executable: bool,
     },
-    /// An indirect directory: its bytes are needed as well.
+    /// An indirect directory, whose data must be fetched too.
     Dir {
         path: RelPath,
         depth: usize,
@@ -105,7 +106,7 @@ enum PendingFetch {
         depth: usize,
         node: Digest,
     },
-    /// Lists yet to be opened: `parts` all have the same depth.
+    /// Chunk lists still to be read. All of `parts` have the same depth.
     Lists {
         owner: ContentOwner,
         content: ContentRef,
@@ -121,7 +122,7 @@ enum PendingFetch {
     },
 }
 
-/// A tree being read.
+/// The state of an incremental tree read.
 #[derive(Debug)]
 pub struct TreeWalk {
     limits: TreeLimits,
@@ -133,14 +134,14 @@ pub struct TreeWalk {
 }
 
 impl TreeWalk {
-    /// Begins at `root`.
+    /// Starts a walk at `root`.
     pub fn new(root: Digest, limits: TreeLimits) -> Self {
         let tree = Tree { root, dirs: Vec::new(), files: Vec::new(), nodes: BTreeSet::new() };
         let wanted = vec![PendingFetch::Dir { path: RelPath::default(), depth: 0, node: root }];
         Self { limits, tree, wanted, entries: 0, bytes: 0, path_bytes: 0 }
     }
 
-    /// The chunks of the next round, each once; empty when the tree is complete.
+    /// Returns the distinct chunks needed for the next round. Empty when the walk is complete.
     pub fn needs(&self) -> Vec<Digest> {
         let mut ids = BTreeSet::new();
         for wanted in &self.wanted {
@@ -156,7 +157,7 @@ impl TreeWalk {
         ids.into_iter().collect()
     }
 
-    /// Takes the chunks that [`Self::needs`] named; they are verified already.
+    /// Supplies the chunks that [`Self::needs`] returned. The caller must have verified them.
     pub fn supply(&mut self, chunks: &HashMap<Digest, Bytes>) -> Result<(), TreeError> {
         self.tree.nodes.extend(chunks.keys());
         for wanted in std::mem::take(&mut self.wanted) {
@@ -191,7 +192,7 @@ impl TreeWalk {
         Ok(())
     }
 
-    /// The tree, once nothing more is needed.
+    /// Returns the tree. Call only once no more chunks are needed.
     pub fn finish(mut self) -> Tree {
         debug_assert!(self.wanted.is_empty(), "the walk is not over");
         self.tree.files.sort_by(|a, b| a.path.cmp(&b.path));
@@ -247,7 +248,7 @@ impl TreeWalk {
             (0, Ok(0)) => Vec::new(),
             (0, Ok(len)) => vec![ChunkRef { id: content.id, len }],
             (0, Err(_)) => return Err(bad("one chunk cannot be that long")),
-            // The length of a list chunk is not known from outside, nor needed.
+            // A list chunk's length is neither known here nor needed.
             (_, _) => vec![ChunkRef { id: content.id, len: 0 }],
         };
         self.resolve(owner, content, root, content.depth)

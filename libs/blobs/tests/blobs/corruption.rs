@@ -1,4 +1,4 @@
-//! What the store makes of damage, of newer formats and of a system that fails: nothing good is lost by it.
+//! Tests that corruption, newer formats and I/O errors never make the store lose intact data.
 
 use std::path::{Path, PathBuf};
 
@@ -63,7 +63,8 @@ fn change(path: &Path, how: impl FnOnce(&mut Vec<u8>)) {
     fs_err::write(path, bytes).expect("writes");
 }
 
-/// A name that leads to itself: opening it fails with an error that says nothing about the file.
+/// Replaces `path` with a symlink loop, so that opening it fails with an error that does not imply
+/// corruption. Returns the original file's new path.
 fn unreadable(path: &Path) -> PathBuf {
     let aside = path.with_extension("elsewhere");
     fs_err::rename(path, &aside).expect("renames");
@@ -85,7 +86,7 @@ fn f41_a_pack_that_cannot_be_judged_now_fails_the_opening_and_stays() {
     upload(&store, &pack).expect("is whole");
     upload(&store, &other).expect("is whole");
     drop(store);
-    // The other one is damaged: it is not moved either, as long as the store does not open.
+    // The other pack is corrupt. It must not be quarantined while the store fails to open.
     let (path, damaged) = (pack_path(dir.path(), pack.id), pack_path(dir.path(), other.id));
     change(&damaged, |bytes| bytes.truncate(2_000));
     let aside = unreadable(&path);
@@ -96,7 +97,7 @@ fn f41_a_pack_that_cannot_be_judged_now_fails_the_opening_and_stays() {
     assert!(text.contains(&*path.to_string_lossy()) && text.contains("ulimit -n"), "{text}");
     assert_eq!(names(&packs_dir(dir.path())), before, "nothing was moved");
     readable(&path, &aside);
-    // Of a newer format, beginning and end.
+    // Set a newer format version in both header and footer.
     let len = pack.size as usize;
     let version = |header: u8, footer: u8| {
         change(&path, |bytes| (bytes[6], bytes[len - 8]) = (header, footer));
@@ -113,7 +114,7 @@ fn f41_a_pack_that_cannot_be_judged_now_fails_the_opening_and_stays() {
     assert_eq!(store.find_missing(&project(), &ids(&two)), ids(&two));
     assert!(damaged.with_extension("damaged").exists());
     drop(store);
-    // A flipped bit is damage, and no newer format.
+    // A flipped bit in one of the two counts as corruption, not as a newer format.
     for (header, footer) in [(3, 1), (1, 3)] {
         version(header, footer);
         assert_eq!(open(dir.path()).chunk_count(&project()), 0);
@@ -121,7 +122,7 @@ fn f41_a_pack_that_cannot_be_judged_now_fails_the_opening_and_stays() {
     }
 }
 
-/// A store's journal with these chunks in it, each put by itself, and where the records end.
+/// Writes a journal with one put per chunk. Returns its path and the end offset of each record.
 fn journal(dir: &Path, chunks: &[Chunk]) -> (PathBuf, Vec<usize>) {
     let (store, path) = (open(dir), packs_dir(dir).join("0.journal"));
     let mut ends = Vec::new();
@@ -138,7 +139,7 @@ fn f41_a_rotten_byte_in_a_journal_costs_its_record_and_none_behind_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, ends) = journal(dir.path(), &chunks);
     let whole = fs_err::read(path).expect("reads");
-    // Every byte of the first two heads, and some of the rest.
+    // Corrupt every byte of the first two record headers, and a sample of the rest.
     for at in (0..150).chain((150..whole.len()).step_by(11)) {
         let dir = tempfile::tempdir().expect("a directory");
         fs_err::create_dir_all(packs_dir(dir.path())).expect("creates");
@@ -146,7 +147,7 @@ fn f41_a_rotten_byte_in_a_journal_costs_its_record_and_none_behind_it() {
         rotten[at] ^= 0x40;
         fs_err::write(packs_dir(dir.path()).join("0.journal"), rotten).expect("writes");
         if at == 6 {
-            // The version: better refused than taken for damage.
+            // The version byte: refusing to open is safer than treating it as corruption.
             assert!(matches!(LocalStore::open(dir.path()), Err(StoreError::Newer { .. })));
             continue;
         }
@@ -157,7 +158,7 @@ fn f41_a_rotten_byte_in_a_journal_costs_its_record_and_none_behind_it() {
             assert_eq!(read.is_ok(), hit != Some(n), "chunk {n}, byte {at}");
         }
         assert!(packs_dir(dir.path()).join("0.damaged").exists(), "byte {at}");
-        // What was lost is missing, and comes back.
+        // The lost chunk counts as missing and can be stored again.
         store.put_chunks(&project(), chunks.clone()).expect("is durable");
         assert_has(&store, &chunks);
     }
@@ -169,7 +170,7 @@ fn f41_a_newer_or_unreadable_journal_fails_the_opening_and_stays() {
     let chunks = chunks(1, &[50, 300]);
     let (path, _) = journal(dir.path(), &chunks);
     change(&path, |bytes| bytes[6] = 2);
-    // A journal before it is not made a pack of, and a damaged pack not set aside: nothing is changed.
+    // Nothing may change: no earlier journal is packed, and no corrupt pack is quarantined.
     let junk = pack_path(dir.path(), PackId::of_index(b"junk"));
     fs_err::write(&junk, b"junk").expect("writes");
     let before = names(&packs_dir(dir.path()));
@@ -203,7 +204,7 @@ fn f41_a_chunk_is_not_forgotten_because_reading_failed() {
     assert!(store.find_missing(&project(), &ids(&chunks)).is_empty());
     readable(&path, &aside);
     assert_has(&store, &chunks);
-    // One whose file is gone is lost indeed.
+    // A chunk whose file was deleted is really lost.
     drop(store);
     let store = open(dir.path());
     fs_err::remove_file(&path).expect("removes");
@@ -219,7 +220,8 @@ fn f41_a_chunk_is_not_forgotten_because_the_folder_was_away() {
     let store = open(&dir);
     let chunks = chunks(1, &[3_000, 4_000]);
     upload(&store, &pack_of(&chunks)).expect("is whole");
-    // As where it was mounted and is no more, without and with an empty folder in its place.
+    // Simulate an unmounted file system, first without and then with an empty directory in its
+    // place.
     fs_err::rename(&dir, &aside).expect("renames");
     for _ in 0..2 {
         let error = store.read_chunk(&project(), &chunks[0].id).expect_err("nothing is seen");
@@ -245,7 +247,7 @@ fn f41_a_tree_is_not_called_missing_while_a_pack_cannot_be_read() {
     assert!(store.has_tree(&project(), root).expect("answers"));
     drop(store);
     let store = open(dir.path());
-    // The copy in each pack in turn is damaged, for nobody says which one is read first.
+    // Corrupt the copy in each pack in turn, because the read order is unspecified.
     let paths = [first.id, second.id].map(|pack| pack_path(dir.path(), pack));
     let flip = |path: &Path| change(path, |bytes| bytes[8] ^= 1);
     for (damaged, other) in [(0, 1), (1, 0)] {
@@ -288,7 +290,7 @@ fn f41_a_damaged_pack_can_be_sent_anew() {
         assert_has(&store, &chunks[2..]);
         assert_eq!(upload(&store, &pack).expect("is taken again"), 3);
         assert!(store.pack_status(&project(), pack.id).expect("answers").complete);
-        // Those too whose damage nobody had noticed.
+        // The upload also repairs chunks whose corruption had not been detected.
         assert_has(&store, &chunks);
         assert_eq!(names(&packs_dir(dir.path())), [format!("{}.pack", pack.id)]);
         drop(store);
@@ -303,7 +305,8 @@ fn f40_a_part_that_is_not_its_packs_does_not_stop_the_true_sender() {
     store.put_chunks(&project(), chunks(2, &[100])).expect("the project is there");
     let pack = pack_of(&chunks(1, &[9_000]));
     let bytes = pack.parts.concat();
-    // Longer than the pack, and from its beginning other bytes.
+    // Two bad partial uploads: one longer than the pack, and one with different content from the
+    // start.
     for part in [[&bytes[..], b"more"].concat(), noise(5, 15_000)] {
         drop(store);
         let name = format!("projects/default/uploads/{}.part", pack.id);
@@ -343,12 +346,13 @@ fn f40_unfinished_uploads_take_no_more_room_than_they_may() {
     }
     drop(busy);
     assert_eq!(bytes(), 20_000);
-    // The youngest is there for its sender.
+    // The newest partial upload can still be resumed.
     let left = store.pack_status(&project(), pack(19).id).expect("answers");
     assert_eq!(left.received_bytes, 10_000);
 }
 
-/// A store of an earlier version names its packs by the SHA-256 of the whole file: a name is only a name.
+/// Earlier versions named packs by the SHA-256 of the whole file. Reading a pack must not depend on
+/// its name.
 #[test]
 fn a_pack_by_another_name_is_read_and_stays() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -359,7 +363,7 @@ fn a_pack_by_another_name_is_read_and_stays() {
     fs_err::rename(pack_path(dir.path(), pack.id), &old).expect("renames");
     let store = open(dir.path());
     assert_has(&store, &chunks);
-    // Sent once more, by whoever does not know that it is there, it does no harm.
+    // Uploading the same pack again under its new name is harmless.
     assert_eq!(upload(&store, &pack).expect("is taken"), 2);
     drop(store);
     assert_has(&open(dir.path()), &chunks);

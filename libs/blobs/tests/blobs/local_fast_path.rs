@@ -1,4 +1,5 @@
-//! Client and store on one machine: bytes move through the store's own files, as safely as over the wire.
+//! Tests that the local fast path, for a client on the store's machine, is as safe as a network
+//! transfer.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -6,7 +7,7 @@ use std::sync::atomic::Ordering;
 use crate::common::{Served, contents, noise, path, project, serve, write};
 use runyard_blobs::{BlobCache, Downloader, Uploader};
 
-/// A server that offers its files, and a folder with a file of each kind.
+/// Returns a server with the local fast path enabled, and a directory with one file of each kind.
 async fn beside() -> (Served, PathBuf) {
     let served = serve().await;
     served.faults.beside.store(true, Ordering::SeqCst);
@@ -38,7 +39,7 @@ async fn bytes_move_through_the_stores_files_and_come_back() {
     assert!(published.uploaded_bytes > 40 << 20, "{published:?}");
     assert!(served.store.has_tree(&project(), published.root).expect("answers"));
     assert!(files(&served, "uploads").is_empty());
-    // Nothing but the tree's nodes comes over the wire, where it would be damaged.
+    // Only the tree's nodes use the network. File data sent that way would now be corrupted.
     let download = Downloader::new(served.remote.clone());
     let tree = download.tree(published.root).await.expect("reads");
     served.faults.flips.store(usize::MAX, Ordering::SeqCst);
@@ -46,7 +47,7 @@ async fn bytes_move_through_the_stores_files_and_come_back() {
     let fetched = download.fetch_tree(&tree, &path(""), &to).await.expect("fetches");
     assert_eq!(contents(&to), contents(&from));
     assert_eq!((fetched.files, fetched.bytes), (published.files, published.bytes));
-    // The same over the wire alone.
+    // Repeat with the fast path disabled.
     served.faults.flips.store(0, Ordering::SeqCst);
     let to = served.dir.path().join("wire");
     let download = Downloader::new(served.remote.clone().over_wire());
@@ -72,12 +73,12 @@ async fn f41_what_is_damaged_in_the_stores_files_never_arrives() {
     assert_eq!(contents(&to), contents(&from));
 }
 
-/// What a writer left who died in the middle, and what another put there.
+/// Covers partial packs left by a writer that died, and partial packs with wrong content.
 #[tokio::test(flavor = "multi_thread")]
 async fn f40_a_pack_that_was_written_in_part_or_wrongly_is_sent_all_the_same() {
     let (served, from) = beside().await;
     let upload = Uploader::new(served.remote.clone());
-    // The packs' names are found out by another store.
+    // Publish to a second store to learn the packs' names.
     let (other, _) = beside().await;
     let root = Uploader::new(other.remote.clone()).publish_dir(&from, &path("")).await;
     let root = root.expect("publishes").root;
@@ -108,7 +109,7 @@ async fn a_store_whose_files_cannot_be_used_is_spoken_to_over_the_wire() {
     let (served, from) = beside().await;
     let upload = Uploader::new(served.remote.clone());
     let root = upload.publish_dir(&from, &path("")).await.expect("publishes").root;
-    // Links in the place of packs are not followed: the name might lead anywhere.
+    // The client does not follow symlinks in place of packs, because they could lead anywhere.
     let packs: Vec<PathBuf> = files(&served, "packs");
     for pack in packs.iter().filter(|path| path.extension().is_some_and(|e| e == "pack")) {
         let aside = pack.with_extension("aside");
@@ -128,7 +129,7 @@ async fn beside_the_store_no_file_is_kept_twice() {
     let (served, from) = beside().await;
     let upload = Uploader::new(served.remote.clone());
     let root = upload.publish_dir(&from, &path("")).await.expect("publishes").root;
-    // A file system that cannot share blocks: where it can, a second copy costs nothing and is kept.
+    // Use a file system without reflinks. With them, a second copy is free and would be cached.
     let memory = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
     let cache = BlobCache::open(memory.path(), 1 << 30).expect("opens");
     let download = Downloader::new(served.remote.clone()).with_cache(cache.clone());

@@ -1,4 +1,5 @@
-//! One store that several have open: whoever writes last has all that was ever acknowledged.
+//! Tests of a store shared by several coordinators: the latest writer has every write that was ever
+//! acknowledged.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -80,13 +81,13 @@ fn f12_a_writer_that_was_overtaken_acknowledges_nothing_and_its_successor_has_al
     old.ac_put(&project(), &Digest::of(b"key"), b"old").expect("puts");
     let half = pack_of(&[chunk(4, 70_000)]);
     let half_sent = begin(&old, &half).expect("takes the bytes");
-    // It stands still now, and another one goes on.
+    // The old writer stalls and another takes over.
     new.take_over(4).expect("takes over");
     assert_has(&new, [&small, &packed]);
     assert_eq!(new.ac_get(&project(), &Digest::of(b"key")), Some(b"old".to_vec()));
     assert_eq!(new.pack_status(&project(), half.id).expect("answers").received_bytes, 0);
     new.put_chunks(&project(), vec![late.clone()]).expect("is durable");
-    // And wakes up.
+    // The old writer wakes up.
     assert!(is_fenced(half_sent.finish()));
     for chunk in [&small, &packed, &chunk(5, 300)] {
         assert!(is_fenced(old.put_chunks(&project(), vec![chunk.clone()])), "new or known");
@@ -97,7 +98,7 @@ fn f12_a_writer_that_was_overtaken_acknowledges_nothing_and_its_successor_has_al
     assert!(is_fenced(
         old.put_chunks(&ProjectName::new("other").expect("a name"), vec![late.clone()])
     ));
-    // What it began under its old term stays refused when it leads again.
+    // Uploads started in the old term are still rejected when the same coordinator leads again.
     let begun = begin(&new, &half).expect("takes the bytes");
     old.resign(3);
     old.take_over(6).expect("takes over");
@@ -124,7 +125,7 @@ fn a_follower_sees_what_the_leader_packs_and_a_writer_that_resigned_writes_no_mo
     assert!(follower.find_missing(&project(), &[chunk(3, 3_000).id]).is_empty());
     leader.resign(1);
     assert!(is_fenced(leader.put_chunks(&project(), vec![chunk(9, 9)])));
-    // A take-over that ends when its term is over leads nobody astray.
+    // A takeover that completes after its term has ended does not allow writes.
     leader.resign(4);
     assert!(is_fenced(leader.take_over(4)));
     assert!(is_fenced(leader.put_chunks(&project(), vec![chunk(9, 9)])));
@@ -138,7 +139,8 @@ fn a_store_goes_from_one_to_several_and_back_with_all_it_has() {
     let (first, second, third) = (chunk(1, 900), chunk(2, 800), chunk(3, 700));
     let alone = LocalStore::open(dir.path()).expect("opens");
     alone.put_chunks(&project(), vec![first.clone()]).expect("is durable");
-    // Who follows reads, whoever writes: a leader of a version that kept the store to itself, too.
+    // Followers can open the store regardless of the writer, even if that is an older leader that
+    // locks it exclusively.
     let (one, two) = (share(dir.path(), 1), share(dir.path(), 2));
     assert!(matches!(one.take_over(8), Err(StoreError::InUse(_))));
     drop(alone);
@@ -146,7 +148,7 @@ fn a_store_goes_from_one_to_several_and_back_with_all_it_has() {
     assert!(matches!(LocalStore::open(dir.path()), Err(StoreError::InUse(_))));
     assert_has(&one, [&first]);
     one.put_chunks(&project(), vec![second.clone()]).expect("is durable");
-    // A version that does not know of several would not see that.
+    // The format changes, because a version without shared stores would miss that write.
     let format = fs_err::read_to_string(dir.path().join("format")).expect("reads");
     assert_eq!(format, "runyard blobs 2\n");
     drop((one, two));
@@ -160,7 +162,7 @@ fn a_store_goes_from_one_to_several_and_back_with_all_it_has() {
     assert_has(&one, [&first, &second, &third]);
 }
 
-/// One that is alone holds the store's lock, one that leads has a fence: who only looks needs neither.
+/// A standalone writer holds the lock and a leader holds the fence. A read-only view needs neither.
 #[test]
 fn a_store_that_is_written_to_can_be_looked_into_and_nothing_changes_there() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -206,7 +208,7 @@ fn a_damaged_pack_of_a_shared_store_stays_until_it_is_sent_anew() {
     two.look().expect("looks");
     two.look().expect("looks again");
     assert_eq!(two.chunk_count(&project()), 0);
-    // The one that writes takes it again, while the other one knows it as damaged.
+    // The writer receives the pack again while the follower still considers it corrupt.
     fs_err::write(&path, &whole).expect("writes");
     two.take_over(2).expect("takes over");
     assert_has(&two, &chunks);
@@ -230,7 +232,7 @@ fn f12_an_empty_folder_in_the_place_of_the_shared_one_is_no_new_store() {
     for store in [&one, &two] {
         store.reach().expect("it is there");
     }
-    // As where it was mounted and is no more.
+    // Simulate an unmounted file system.
     fs_err::rename(&dir, &aside).expect("renames");
     fs_err::create_dir(&dir).expect("creates");
     one.resign(1);
@@ -260,7 +262,8 @@ fn f12_a_leader_whose_folder_is_not_mounted_any_more_makes_no_new_project_below_
     assert!(is_fenced(store.put_chunks(&new, vec![small.clone()])));
     assert!(is_fenced(store.part_file(&new, packed.id)));
     assert!(is_fenced(store.ac_put(&new, &Digest::of(b"key"), b"value")));
-    // Not even a folder, by which the next try would find itself the writer.
+    // Not even a directory is created, which would make the next attempt consider itself the
+    // writer.
     assert_eq!(fs_err::read_dir(&dir).expect("lists").count(), 0);
     fs_err::remove_dir(&dir).expect("removes");
     fs_err::rename(&aside, &dir).expect("renames");
@@ -273,12 +276,12 @@ fn f12_a_leader_whose_folder_is_not_mounted_any_more_makes_no_new_project_below_
 #[derive(Debug, Clone)]
 enum Act {
     Put(usize),
-    /// A whole pack, or one whose end comes when others have acted.
+    /// Uploads a pack. If the flag is `false`, a later `Finish` completes it.
     Upload(usize, bool),
     Finish(usize),
     TakeOver(usize),
     Look(usize),
-    /// The process dies and starts again.
+    /// The process crashes and restarts.
     Restart(usize),
 }
 
@@ -297,7 +300,7 @@ fn act() -> impl Strategy<Value = Act> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// Overtaken ones never learn of it, and go on.
+    /// Fenced writers are never notified, and keep trying to write.
     #[test]
     fn f12_whatever_was_acknowledged_is_at_the_newest_writer(acts in prop::collection::vec(act(), 1..40)) {
         let dir = tempfile::tempdir().expect("a directory");
@@ -327,7 +330,7 @@ proptest! {
                 }
                 Act::Finish(who) => {
                     let Some((upload, chunk)) = sending[who].pop() else { continue };
-                    // Of a term that may be over, though the same one leads.
+                    // The upload's term may have ended even if the same coordinator leads now.
                     if let Ok(1) = upload.finish() {
                         prop_assert_eq!(newest, Some(who));
                         acknowledged.push(chunk);
@@ -361,15 +364,15 @@ proptest! {
     }
 }
 
-/// Large puts, so that journals become packs all the time, and projects that are new, also while another one takes
-/// over, or the same one anew.
+/// Large puts keep converting journals to packs, and new projects keep being created, including
+/// during takeovers by another or the same coordinator.
 #[test]
 fn f12_writers_that_take_over_from_each_other_under_load_lose_nothing() {
     const LEN: usize = 3 << 20;
     const TERMS: u64 = 8;
     let dir = tempfile::tempdir().expect("a directory");
     let stores = [share(dir.path(), 0), share(dir.path(), 1)];
-    // Two terms each.
+    // Each coordinator leads two terms in a row.
     let leader = |term: u64| &stores[(term / 2 % 2) as usize];
     let (is_over, base) = (AtomicBool::new(false), noise(1, LEN));
     let write = |store: &LocalStore, who: u64| {
@@ -398,7 +401,7 @@ fn f12_writers_that_take_over_from_each_other_under_load_lose_nothing() {
         for term in 1..=TERMS {
             let store = leader(term);
             store.take_over(term).expect("takes over");
-            // Some journals' worth, and then in the middle of one.
+            // Write several journals' worth, and stop in the middle of one.
             let enough = store.chunk_count(&project()) + 5 + term as usize % 4;
             while store.chunk_count(&project()) < enough {
                 std::thread::yield_now();

@@ -1,4 +1,4 @@
-//! The store on disk: uploads that stop, damage, crashes, many at once.
+//! Tests of the on-disk store: interrupted uploads, corruption, crashes and concurrency.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -87,14 +87,14 @@ fn f40_an_upload_goes_on_after_a_cut_at_every_message() {
             if cut < 5 {
                 assert!(second.finish().is_err(), "it is not whole");
             }
-            // Overlapping what is there, as a client does that did not hear the last answer.
+            // Overlap the received data, like a client that missed the last response.
             let from = status.received_bytes.saturating_sub(77) as usize;
             second.append(from as u64, &bytes[from..]).expect("takes the rest");
             assert_eq!(second.finish().expect("is whole"), 4);
             assert_eq!(second.finish().expect("the same again"), 4);
             assert_has(&store, &chunks);
             assert!(store.pack_status(&project(), pack.id).expect("answers").complete);
-            // All of it once more, as after an answer that was lost.
+            // Upload the whole pack again, as after a lost response.
             drop(second);
             assert_eq!(upload(&store, &pack).expect("is whole"), 4);
         }
@@ -142,7 +142,7 @@ fn f41_an_upload_that_is_damaged_is_refused_where_it_is_and_begins_anew() {
     let error = upload.append(0, &bad).expect_err("a chunk is not what it says");
     assert!(error.to_string().contains(&chunks[1].id.to_string()), "{error}");
     assert_eq!(upload.status().expect("answers").received_bytes, 0);
-    // Damage at rest, between two processes: what lies there is not built upon.
+    // An upload does not resume from a partial file that was corrupted on disk.
     upload.append(0, &bytes[..15_000]).expect("takes it");
     drop(upload);
     let part = files(&dir.path().join("projects/default/uploads"), "part").pop().expect("a part");
@@ -156,7 +156,7 @@ fn f41_an_upload_that_is_damaged_is_refused_where_it_is_and_begins_anew() {
     assert!(store.find_missing(&project(), &ids(&chunks)).len() == 2, "not before its end");
     assert_eq!(upload.finish().expect("is whole"), 2);
     assert_has(&store, &chunks);
-    // A name that is not the index's.
+    // A pack ID that does not match the index.
     let id = PackId::of_index(b"another");
     let named = store.upload_pack(&project(), id, &pack.index, pack.size);
     assert!(matches!(named, Err(StoreError::BadPack { .. })));
@@ -174,7 +174,7 @@ fn f40_a_pack_that_is_not_what_it_says_is_never_visible() {
     let mut wrong = pack.clone();
     wrong.parts = vec![b"RYPACK\x01\x00junk".as_slice().into(), bytes[12..].to_vec().into()];
     assert!(matches!(upload(&store, &wrong), Err(StoreError::BadPack { source: None, .. })));
-    // The index has its digest, but a chunk's name is a lie.
+    // The index matches the pack ID, but one chunk does not match its digest.
     let liar = Chunk { id: Digest::of(b"something else"), data: noise(9, 700).into() };
     let lying = pack_of(&[good[0].clone(), liar.clone()]);
     assert!(matches!(upload(&store, &lying), Err(StoreError::BadPack { .. })));
@@ -190,7 +190,7 @@ fn f40_a_pack_that_is_not_what_it_says_is_never_visible() {
     drop(long);
     assert_eq!(store.find_missing(&project(), &[good[0].id, liar.id]).len(), 2);
     assert_eq!(files(&packs_dir(dir.path()), "pack").len(), 0);
-    // After all that the true pack is taken.
+    // The valid pack is still accepted afterwards.
     assert_eq!(upload(&store, &pack).expect("is whole"), 1);
     assert_has(&store, &good);
 }
@@ -214,7 +214,8 @@ fn f41_damage_at_rest_is_named_counts_as_missing_and_heals() {
     assert_eq!(store.find_missing(&project(), &ids(&chunks)), [chunks[0].id]);
     store.put_chunks(&project(), chunks.clone()).expect("stores it anew");
     assert_has(&store, &chunks);
-    // After a restart the damaged copy may be found first; the good one is searched for.
+    // After a restart the corrupt copy may be found first; the store then searches for the intact
+    // one.
     drop(store);
     let store = open(dir.path());
     assert_has(&store, &chunks);
@@ -235,7 +236,8 @@ fn a_run_is_what_lies_side_by_side_and_f41_damage_in_it_is_found() {
         runs.push(run.len());
         got.extend(run);
     }
-    // Within a mebibyte; then the rest of the pack; a journal's chunks by themselves; the absent one.
+    // Expected runs: the first mebibyte, the rest of the pack, the chunk in the journal, and the
+    // missing chunk.
     assert_eq!(runs, [6, 1, 1, 1]);
     assert!(matches!(got.pop(), Some(Err(StoreError::NotFound(_)))));
     for (chunk, data) in all.iter().zip(got) {
@@ -243,7 +245,7 @@ fn a_run_is_what_lies_side_by_side_and_f41_damage_in_it_is_found() {
     }
     assert_eq!(store.read_run(&project(), &[asked[1], asked[0]]).len(), 1, "not in that order");
     assert!(store.read_run(&project(), &[]).is_empty());
-    // One flipped byte: that chunk is named, its neighbours are right.
+    // With one flipped byte, only that chunk is reported as corrupt.
     let path = files(&packs_dir(dir.path()), "pack").pop().expect("a pack");
     let mut bytes = fs_err::read(&path).expect("reads");
     bytes[8 + 60_000 + 77] ^= 4;
@@ -285,13 +287,13 @@ fn f1_a_crash_at_every_byte_of_a_journal_keeps_what_was_acknowledged() {
     let whole = fs_err::read(journal()).expect("reads");
     fs_err::remove_file(journal()).expect("removes");
     for len in 0..=whole.len() {
-        // What lies behind the torn place is old, and is not what would have been written.
+        // The torn record is followed by stale data that differs from what would have been written.
         let old = [!whole.get(len).copied().unwrap_or(0); 40];
         for torn in [&whole[..len], &[&whole[..len], &old[..]].concat()] {
             let dir = tempfile::tempdir().expect("a directory");
             fs_err::create_dir_all(packs_dir(dir.path())).expect("creates");
             fs_err::write(packs_dir(dir.path()).join("0.journal"), torn).expect("writes");
-            // What a crash leaves beside it.
+            // A temporary file left by the crash.
             fs_err::write(packs_dir(dir.path()).join(".tmp-1-1"), "half").expect("writes");
             let store = open(dir.path());
             let durable = ends.iter().take_while(|&&end| end <= len).count();
@@ -356,7 +358,7 @@ fn a_tree_is_there_only_with_all_its_chunks() {
         store.put_chunks(&project, vec![last]).expect("is durable");
         assert!(store.has_tree(&project, tree.root).expect("answers"));
     }
-    // Deduplication and existence stay inside a project (A25).
+    // Deduplication and existence checks are scoped to a project (A25).
     let other = ProjectName::new("other").expect("a name");
     assert_eq!(store.find_missing(&other, &ids(&all)).len(), all.len());
     assert!(!store.has_tree(&other, tree.root).expect("answers"));
@@ -386,14 +388,15 @@ fn trees_become_one_unless_two_of_them_want_one_path() {
     assert_eq!(names, ["config", "shards/0", "shards/1"]);
     assert!(whole.dirs.contains(&crate::common::path("logs/own")));
 
-    // The same file, a file where others have a folder, and a folder where one has a file.
+    // Conflicts: the same file twice, a file in place of a directory, and a directory in place of a
+    // file.
     for (name, told) in [("config", "config"), ("shards", "shards"), ("config/own", "config")] {
         let third = tree(3, &[name], &[]);
         let error = store.merge_trees(&project(), &[second, first, third]).expect_err(name);
         let StoreError::Tree(TreeError::Clash { path, first, second }) = &*error else {
             panic!("{error:?}")
         };
-        // The first of those that have it.
+        // The error names the first tree that has the path.
         let earlier = usize::from(told == "config");
         assert_eq!((path.as_str(), *first, *second), (told, earlier, 2));
     }

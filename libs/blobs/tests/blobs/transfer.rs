@@ -1,4 +1,4 @@
-//! Publishing and fetching over a real connection, disturbed and undisturbed.
+//! Tests of publishing and fetching over a real connection, with and without injected faults.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -89,7 +89,7 @@ async fn one_percent_changed_sends_little_and_reads_little() {
     assert_eq!(third.unread_files, 495);
     let changed = 4 * 60_000 + 5 * 4_096;
     assert!(third.uploaded_bytes < 5 * changed, "{} for {changed}", third.uploaded_bytes);
-    // A fetch beside the old version takes from the cache what has not changed.
+    // With the old version cached, a fetch takes the unchanged chunks from the cache.
     let cache = BlobCache::open(&served.dir.path().join("cache"), 1 << 30).expect("opens");
     let download = Downloader::new(served.remote.clone()).with_cache(cache);
     download.fetch(first.root, &served.dir.path().join("old")).await.expect("fetches");
@@ -121,7 +121,7 @@ async fn f40_publishing_survives_a_cut_at_every_message() {
     let upload = Uploader::new(served.remote.clone());
     for cut in 0..8 {
         write(&from, "f", noise(cut as u64, 1_500_000));
-        // Two cuts in a row, at this message and, counted from there, at the one after.
+        // Abort the upload twice: after `cut` messages, then after one more.
         served.faults.cut_uploads.lock().expect("not poisoned").extend([cut, 1]);
         let published = upload.publish_dir(&from, &path("f")).await.expect("publishes");
         assert!(served.store.has_tree(&project(), published.root).expect("answers"));
@@ -250,7 +250,7 @@ async fn a11_evil_trees_write_nothing_outside() {
         assert!(matches!(error, TransferError::Tree(_)), "{name}: {error}");
         assert!(!to.exists(), "{name}: nothing was made");
     }
-    // A good tree, into a directory where a link lies in its way.
+    // A valid tree, fetched into a directory that has a symlink in its path.
     let mut chunks = vec![data.clone()];
     let inner = encode_dir(&[DirEntry { name: "x".into(), kind: file }], &mut chunks);
     let inner = DirEntryKind::Dir(inner.expect("encodes"));
@@ -262,7 +262,7 @@ async fn a11_evil_trees_write_nothing_outside() {
     std::os::unix::fs::symlink(&outside, to.join("d")).expect("links");
     assert!(download.fetch(root, &to).await.is_err());
     assert_eq!(fs_err::read_dir(&outside).expect("lists").count(), 0);
-    // A size that lies.
+    // A file whose declared size is wrong.
     let lying =
         DirEntryKind::File { executable: false, content: ContentRef { size: 5, ..content } };
     let mut chunks = vec![data];
@@ -294,7 +294,7 @@ async fn a11_what_stands_in_the_place_of_a_file_is_neither_followed_nor_written_
             "pipe" => mknod(&place, SFlag::S_IFIFO, Mode::S_IRWXU, 0).is_ok(),
             _ => mknod(&place, SFlag::S_IFCHR, Mode::S_IRWXU, makedev(1, 5)).is_ok(),
         };
-        // Only root makes devices.
+        // Only root can create device nodes.
         assert!(is_made || kind == "device" && !nix::unistd::geteuid().is_root(), "{kind}");
         assert!(!is_made || download.fetch(root, &to).await.is_err(), "{kind}");
     }
@@ -329,7 +329,7 @@ async fn a11_pipes_and_devices_stay_out_of_trees_and_setuid_bits_and_hard_links_
     ];
     for (kind, flag, device) in kinds {
         let odd = from.join("odd");
-        // Only root makes devices.
+        // Only root can create device nodes.
         if mknod(&odd, flag, Mode::S_IRWXU, device).is_err() {
             assert!(!nix::unistd::geteuid().is_root() && flag != SFlag::S_IFIFO, "{kind}");
             continue;
@@ -377,7 +377,7 @@ async fn single_files_lists_and_code_become_trees() {
     assert_eq!(names(some.expect("publishes").root), ["a.py", "data/x"]);
     let code = upload.snapshot_code(&from).await.expect("publishes");
     assert_eq!(names(code.root), [".gitignore", "a.py"]);
-    // Equal content has an equal digest, wherever it lies.
+    // Equal content has the same digest, regardless of its location.
     let twin = served.dir.path().join("twin");
     write(&twin, "x", "2");
     let twin = upload.publish_dir(&twin, &path("")).await.expect("publishes");
@@ -409,7 +409,7 @@ async fn a_link_within_the_code_arrives_as_a_copy() {
         assert!(file.symlink_metadata().expect(name).is_file());
         assert_eq!(fs_err::read_to_string(file).expect(name), text);
     }
-    // Data behind a link that a person names.
+    // A symlink that the user names explicitly is followed.
     std::os::unix::fs::symlink(from.join("lib"), served.dir.path().join("data")).expect("links");
     let data = upload.publish_named(&served.dir.path().join("data")).await.expect("publishes");
     let lib = upload.publish_dir(&from, &path("lib")).await.expect("publishes");
@@ -512,14 +512,15 @@ async fn a12_readers_that_never_read_are_cut_and_make_room() {
                 Err(refused) => break refused,
             }
         };
-        // On a busy machine the first may be cut before the last has come.
+        // On a busy machine the first stream may time out before the last is opened; retry with a
+        // longer timeout.
         if begun.elapsed() < silence {
             break (service, held, refused);
         }
         silence *= 4;
     };
     assert_eq!((refused.code(), held.len()), (Code::ResourceExhausted, 128));
-    // They read nothing, and still hold their answers; but their places are free again.
+    // The stalled clients still hold their streams, but the timeout has released their slots.
     let answer = tokio::time::timeout(silence + Duration::from_secs(60), async {
         loop {
             match ask(&service).await {
@@ -532,7 +533,7 @@ async fn a12_readers_that_never_read_are_cut_and_make_room() {
     let all: Vec<_> = answer.collect().await;
     assert_eq!(all.iter().filter(|part| part.is_ok()).count(), chunks.len());
     assert_eq!(all.len(), chunks.len(), "a reader that reads is not cut");
-    // One that reads at last is told that there is more.
+    // A client that finally reads gets an error, so it knows that the response is incomplete.
     let mut cut = 0;
     for late in held {
         let late: Vec<_> = late.collect().await;

@@ -1,5 +1,5 @@
-//! What publishing would send: files are read and cut as for it, the store is asked what it lacks, and
-//! nothing goes up.
+//! Dry run of publishing: chunks the files and asks the store which chunks it lacks, but uploads
+//! nothing.
 
 use std::path::Path;
 
@@ -14,29 +14,29 @@ use crate::chunk::Chunk;
 use crate::files::{FileListing, SkippedEntry, scan_code, scan_named};
 use crate::tree::RelPath;
 
-/// A tree that was not published.
+/// The result of a dry run of publishing a tree.
 #[derive(Debug, Clone)]
 pub struct MeasuredTree {
-    /// The digest that it would have.
+    /// The root digest that the tree would have.
     pub root: Digest,
-    /// Sorted by path.
+    /// The files, sorted by path.
     pub files: Vec<MeasuredFile>,
-    /// Bytes of all files.
+    /// Total size of all files in bytes.
     pub bytes: u64,
-    /// Bytes that the store lacks, before they are compressed.
+    /// Uncompressed size of the chunks that the store lacks.
     pub missing_bytes: u64,
-    /// What these would take there, and what would be sent.
+    /// Bytes that would be uploaded and stored for the missing chunks.
     pub packed_bytes: u64,
-    /// What a code snapshot leaves out because it is no file.
+    /// Entries that a code snapshot omits because they are not regular files.
     pub skipped: Vec<SkippedEntry>,
 }
 
-/// A file of such a tree.
+/// A file in a `MeasuredTree`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MeasuredFile {
     pub path: RelPath,
     pub executable: bool,
-    /// In order.
+    /// The file's chunks, in order.
     pub chunks: Vec<Digest>,
 }
 
@@ -87,7 +87,7 @@ impl Uploader {
         let ((read, tree), (), missing_bytes, (), packed_bytes) =
             futures::try_join!(reading, filtering, counting, packing, weighing)?;
         if let Some(file) = &self.stat_cache {
-            // What was read now need not be read when it is published.
+            // Update the stat cache, so that a later publish need not read these files again.
             self.remember(file, &mut cache, &read);
         }
         let bytes = read.iter().flat_map(|file| &file.chunks).map(|c| u64::from(c.len)).sum();

@@ -1,4 +1,4 @@
-//! Taking a project up: the index of all packs, and packs of what journals hold.
+//! Opening and recovering a project: indexes all packs and converts leftover journals to packs.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -17,23 +17,23 @@ use crate::store::index::ChunkFile;
 use crate::store::journal::{RecoveredJournal, is_gone, recover, refuse_newer};
 use crate::store::partial_uploads::sweep;
 
-/// A journal that a writer before left.
+/// A journal left by an earlier writer.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LeftoverJournal {
     number: u64,
     path: PathBuf,
-    /// Where it is kept if it is damaged.
+    /// The path to which the journal is moved if it is corrupt.
     aside: PathBuf,
 }
 
 impl ProjectStore {
-    /// Reads the indexes of packs that are new since the last look; `threads` at once.
+    /// Reads the indexes of packs added since the last scan, using `threads` threads.
     pub(in crate::store) fn look(&self, threads: usize) -> Result<(), StoreError> {
         let packs = self.packs_but(|pack| self.knows_pack(pack))?;
         for ((pack, path), entries) in packs.iter().zip(self.read_all(&packs, threads)?) {
             match entries {
                 Ok(entries) => self.find_pack(*pack, &entries),
-                // Whoever writes will see to it.
+                // The writer will deal with the corrupt pack.
                 Err(error) => {
                     tracing::error!(path = %path.display(), %error, "a pack is damaged");
                     let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
@@ -44,14 +44,15 @@ impl ProjectStore {
         Ok(())
     }
 
-    /// Learns what is there now, what `writer` has in the making among it, and changes nothing.
+    /// Indexes the project's current contents, including the journals of `writer`, without
+    /// modifying any files.
     pub(in crate::store) fn view(
         &self,
         writer: Option<FenceOwner>,
         threads: usize,
     ) -> Result<(), StoreError> {
         let folder = writer.map(|writer| fence::folder(&self.store).join(writer.to_string()));
-        // First journals, then packs: what moves meanwhile moves that way.
+        // Scan journals before packs, because data only moves from journals to packs.
         for journal in self.journals_left(&list(&self.packs)?, folder.as_slice())? {
             let is_alone = journal.path.parent() == Some(&self.packs);
             let term = writer.filter(|_| !is_alone).map_or(0, |writer| writer.term);
@@ -66,15 +67,17 @@ impl ProjectStore {
         self.look(threads)
     }
 
-    /// Begins to write by a claim: finds all that was ever acknowledged, and clears what was left unfinished in the
-    /// folders of writers `before`. What cannot be judged now, or by this version, fails it before anything is moved.
+    /// Starts writing under `claim`: recovers all acknowledged writes and cleans up after the
+    /// earlier writers in `before`.
+    ///
+    /// Fails before moving anything if a file is temporarily unreadable or has a newer format.
     pub(in crate::store) fn begin(
         &self,
         claim: &Arc<WriteClaim>,
         before: &[PathBuf],
         threads: usize,
     ) -> Result<Arc<ProjectWriter>, StoreError> {
-        // Others wait: what they would begin by is here soon.
+        // Concurrent callers wait here and then reuse the writer that this call creates.
         let mut current = self.writer.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(writer) = current.as_ref().filter(|writer| writer.is_for(claim)) {
             return Ok(writer.clone());
@@ -84,7 +87,7 @@ impl ProjectStore {
         for dir in [&self.packs, &making, &uploads] {
             make_dir(dir)?;
         }
-        // First journals, then packs: what moves meanwhile moves that way.
+        // Scan journals before packs, because data only moves from journals to packs.
         let among_packs = list(&self.packs)?;
         let journals = self.journals_left(&among_packs, before)?;
         for journal in &journals {
@@ -96,7 +99,8 @@ impl ProjectStore {
             is_gone |= !self.take_up(journal, &making)?;
         }
         if is_gone {
-            // Its writer, or another that takes over, made packs of it just now.
+            // The journal's writer, or another coordinator taking over, has just converted it to
+            // packs.
             self.take_packs(claim, threads)?;
         }
         if self.is_loose.load(Ordering::Acquire) {
@@ -125,13 +129,15 @@ impl ProjectStore {
         let all = list(&self.packs)?.into_iter();
         let packs = all.filter_map(|(name, path)| Some((id(&name)?, path)));
         let mut packs: Vec<_> = packs.filter(|(pack, _)| !is_known(*pack)).collect();
-        // The same order at every opening, so that a chunk in two packs is read from the same one.
+        // Sort, so that a chunk stored in two packs is read from the same one after every restart.
         packs.sort();
         Ok(packs)
     }
 
-    /// The indexes of packs, in their order, or how they are damaged. One that cannot be judged fails all: out of sight,
-    /// it would count as lost, and what it holds would soon be refused as missing.
+    /// Returns each pack's index or corruption error, in order.
+    ///
+    /// Fails as a whole if a pack is temporarily unreadable or has a newer format. Skipping that
+    /// pack would treat it as lost, and its chunks would be reported as missing.
     fn read_all(
         &self,
         packs: &[(PackId, PathBuf)],
@@ -146,14 +152,16 @@ impl ProjectStore {
         Ok(read)
     }
 
-    /// Reads the indexes of all packs that are not known for good, and sets aside what is damaged.
+    /// Reads the indexes of all packs not already known to be intact. A standalone coordinator
+    /// quarantines corrupt packs.
     fn take_packs(&self, claim: &WriteClaim, threads: usize) -> Result<(), StoreError> {
-        // One that was found damaged may have been sent anew, to another writer.
+        // A pack found corrupt earlier may have been uploaded again to another writer.
         let packs = self.packs_but(|pack| self.has_pack(pack))?;
         for ((pack, path), entries) in packs.iter().zip(self.read_all(&packs, threads)?) {
             match entries {
                 Ok(entries) => self.find_pack(*pack, &entries),
-                // Another one may have put a good one in its place since. It stays until it is sent anew.
+                // Another writer may have replaced it with a good copy since. Leave it until it is
+                // uploaded again.
                 Err(error) if claim.is_shared() => {
                     tracing::error!(path = %path.display(), %error, "a pack is damaged");
                 }
@@ -163,7 +171,8 @@ impl ProjectStore {
         Ok(())
     }
 
-    /// The journals of a coordinator alone, which lie among the packs, and those of each writer before.
+    /// Returns the journals of a standalone coordinator, which are in the packs directory, and
+    /// those of each earlier writer.
     fn journals_left(
         &self,
         among_packs: &DirListing,
@@ -189,7 +198,8 @@ impl ProjectStore {
         Ok(left)
     }
 
-    /// Makes packs of what an earlier writer put into a journal; false if the journal is gone.
+    /// Converts an earlier writer's journal to packs. Returns `false` if the journal no longer
+    /// exists.
     fn take_up(&self, journal: &LeftoverJournal, making: &Path) -> Result<bool, StoreError> {
         let path = &journal.path;
         let recovered = match recover(path) {
@@ -214,20 +224,21 @@ impl ProjectStore {
             remove(path)
         };
         match cleared {
-            // Two may take over at once.
+            // Two coordinators may be taking over at the same time.
             Err(error) if is_gone(&error) => Ok(true),
             cleared => cleared.map(|()| true).map_err(StoreError::io("clear away", path)),
         }
     }
 
-    /// Removes what a coordinator alone left unfinished. Packs that arrived in part are for itself to go on with.
+    /// Removes a standalone coordinator's unfinished files. Its partial uploads are kept for
+    /// resumption only while the store remains standalone.
     fn sweep_unfinished(
         &self,
         among_packs: &DirListing,
         claim: &WriteClaim,
     ) -> Result<(), StoreError> {
         for (_, path) in among_packs.iter().filter(|(name, _)| name.starts_with(TEMP_PREFIX)) {
-            // What stays now goes the next time.
+            // A file that cannot be removed is retried next time.
             let _ = remove(path);
         }
         let bytes_max = if claim.is_shared() { 0 } else { self.options.part_bytes_max };
@@ -264,7 +275,8 @@ fn read_footers(packs: &[(PackId, PathBuf)], threads: usize) -> PackIndexResults
     })
 }
 
-/// Tells a pack that is damaged from one that cannot be judged now or by this version.
+/// Separates corruption (the inner error) from packs that are temporarily unreadable or have a
+/// newer format (the outer error).
 fn damage_or_refusal<T>(
     path: &Path,
     read: Result<T, PackError>,
@@ -280,7 +292,7 @@ fn damage_or_refusal<T>(
     }
 }
 
-/// A pack that cannot be understood is moved out of the way, so that its chunks count as missing.
+/// Quarantines a corrupt pack by renaming it, so that its chunks count as missing.
 fn set_aside(path: &Path, error: &PackError) {
     tracing::error!(path = %path.display(), %error, "a pack is damaged; set aside");
     if let Err(error) = rename(path, &path.with_extension("damaged")) {

@@ -1,4 +1,4 @@
-//! Reading chunks back, alone or by the run.
+//! Reads a project's chunks, singly or in runs of adjacent chunks.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -15,18 +15,22 @@ use crate::store::StoreError;
 use crate::store::index::ChunkFile;
 use crate::store::journal::journal_path;
 
-/// Files of packs that are kept open for reading.
+/// Maximum number of pack and journal files kept open for reading.
 const OPEN_FILES_MAX: usize = 32;
 impl ProjectStore {
-    /// A chunk's verified bytes. Other packs are searched for one that is damaged, and if none has it, it is
-    /// forgotten; when the operating system fails (no file can be opened any more, or the folder of all is out of
-    /// reach, say), a copy may well be good, and the error says so ([`StoreError::is_transient`]).
+    /// Reads and verifies a chunk.
+    ///
+    /// If the chunk is corrupt, searches other packs for a copy, and removes it from the index if
+    /// there is none. An I/O failure (such as running out of file descriptors, or an unreachable
+    /// store directory) does not imply corruption, and is reported as transient
+    /// ([`StoreError::is_transient`]).
     pub(in crate::store) fn read(&self, id: &Digest) -> Result<Bytes, StoreError> {
         let (home, entry) = self.locate(id).ok_or(StoreError::NotFound(*id))?;
         if let Ok(data) = self.read_at(home, &entry) {
             return Ok(data);
         }
-        // A journal may have become a pack since the look-up, or a damaged pack have been sent anew.
+        // Since the lookup, the journal may have been converted to a pack, or a corrupt pack
+        // replaced.
         self.close(home);
         self.reach()?;
         let (home, entry) = self.locate(id).ok_or(StoreError::NotFound(*id))?;
@@ -41,9 +45,10 @@ impl ProjectStore {
                 tracing::error!(chunk = %id, path = %path.display(), %error, "a chunk is damaged on disk");
             }
         }
-        // First the search: as long as another pack cannot be read now, nobody knows that the chunk is lost.
+        // Search before updating the index: the chunk is not known to be lost while another pack is
+        // temporarily unreadable.
         let another = self.another_copy(id, home)?;
-        // The folder may have gone meanwhile.
+        // The directory may have become unreachable in the meantime.
         self.reach()?;
         self.index.write().unwrap_or_else(PoisonError::into_inner).forget(id, home);
         let (pack, entry, data) = another.ok_or(StoreError::Corrupt(*id))?;
@@ -51,15 +56,16 @@ impl ProjectStore {
         Ok(data)
     }
 
-    /// An error where the folder of packs is out of sight, as when its file system is not mounted: none of its files is lost
-    /// by that, though none is found.
+    /// Fails if the packs directory is unreachable, for example because it is not mounted. Its
+    /// files then appear to be missing but are not lost.
     pub(super) fn reach(&self) -> Result<(), StoreError> {
         let seen = fs_err::metadata(&self.packs);
         seen.map(drop).map_err(StoreError::io("find", &self.packs))
     }
 
-    /// The first of `ids`, and those behind it that lie behind it in the same pack, verified: of one reading
-    /// of at most [`RUN_BYTES`]. At least one answer, if there are ids.
+    /// Reads and verifies the first of `ids` and the following ones that are adjacent in the same
+    /// file, with one read of at most [`RUN_BYTES`]. Returns at least one result unless `ids` is
+    /// empty.
     pub(in crate::store) fn read_run(&self, ids: &[Digest]) -> Vec<Result<Bytes, StoreError>> {
         let run = self.run(ids);
         let stored = match run.as_slice() {
@@ -75,13 +81,15 @@ impl ProjectStore {
         let open = |(_, entry): &(ChunkFile, PackEntry)| {
             let at = (entry.offset - base) as usize;
             let data = stored.slice(at..at + entry.stored as usize);
-            // What is damaged is told, and searched for elsewhere, as for a chunk by itself.
+            // Fall back to the single-chunk read, which logs the corruption and searches for
+            // another copy.
             open_stored(entry, data).or_else(|_| self.read(&entry.id))
         };
         run.iter().map(open).collect()
     }
 
-    /// Where the first of `ids` lies, and those of the next ones that lie right behind.
+    /// Returns the locations of the first of `ids` and of the following ones that are adjacent on
+    /// disk.
     fn run(&self, ids: &[Digest]) -> Vec<(ChunkFile, PackEntry)> {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let mut run: Vec<(ChunkFile, PackEntry)> = Vec::new();
@@ -110,7 +118,8 @@ impl ProjectStore {
         open_stored(entry, stored.into())
     }
 
-    /// Searches the footers of all packs: slow, and only after damage.
+    /// Searches the indexes of all other packs for an intact copy of a chunk. Slow, so it is used
+    /// only after corruption is found.
     fn another_copy(
         &self,
         id: &Digest,
@@ -153,7 +162,7 @@ impl ProjectStore {
         Ok(file)
     }
 
-    /// Has the file opened anew when it is read next.
+    /// Closes the cached file handle, so that the next read reopens the file.
     pub(super) fn close(&self, home: ChunkFile) {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         files.retain(|(known, _)| *known != home);
@@ -167,7 +176,8 @@ impl ProjectStore {
     }
 }
 
-/// Whether it is the file itself that is gone or cut short, and not the reading of it that failed.
+/// Returns whether the error means that the file is missing or truncated, rather than that the read
+/// failed.
 pub(super) fn is_damage(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
 }

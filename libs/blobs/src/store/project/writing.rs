@@ -1,4 +1,4 @@
-//! Writing in a project: small puts by way of journals, and packs that arrive.
+//! A project's write path: small puts through the journal, and pack uploads.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -18,18 +18,19 @@ use crate::store::partial_uploads::{part_path, sweep};
 use crate::store::upload::PartialPack;
 use crate::store::{PackUpload, StoreError, StoreOptions};
 
-/// A journal of this size becomes a pack.
+/// The size at which a journal is converted to a pack.
 const JOURNAL_BYTES: u64 = 16 << 20;
-/// How often parts that nobody sends any more are looked for, if there are uploads at all.
+/// How often abandoned partial uploads are cleaned up. The check runs only when an upload starts.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// What is written under one claim. Calls that began under an older one end with that one's writer.
+/// A project's write state under one claim. Requests that started under an older claim finish with
+/// that claim's writer.
 #[derive(Debug)]
 pub(in crate::store) struct ProjectWriter {
     pub(in crate::store) claim: Arc<WriteClaim>,
-    /// Where its journals and temporary files lie.
+    /// Directory for journals and temporary files.
     pub(in crate::store) making: PathBuf,
-    /// Where packs arrive.
+    /// Directory for partial uploads.
     pub(in crate::store) uploads: PathBuf,
     options: StoreOptions,
     arriving: Mutex<ActiveUploads>,
@@ -43,7 +44,7 @@ struct ActiveUploads {
     swept: Instant,
 }
 
-/// A pack that is arriving, and how many send it.
+/// A pack being uploaded, and the number of clients sending it.
 #[derive(Debug)]
 struct ActiveUpload {
     part: Arc<Mutex<PartialPack>>,
@@ -57,7 +58,7 @@ struct JournalSlot {
 }
 
 impl ProjectWriter {
-    /// A writer whose first journal has this number.
+    /// Creates a writer whose first journal has the number `journal`.
     pub(super) fn new(
         claim: Arc<WriteClaim>,
         making: PathBuf,
@@ -76,13 +77,16 @@ impl ProjectWriter {
         }
     }
 
-    /// Whether what is allowed by `claim` can be written by this one: it may have been made for a later term. One that
-    /// is left of an earlier try to take over in the same term has a claim that nobody ends with the term.
+    /// Returns whether this writer can serve `claim`: it has the same claim, or one from a later
+    /// term.
+    ///
+    /// A writer left over from a failed takeover attempt in the same term does not qualify, because
+    /// its claim would not be revoked when the term ends.
     pub(in crate::store) fn is_for(&self, claim: &Arc<WriteClaim>) -> bool {
         Arc::ptr_eq(&self.claim, claim) || self.claim.term() > claim.term()
     }
 
-    /// Removes what nobody sends any more and is too old or too much.
+    /// Removes abandoned partial uploads that are too old or exceed the limits.
     fn sweep(&self, arriving: &mut ActiveUploads) {
         arriving.swept = Instant::now();
         let busy = |pack| arriving.packs.contains_key(&pack);
@@ -93,7 +97,8 @@ impl ProjectWriter {
         }
     }
 
-    /// Forgets a part in memory when its last sender leaves; the file stays for the next one, within limits.
+    /// Unregisters a client from an upload. The last client drops the in-memory state; the file is
+    /// retained for resumption, within limits.
     pub(in crate::store) fn leave(&self, pack: PackId) {
         let mut arriving = self.arriving.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(entry) = arriving.packs.get_mut(&pack) else { return };
@@ -106,7 +111,8 @@ impl ProjectWriter {
         }
     }
 
-    /// The file that a pack's bytes are to lie in, made if it is not there. What nobody goes on with is swept.
+    /// Returns the file for a pack's partial upload, creating it if necessary. Also cleans up
+    /// abandoned uploads.
     pub(in crate::store) fn part_file(&self, pack: PackId) -> Result<PathBuf, StoreError> {
         let path = part_path(&self.uploads, pack);
         self.sweep(&mut self.arriving.lock().unwrap_or_else(PoisonError::into_inner));
@@ -117,7 +123,7 @@ impl ProjectWriter {
 }
 
 impl ProjectStore {
-    /// Joins the upload of a pack.
+    /// Starts a pack upload, or joins one in progress.
     pub(in crate::store) fn upload(
         self: &Arc<Self>,
         writer: &Arc<ProjectWriter>,
@@ -143,7 +149,7 @@ impl ProjectStore {
         Ok(PackUpload::new(self.clone(), writer.clone(), pack, part))
     }
 
-    /// Makes small chunks durable, together with those of other callers.
+    /// Stores small chunks durably, in a group commit with other callers.
     pub(in crate::store) fn put(
         &self,
         writer: &ProjectWriter,
@@ -164,7 +170,8 @@ impl ProjectStore {
 
     fn write_group(&self, writer: &ProjectWriter, group: &[Chunk]) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
-        // On an error the journal stays taken: its synced part is still read, nothing follows in it.
+        // On error the journal is not put back: its synced part remains readable, but nothing more
+        // is appended.
         let (journal, entries) = writer.claim.judge((|| {
             let mut journal = match slot.current.take() {
                 Some(journal) => journal,
@@ -182,7 +189,7 @@ impl ProjectStore {
             slot.current = Some(journal);
             return Ok(());
         }
-        // The chunks are durable already: failing to make a pack of them is no failure of the put.
+        // The chunks are already durable, so the put succeeds even if packing fails.
         match self.close_journal(writer, &journal) {
             Ok(()) => {}
             Err(error) => tracing::warn!(%error, "a full journal stays as it is"),
@@ -190,12 +197,12 @@ impl ProjectStore {
         Ok(())
     }
 
-    /// Makes packs of what small puts have left in the journal.
+    /// Converts the current journal to packs.
     pub(in crate::store) fn settle(&self, writer: &ProjectWriter) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(journal) = slot.current.take() else { return Ok(()) };
         let closed = self.close_journal(writer, &journal);
-        // It is tried again with the next ones.
+        // Keep the journal, so that the conversion is retried along with later puts.
         if closed.is_err() && journal.path.exists() {
             slot.current = Some(journal);
         }
@@ -212,7 +219,7 @@ impl ProjectStore {
         remove(&journal.path).map_err(StoreError::io("remove", &journal.path))
     }
 
-    /// Makes packs of chunks; durable, and known from then on.
+    /// Durably writes `chunks` as packs and indexes them.
     pub(super) fn write_packs(&self, making: &Path, chunks: &[Chunk]) -> Result<(), StoreError> {
         let mut builder = PackBuilder::new().map_err(StoreError::io("pack into", &self.packs))?;
         let mut rest = chunks.iter().peekable();

@@ -1,4 +1,4 @@
-//! A store behind a real server on loopback, and a way to disturb it.
+//! Test helpers: a store behind a real loopback server, with fault injection.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -15,7 +15,7 @@ use runyard_types::ProjectName;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Bytes that do not compress, the same for the same seed (SplitMix64).
+/// Generates incompressible bytes, deterministically from `seed` (SplitMix64).
 pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed;
     let mut out = Vec::with_capacity(len + 8);
@@ -44,17 +44,18 @@ pub(crate) fn write(dir: &Path, name: &str, data: impl AsRef<[u8]>) {
     fs_err::write(path, data).expect("writes");
 }
 
-/// What goes wrong, and how often.
+/// The faults to inject.
 #[derive(Default)]
 pub(crate) struct Faults {
-    /// Each upload takes one: it is cut before that message.
+    /// Each upload pops one value and is aborted after that many messages.
     pub(crate) cut_uploads: Mutex<VecDeque<usize>>,
-    /// So many answers to `ReadChunks` have a bit flipped.
+    /// Number of `ReadChunks` responses in which to flip a bit.
     pub(crate) flips: AtomicUsize,
-    /// Each reading takes one: it is cut after so many messages.
+    /// Each read pops one value and is aborted after that many messages.
     pub(crate) cut_reads: Mutex<VecDeque<usize>>,
     pub(crate) uploads: AtomicUsize,
-    /// Clients may use the store's own files; else all goes over the wire, where it can be disturbed.
+    /// Enables the local fast path. Otherwise all data goes over the network, where faults can be
+    /// injected.
     pub(crate) beside: AtomicBool,
 }
 
@@ -142,7 +143,7 @@ pub(crate) struct Served {
     pub(crate) remote: RemoteStore,
 }
 
-/// Starts a server with a store of its own.
+/// Starts a server with a new store.
 pub(crate) async fn serve() -> Served {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(LocalStore::open(dir.path().join("store")).expect("opens"));
@@ -153,13 +154,13 @@ pub(crate) async fn serve() -> Served {
     Served { dir, store, faults, remote }
 }
 
-/// Tries often without long pauses.
+/// Returns a retry policy with very short backoff.
 pub(crate) fn quick() -> TransferRetryPolicy {
     let (pause, pause_max) = (Duration::from_millis(1), Duration::from_millis(2));
     TransferRetryPolicy { tries: 4, pause, pause_max }
 }
 
-/// Serves on loopback; answers with a channel to it.
+/// Serves `service` on loopback and returns a channel to it.
 pub(crate) async fn start<T: Blobs>(service: BlobsServer<T>) -> tonic::transport::Channel {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
     let address = listener.local_addr().expect("has an address");
@@ -181,7 +182,7 @@ pub(crate) async fn start<T: Blobs>(service: BlobsServer<T>) -> tonic::transport
         .connect_lazy()
 }
 
-/// All files below `dir` with their bytes and whether they are executable.
+/// Returns the path, content and executable flag of every file below `dir`.
 pub(crate) fn contents(dir: &Path) -> Vec<(String, Vec<u8>, bool)> {
     use std::os::unix::fs::PermissionsExt as _;
     let (mut todo, mut all) = (vec![dir.to_owned()], Vec::new());
