@@ -1,4 +1,4 @@
-//! Feeds the state machine, and knows when a snapshot is due.
+//! Applies committed entries to the state machine and decides when a snapshot is due.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -12,7 +12,7 @@ use crate::{
     snapshot::{self, SnapshotMeta},
 };
 
-/// The state machine and how far it is.
+/// Owns the state machine and tracks its applied index.
 #[derive(Debug)]
 pub(crate) struct Applier<S> {
     machine: S,
@@ -22,15 +22,15 @@ pub(crate) struct Applier<S> {
     members: Members,
     entries_since: u64,
     bytes_since: u64,
-    /// What the last capture counted, in case it is not saved.
+    /// The entry and byte counters at the last capture, restored if that snapshot is not saved.
     captured: (u64, u64),
-    /// The size of the newest snapshot.
+    /// Size of the newest snapshot.
     snapshot_bytes: u64,
-    /// Reads that wait for an index: (index, read).
+    /// Reads waiting for an index to be applied, as (index, read ID).
     reads: BTreeSet<(u64, u64)>,
 }
 
-/// A state, captured to be saved.
+/// State captured for a snapshot, not yet serialized or saved.
 pub(crate) struct CapturedSnapshot {
     index: u64,
     term: u64,
@@ -39,7 +39,8 @@ pub(crate) struct CapturedSnapshot {
 }
 
 impl CapturedSnapshot {
-    /// Serialises and saves it; slow. The mark is what the log is to name.
+    /// Serializes and saves the snapshot, which is slow. Returns the metadata to record in the WAL,
+    /// or `None` if the disk is full.
     pub(crate) fn save(
         self,
         disk: &dyn Disk,
@@ -49,7 +50,8 @@ impl CapturedSnapshot {
         let mark = SnapshotMeta::of(self.index, self.term, self.members, &bytes);
         match snapshot::save(disk, dir, &mark, &bytes) {
             Ok(()) => Ok(Some(mark)),
-            // The log keeps what the snapshot would have had; the caller tries again.
+            // The WAL still holds the entries that the snapshot would have covered, and the caller
+            // retries.
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
                 tracing::warn!(index = self.index, "no room for a snapshot");
                 Ok(None)
@@ -60,8 +62,9 @@ impl CapturedSnapshot {
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// `machine` is as it was where `boot` begins. What is replayed from the log counts towards the next snapshot, so that
-    /// a server that restarts often takes one all the same.
+    /// Creates an applier for `machine`, whose state must be that at `boot.applied`. Replayed
+    /// entries count towards the next snapshot, so a server that restarts often still takes
+    /// snapshots.
     pub(crate) fn new(machine: S, boot: &InitialState) -> Self {
         Self {
             machine,
@@ -85,7 +88,8 @@ impl<S: StateMachine> Applier<S> {
         &self.machine
     }
 
-    /// Applies one thing; the reply is that of a proposal made here.
+    /// Applies an entry or restores a snapshot. Returns the proposal ID and reply if this peer
+    /// proposed the command.
     pub(crate) fn apply(
         &mut self,
         what: ApplyItem,
@@ -129,7 +133,8 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Lets the world see what was applied; the reads that may now be served.
+    /// Makes the applied state visible to readers. Returns the IDs of the reads that can now be
+    /// served.
     pub(crate) fn publish(&mut self) -> Vec<u64> {
         if self.published < self.applied {
             self.published = self.applied;
@@ -143,7 +148,7 @@ impl<S: StateMachine> Applier<S> {
         served
     }
 
-    /// A read waits for `index`; the next [`publish`](Self::publish) may serve it.
+    /// Registers a read that waits for `index`. The next [`publish`](Self::publish) may serve it.
     pub(crate) fn wait(&mut self, index: u64, id: u64) {
         self.reads.insert((index, id));
     }
@@ -154,24 +159,26 @@ impl<S: StateMachine> Applier<S> {
             || self.bytes_since >= self.snapshot_bytes.clamp(least, most)
     }
 
-    /// A snapshot of so many bytes is there.
+    /// Records the size of a newly saved snapshot.
     pub(crate) fn saved(&mut self, bytes: u64) {
         self.snapshot_bytes = bytes;
     }
 
-    /// The last capture was not saved: it is as if it had not been made.
+    /// Restores the counters after the last capture could not be saved.
     pub(crate) fn not_saved(&mut self) {
         let (entries, bytes) = std::mem::take(&mut self.captured);
         self.entries_since += entries;
         self.bytes_since += bytes;
     }
 
-    /// The last snapshot is damaged: the next one is taken even if nothing happened since.
+    /// Lets the next capture proceed even without new entries, because the last snapshot is
+    /// corrupt.
     pub(crate) fn not_kept(&mut self) {
         self.entries_since = self.entries_since.max(1);
     }
 
-    /// Captures the state, unless nothing happened since the last time.
+    /// Captures the state for a snapshot. Returns `None` if nothing was applied since the last
+    /// capture.
     pub(crate) fn capture(&mut self) -> Option<CapturedSnapshot> {
         if self.entries_since == 0 {
             return None;

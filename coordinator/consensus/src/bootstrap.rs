@@ -1,4 +1,4 @@
-//! Makes a peer's directory, and finds in one where the peer was.
+//! Initializes a peer's data directory and loads the peer's state from it at startup.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -20,27 +20,27 @@ use crate::{
     snapshot::{self, SnapshotMeta},
 };
 
-/// A group's beginning, the same for all its peers except for `peer`.
+/// Parameters for bootstrapping a cluster. All fields except `peer` are the same on every peer.
 #[derive(Debug, Clone)]
 pub struct BootstrapConfig {
-    /// Random.
+    /// The cluster's ID, chosen at random.
     pub group: ClusterId,
-    /// Random; who is being made.
+    /// ID of the peer being initialized, chosen at random.
     pub peer: PeerId,
-    /// 1 for a new group, more for one that was restored.
+    /// 1 for a new cluster, higher for a restored one.
     pub generation: u64,
-    /// All founders.
+    /// The cluster's initial voters.
     pub voters: Vec<PeerId>,
-    /// The size of the first segments.
+    /// Size of the first WAL segments.
     pub segment_bytes: u64,
 }
 
-/// Makes the directory of a founder of a new group. It is complete when this returns; after a
-/// crash in the middle it can be asked again.
+/// Initializes the data directory of an initial voter of a new cluster. The directory is complete
+/// when this returns. After a crash partway through, the call can be retried.
 ///
 /// # Errors
 ///
-/// If there is anything in the directory, or the disk refuses.
+/// Fails if the directory is not empty, or on an I/O error.
 pub fn init(dir: &Path, disk: &dyn Disk, founding: &BootstrapConfig) -> Result<(), StartError> {
     if !founding.voters.contains(&founding.peer) {
         let why = format!("peer {} is not among the founders", founding.peer);
@@ -49,12 +49,15 @@ pub fn init(dir: &Path, disk: &dyn Disk, founding: &BootstrapConfig) -> Result<(
     make(dir, disk, founding, None)
 }
 
-/// Makes the directory of a peer that enters a group later: `founding` is the group's, but for its `peer`,
-/// who is no founder. It has nothing until a leader that has it as a member sends the group's log.
+/// Initializes the data directory of a peer that joins an existing cluster.
+///
+/// `founding` is the cluster's bootstrap configuration, except that its `peer` is the new peer,
+/// which must not be an initial voter. The peer has no data until a leader adds it as a member and
+/// replicates the log to it.
 ///
 /// # Errors
 ///
-/// As for [`init`].
+/// See [`init`].
 pub fn init_joining(
     dir: &Path,
     disk: &dyn Disk,
@@ -67,7 +70,8 @@ pub fn init_joining(
     make(dir, disk, founding, None)
 }
 
-/// `state`: what the log begins with, if not with nothing.
+/// Creates the data directory and its WAL. If `state` is given, the log starts from that snapshot
+/// instead of an empty state.
 pub(crate) fn make(
     dir: &Path,
     disk: &dyn Disk,
@@ -82,8 +86,8 @@ pub(crate) fn make(
     let io = |what| move |source| StartError::Io { what, path: dir.to_owned(), source };
     disk.create_dir(dir).map_err(io("making"))?;
     let _lock = lock(disk, dir)?;
-    // What an init that did not finish leaves: the lock, the reserve, temporary files, and the state that the log was
-    // to begin with. Without a log, such a state is nobody's.
+    // An interrupted init may leave the lock, the reserve segment, temporary files and the initial
+    // snapshot. Without a WAL, that snapshot is an orphan.
     let unfinished = |name: &str| {
         name == "lock"
             || name.ends_with(".tmp")
@@ -112,19 +116,20 @@ pub(crate) fn make(
     log::create(disk, dir, founding.group, founding.peer, founding.segment_bytes, &items)
 }
 
-/// Removes the log of a peer that was made and never started, so that the directory can be made anew: for whoever
-/// finds that all else of that peer is missing. Of one that was started once, nothing is removed.
+/// Removes the WAL of a peer that was initialized but never started, so that the directory can be
+/// initialized again. Use this when the peer's other files are missing. Does nothing if the peer
+/// has ever started.
 ///
 /// # Errors
 ///
-/// If the directory is in use, or the disk refuses.
+/// Fails if the directory is in use, or on an I/O error.
 pub fn discard_unstarted(dir: &Path, disk: &dyn Disk) -> Result<(), StartError> {
     let is_unstarted = || matches!(identity(dir, disk), Ok(PeerIdentity { incarnation: 0, .. }));
     if !is_unstarted() {
         return Ok(());
     }
     let _lock = lock(disk, dir)?;
-    // It may have been started while nobody had the lock.
+    // Check again: the peer may have started before the lock was acquired.
     if is_unstarted() {
         let io = |source| StartError::Io { what: "clearing", path: dir.to_owned(), source };
         for sequence in log::open::sequences(disk, dir)? {
@@ -135,17 +140,18 @@ pub fn discard_unstarted(dir: &Path, disk: &dyn Disk) -> Result<(), StartError> 
     Ok(())
 }
 
-/// Whose directory this is. Reads the log without changing it or waiting for its user.
+/// Returns the identity of the peer that owns `dir`. Reads the WAL without modifying it or taking
+/// the directory lock.
 ///
 /// # Errors
 ///
-/// If there is no log, or it is damaged.
+/// Fails if the WAL is missing or corrupt.
 pub fn identity(dir: &Path, disk: &dyn Disk) -> Result<PeerIdentity, StartError> {
     for sequence in log::open::sequences(disk, dir)?.into_iter().rev() {
         let path = dir.join(segment::file_name(sequence));
         let (header, items) = log::open::peek(disk, &path)?;
-        // Each segment's first record repeats all that is asked here; the newest segment may
-        // not have one yet.
+        // The first record of each segment repeats all the fields needed here, but the newest
+        // segment may still be empty.
         if !items.is_empty() {
             let mut head = WalMetadata::default();
             items.iter().for_each(|item| head.note(item));
@@ -160,19 +166,20 @@ pub fn identity(dir: &Path, disk: &dyn Disk) -> Result<PeerIdentity, StartError>
     Err(StartError::Empty { dir: dir.to_owned() })
 }
 
-/// A peer as it was found, ready to go on.
+/// A peer's state as loaded from disk, ready to resume.
 pub(crate) struct LoadedPeer {
     pub(crate) identity: PeerIdentity,
     pub(crate) log: WalWriter,
     pub(crate) boot: InitialState,
-    /// What the state machine begins from, if not from nothing.
+    /// The snapshot to restore the state machine from, if any.
     pub(crate) snapshot: Option<(SnapshotMeta, Vec<u8>)>,
-    /// Odd things that were put right; said loudly, and kept in the status.
+    /// Anomalies repaired during startup. They are logged as errors and reported in the status.
     pub(crate) notes: Vec<String>,
     pub(crate) lock: Box<dyn DirLock>,
 }
 
-/// Opens the directory: the newest snapshot that the log names, then the log behind it.
+/// Opens the data directory. Loads the newest usable snapshot recorded in the WAL and the entries
+/// after it.
 pub(crate) fn find(config: &RaftConfig, disk: &Arc<dyn Disk>) -> Result<LoadedPeer, StartError> {
     config.check()?;
     let dir = &config.dir;
@@ -189,7 +196,8 @@ pub(crate) fn find(config: &RaftConfig, disk: &Arc<dyn Disk>) -> Result<LoadedPe
     let chosen = choose(disk.as_ref(), dir, &recovered, &mut notes)?;
     let boot = boot(&recovered, chosen.as_ref().map(|(mark, _)| mark));
 
-    // A rotten snapshot must not count as one of the two that the log is cut behind.
+    // A corrupt snapshot must not count as one of the two that determine where the WAL is
+    // compacted.
     log.head.snapshots.retain(|mark| chosen.as_ref().is_some_and(|(c, _)| mark.index <= c.index));
     tidy(disk.as_ref(), dir, &recovered.head.snapshots).map_err(|source| StartError::Io {
         what: "tidying",
@@ -250,7 +258,7 @@ fn check_identity(config: &RaftConfig, log: &WalWriter) -> Result<(), StartError
     }
 }
 
-/// What the log says must be possible as a whole.
+/// Checks that the recovered WAL is consistent as a whole.
 fn check_log(dir: &Path, log: &WalWriter, recovered: &RecoveredWal) -> Result<(), StartError> {
     let head = &recovered.head;
     let file = dir.join(segment::file_name(log.segments.back().map_or(1, |last| last.sequence)));
@@ -278,8 +286,9 @@ fn check_log(dir: &Path, log: &WalWriter, recovered: &RecoveredWal) -> Result<()
     Ok(())
 }
 
-/// A snapshot of our own is made of durable entries: one beyond the log's end means that the log
-/// lost them. A received one may be left over from before it was named, and proves nothing.
+/// Fails if a local snapshot is ahead of the end of the WAL. Local snapshots cover only durable
+/// entries, so the WAL must have lost some. Received snapshots prove nothing, because the file may
+/// be left over from before it was recorded in the WAL.
 fn check_snapshots(
     disk: &dyn Disk,
     dir: &Path,
@@ -302,7 +311,7 @@ fn check_snapshots(
 
 type SelectedSnapshot = Option<(SnapshotMeta, Vec<u8>)>;
 
-/// The newest snapshot that can be believed and that the log continues.
+/// Selects the newest snapshot that is intact and that the WAL continues without a gap.
 fn choose(
     disk: &dyn Disk,
     dir: &Path,
@@ -331,7 +340,7 @@ fn choose(
         rotten.get_or_insert(StartError::Corrupt { file, offset, what });
     }
     match rotten {
-        // Nothing was cut off the log yet: it has everything from the founding on.
+        // The WAL has never been compacted, so it holds every entry since bootstrap.
         _ if recovered.continues(GENESIS_INDEX) => Ok(None),
         Some(error) => Err(error),
         None => Err(StartError::LostAcknowledged {
@@ -353,10 +362,10 @@ fn boot(recovered: &RecoveredWal, snapshot: Option<&SnapshotMeta>) -> InitialSta
     InitialState { term, vote, commit, applied, applied_term, members, entries, snapshot }
 }
 
-/// Removes what interrupted work left behind. Not the rotten: somebody may want to look at it.
+/// Removes files left by interrupted operations. Corrupt snapshots are kept for inspection.
 fn tidy(disk: &dyn Disk, dir: &Path, named: &[SnapshotMeta]) -> io::Result<()> {
     let newest = named.last().map_or(0, |mark| mark.index);
-    // A transfer that broke off may go on.
+    // Keep partial downloads that can still be resumed.
     let is_awaited = |name: &str| snapshot::part_of(name).is_some_and(|index| index > newest);
     let names = disk.list(dir)?;
     for name in names.iter().filter(|name| name.ends_with(".tmp") && !is_awaited(name)) {

@@ -1,4 +1,4 @@
-//! A peer's settings.
+//! Configuration of a Raft peer, and the hooks and transport that the caller supplies.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -10,67 +10,76 @@ use crate::{
     snapshot_transfer::SnapshotDownload,
 };
 
-/// Called once when nothing may be written any more. The product's ends the process.
+/// Called once after a fatal error, when nothing may be written any more. The default hook aborts
+/// the process.
 pub type FatalHook = Arc<dyn Fn(&FatalError) + Send + Sync>;
 
-/// Called by whoever steps the core when the leader or the term is another one than before: must be quick.
+/// Called when the leader or the term changes, on the thread that steps the core. Must return
+/// quickly.
 pub type LeaderHook = Arc<dyn Fn(&CoreStatus) + Send + Sync>;
 
-/// Called by the log's thread when entries are durable, with how long that took: must be quick.
+/// Called on the WAL thread when entries become durable, with the write latency. Must return
+/// quickly.
 pub type WriteHook = Arc<dyn Fn(Duration) + Send + Sync>;
 
-/// Carries messages to other peers. It may lose them; it must not block. It is called by whoever steps the core: on any
-/// thread, also within [`Handle::propose`](crate::RaftHandle::propose) and [`Inlet::receive`](crate::RaftInputSender::receive).
+/// Delivers messages to other peers. An implementation may drop messages but must not block.
+///
+/// It is called by whichever thread steps the core, including from within `RaftHandle::propose` and
+/// `RaftInputSender::receive`.
 pub trait RaftTransport: Send + Sync + 'static {
-    /// Sends one message, or drops it. One that [names a snapshot](OutboundMessage::names_snapshot) must be followed
-    /// by [`Inlet::snapshot_sent`](crate::RaftInputSender::snapshot_sent) if its addressee does not fetch it.
+    /// Sends or drops a message. If the message [offers a
+    /// snapshot](OutboundMessage::names_snapshot) and the recipient does not fetch it, the
+    /// transport must call `RaftInputSender::snapshot_sent`.
     fn send(&self, envelope: OutboundMessage);
 
-    /// Fetches a snapshot from a peer, elsewhere than here.
+    /// Starts downloading a snapshot from `from` in the background.
     fn fetch(&self, from: PeerId, download: SnapshotDownload);
 }
 
-/// The settings of one peer. Sizes are in bytes.
+/// Configuration of one Raft peer. Sizes are in bytes.
 #[derive(Clone)]
 pub struct RaftConfig {
-    /// The peer's directory, made by [`init`](crate::init).
+    /// The peer's data directory, created by [`init`](crate::init).
     pub dir: PathBuf,
-    /// The group that the directory must belong to.
+    /// The cluster that the directory must belong to.
     pub group: ClusterId,
     /// The peer that the directory must belong to.
     pub peer: PeerId,
-    /// Raises the group's generation to this; `None` leaves it. One below the directory's own is
-    /// refused.
+    /// Raises the cluster's generation to this value. `None` leaves it unchanged. A value below the
+    /// directory's generation is rejected.
     pub generation: Option<u64>,
-    /// The size of a log segment. One in use and one in reserve are always there.
+    /// Size of a WAL segment. An active segment and a reserve segment always exist.
     pub segment_bytes: u64,
-    /// A snapshot is taken after so many entries.
+    /// Number of applied entries that triggers a snapshot.
     pub snapshot_every_entries: u64,
-    /// Or after as many bytes of entries as the last snapshot has, but no fewer than the first number and no more than the
-    /// second, whichever comes first. So the log, which is in memory, too, is small where the state is, and snapshots of a
-    /// large state are no more work than the log.
+    /// Lower and upper bound on the bytes of applied entries that trigger a snapshot, if
+    /// `snapshot_every_entries` is not reached first.
+    ///
+    /// The threshold is the size of the last snapshot, clamped to these bounds. The log, which is
+    /// also held in memory, thus stays small for a small state, and snapshots of a large state cost
+    /// no more than the log does.
     pub snapshot_every_bytes: (u64, u64),
-    /// The length of a tick. A leader says in each second one that it lives, and is replaced when it was silent for
-    /// eight; a group of one has none.
+    /// Duration of a tick. The leader sends a heartbeat every second tick and is replaced after
+    /// eight ticks of silence. A single-node cluster does not tick.
     pub tick: Duration,
-    /// How many proposals may be under way.
+    /// Maximum number of in-flight proposals.
     pub max_proposals: usize,
-    /// How many bytes of them.
+    /// Maximum total size of in-flight proposals.
     pub max_proposals_bytes: usize,
-    /// The largest entry.
+    /// Maximum size of an entry.
     pub max_entry_bytes: usize,
-    /// How messages reach other peers; `None` in a group of one.
+    /// Transport to the other peers. `None` in a single-node cluster.
     pub transport: Option<Arc<dyn RaftTransport>>,
-    /// What to do when the disk failed; by default, the process aborts.
+    /// Called on a fatal error such as a disk failure. By default, aborts the process.
     pub on_fatal: FatalHook,
-    /// Hears who leads; by default, nobody does.
+    /// Called when the leader or the term changes. Unset by default.
     pub on_leader: Option<LeaderHook>,
-    /// Hears how long the disk takes; by default, nobody does.
+    /// Receives WAL write latencies. Unset by default.
     pub on_write: Option<WriteHook>,
 }
 
 impl RaftConfig {
-    /// The product's settings.
+    /// Returns the production defaults.
     pub fn new(dir: PathBuf, group: ClusterId, peer: PeerId) -> Self {
         Self {
             dir,
@@ -124,7 +133,7 @@ impl RaftConfig {
     }
 }
 
-/// The smallest segment: a head, and some small entries.
+/// Minimum segment size: enough for the initial metadata record and a few small entries.
 const SEGMENT_MIN: u64 = 32 << 10;
 const SEGMENT_MAX: u64 = 1 << 30;
 
@@ -144,7 +153,7 @@ fn abort(fatal: &FatalError) {
         cause = error.source();
     }
     tracing::error!(error = %chain, "consensus stops the process");
-    // The log may go nowhere by now; the last words must not.
+    // Logging may no longer work at this point, so also print the error to stderr.
     eprintln!("runyard: {chain}");
     std::process::abort();
 }

@@ -1,31 +1,33 @@
-//! Whether the disk can take more, and soon enough.
+//! Admission control for proposals, based on the WAL's free space, and the threshold for a slow
+//! disk.
 
 use std::time::Duration;
 
 use crate::log::{ReserveState, WalCapacity, writer::entry_cost};
 
-/// A leader whose oldest write is older than this lets another lead: [`Input::HandOver`](crate::RaftInput::HandOver).
+/// A leader whose oldest pending write is older than this transfers leadership with
+/// `RaftInput::HandOver`.
 pub const SLOW_DISK: Duration = Duration::from_secs(1);
 
-/// What the log's disk allows (RELIABILITY F8).
+/// The free-space state of the WAL's disk (RELIABILITY F8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskState {
-    /// All is well.
+    /// There is enough free space.
     Ready,
-    /// The log is in its reserve and the next segment cannot be made: only what frees room or
-    /// ends work should be proposed.
+    /// The WAL is using its reserve segment and cannot allocate the next one. Only commands that
+    /// free space or finish work should be proposed.
     Reserve,
-    /// The reserve is used up: nothing is proposed until there is room.
+    /// The reserve is exhausted. Proposals are rejected until space is freed.
     ReadOnly,
 }
 
-/// Kept free of proposals in the last segment, for what must be written all the same: terms,
-/// votes, starts, snapshots' names, and a record's own bytes.
+/// Returns the space in the last segment that proposals may not use. It is kept for mandatory
+/// writes: terms, votes, startup records, snapshot metadata and record overhead.
 fn margin(segment_bytes: u64) -> u64 {
     (segment_bytes / 8).min(256 << 10)
 }
 
-/// The disk's state with `queued` bytes of log still to be written.
+/// Returns the disk state, given `queued` bytes still to be written to the WAL.
 pub(crate) fn state(room: WalCapacity, queued: u64, segment_bytes: u64) -> DiskState {
     if room.reserve != ReserveState::Refused {
         DiskState::Ready
@@ -36,16 +38,17 @@ pub(crate) fn state(room: WalCapacity, queued: u64, segment_bytes: u64) -> DiskS
     }
 }
 
-/// Whether an entry may be proposed.
+/// The decision on whether an entry may be proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DiskAdmission {
     Yes,
-    /// That depends on whether the next segment can be made: soon known.
+    /// The decision depends on the allocation of the next segment, which is in progress.
     Wait,
     No,
 }
 
-/// Whether an entry of `bytes` may be proposed with `queued` bytes of log still to be written.
+/// Decides whether an entry of `bytes` may be proposed, given `queued` bytes still to be written to
+/// the WAL.
 pub(crate) fn admits(
     room: WalCapacity,
     queued: u64,

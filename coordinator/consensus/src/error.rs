@@ -1,4 +1,4 @@
-//! What can go wrong, by boundary.
+//! Error types for startup, proposals, reads and fatal failures.
 
 use std::{
     io,
@@ -10,108 +10,109 @@ use crate::ids::{ClusterId, PeerId};
 const REMEDY: &str = "Nothing was changed. Keep a copy of the directory; then, in a group of \
     several peers, replace this peer by a new one, else restore the newest backup";
 
-/// Why a peer was not made or not started.
+/// An error from initializing or starting a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A setting is impossible.
+    /// A setting is invalid.
     #[error("the setting {name} cannot be used: {why}")]
     Config {
-        /// The field of [`Config`](crate::RaftConfig).
+        /// The name of the `RaftConfig` field.
         name: &'static str,
-        /// What is wrong with it.
+        /// Why the value is invalid.
         why: String,
     },
-    /// Another process, or this one, has the directory.
+    /// The directory is locked by this or another process.
     #[error("the data directory {} is in use by process {}; stop that server, or give this one a directory of its own", dir.display(), pid.map_or("(unknown)".into(), |p| p.to_string()))]
     Locked {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
-        /// The process, if it wrote its id.
+        /// The lock holder's PID, if recorded.
         pid: Option<u32>,
     },
-    /// Nothing may be founded where something is.
+    /// The directory to initialize is not empty.
     #[error("the directory {} is not empty (it has {found:?}): a new group needs an empty one", dir.display())]
     NotEmpty {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
-        /// One of the files in it.
+        /// The name of one file found in the directory.
         found: String,
     },
-    /// There is no log. An empty directory is not a peer: it would have forgotten its votes.
+    /// The directory has no WAL. A peer must not start from an empty directory, because it would
+    /// have forgotten its votes.
     #[error("the directory {} holds no peer's data; if this is a new group, initialise it first, and if the data was lost, replace this peer by a new one or restore a backup", dir.display())]
     Empty {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
     },
-    /// The directory belongs to somebody else.
+    /// The directory belongs to a different peer or cluster.
     #[error("the directory {} belongs to peer {found_peer} of group {found_group}, not to peer {peer} of group {group}; check the data directory in the configuration", dir.display())]
     WrongIdentity {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The cluster that owns the directory.
         found_group: ClusterId,
-        /// Whose it is.
+        /// The peer that owns the directory.
         found_peer: PeerId,
-        /// Who was to be started.
+        /// The configured cluster.
         group: ClusterId,
-        /// Who was to be started.
+        /// The configured peer.
         peer: PeerId,
     },
-    /// The group went on to a higher generation.
+    /// The configured generation is lower than the directory's.
     #[error("the directory {} is of generation {found}, higher than the {asked} asked for: it was restored or recovered since; use its own generation", dir.display())]
     OldGeneration {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
         /// The directory's generation.
         found: u64,
         /// The generation in the configuration.
         asked: u64,
     },
-    /// Stored bytes are not what was written.
+    /// Stored data is corrupt.
     #[error("{} is damaged at byte {offset}: {what}. {REMEDY}", file.display())]
     Corrupt {
-        /// The file.
+        /// The corrupt file.
         file: PathBuf,
-        /// Where in it.
+        /// Byte offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         what: String,
     },
-    /// The files contradict each other in a way that means acknowledged entries are gone.
+    /// The files are inconsistent in a way that shows that acknowledged entries were lost.
     #[error("{} proves that acknowledged entries are lost: {what}. {REMEDY}", file.display())]
     LostAcknowledged {
-        /// The file that knows more than the log.
+        /// The file that refers to entries missing from the WAL.
         file: PathBuf,
-        /// What it knows.
+        /// A description of the inconsistency.
         what: String,
     },
-    /// A newer version wrote this.
+    /// The file was written by a newer version.
     #[error("{} has format {found}, this version knows up to {known}; start the version that wrote it, or a newer one", file.display())]
     NewerFormat {
-        /// The file.
+        /// The unsupported file.
         file: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: u32,
-        /// The highest format known here.
+        /// The highest format version that this binary supports.
         known: u32,
     },
-    /// The state machine would not take a snapshot whose checksum is right.
+    /// The state machine rejected a snapshot whose checksum is valid.
     #[error("the snapshot {} cannot be restored", file.display())]
     Restore {
-        /// The file.
+        /// The snapshot file.
         file: PathBuf,
-        /// What the state machine said.
+        /// The state machine's error.
         #[source]
         source: RestoreError,
     },
-    /// The disk refused.
+    /// An I/O operation failed.
     #[error("{what} {} failed", path.display())]
     Io {
-        /// What was tried, as a verb.
+        /// The operation, as a verb.
         what: &'static str,
-        /// On what.
+        /// The path operated on.
         path: PathBuf,
-        /// The disk's answer.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -126,43 +127,44 @@ impl StartError {
     }
 }
 
-/// Why a state machine did not take a snapshot.
+/// The reason that a state machine rejected a snapshot.
 #[derive(Debug, thiserror::Error)]
 #[error("the state machine refuses the snapshot: {0}")]
 pub struct RestoreError(pub String);
 
-/// Why a state machine does not take a committed entry: a newer program wrote it.
+/// The reason that a state machine cannot apply a committed entry: a newer version wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct CannotApply(pub String);
 
-/// After this the process must end, without another write: what is on disk is unknown, and asking
-/// the kernel again proves nothing. The next start reads what is really there.
+/// An error after which the process must exit without writing again. The on-disk state is unknown,
+/// and a successful retry would prove nothing. The next start recovers from the actual disk
+/// contents.
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// A write or sync failed.
     #[error("{what} {} failed; this server stops at once, because a retry could pass for success", path.display())]
     Disk {
-        /// What was tried, as a verb.
+        /// The operation, as a verb.
         what: &'static str,
-        /// On what.
+        /// The path operated on.
         path: PathBuf,
-        /// The disk's answer.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// Something that cannot be happened here.
+    /// An internal invariant was violated.
     #[error("{0}")]
     Broken(String),
-    /// A committed entry that this program does not understand. All before it is applied; what is on disk
-    /// is whole, and whoever understands the entry goes on from there.
+    /// This binary does not understand a committed entry. All earlier entries are applied and the
+    /// data on disk is intact, so a version that understands the entry can resume from there.
     #[error("stopped before entry {index} of the log in {}: {why}. Nothing is lost, and nothing was changed", dir.display())]
     CannotApply {
         /// The entry's index.
         index: u64,
-        /// The directory of the log.
+        /// The WAL's directory.
         dir: PathBuf,
-        /// What the state machine said.
+        /// The state machine's error.
         why: CannotApply,
     },
 }
@@ -173,64 +175,65 @@ impl FatalError {
     }
 }
 
-/// Why a proposal has no reply.
+/// The reason that a proposal produced no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Only the leader proposes. Nothing was done.
+    /// This peer is not the leader. The proposal had no effect.
     #[error("this peer is not the leader")]
     NotLeader {
-        /// Who leads, as far as this peer knows.
+        /// The current leader, if this peer knows it.
         hint: Option<PeerId>,
     },
-    /// As much is under way as may be. Nothing was done; try again later.
+    /// Too many proposals are in flight. The proposal had no effect and can be retried later.
     #[error("too many proposals are under way")]
     Busy,
-    /// An entry may not be that large. Nothing was done.
+    /// The entry exceeds the size limit. The proposal had no effect.
     #[error("the entry has {bytes} bytes, the limit is {limit}")]
     TooLarge {
-        /// The entry's size.
+        /// The entry's size in bytes.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The disk is full to the end of the reserve. Nothing was done; free some room.
+    /// The disk is full and the reserve is exhausted. The proposal had no effect. Free some space
+    /// before retrying.
     #[error("the log's disk is full, the reserve too: read-only until there is room")]
     DiskFull,
-    /// The group's members cannot be changed like that. Nothing was done.
+    /// The membership change is invalid and had no effect.
     #[error("the group's members stay as they are: {why}")]
     Membership {
-        /// What is in the way.
+        /// Why the change is invalid.
         why: &'static str,
     },
-    /// Leadership went before the answer was known: it may yet be done. Ask again with the same
-    /// idempotency key.
+    /// Leadership was lost before the outcome was known, so the proposal may still be committed.
+    /// Retry with the same idempotency key.
     #[error("leadership was lost before the outcome was known")]
     Unknown,
-    /// This peer is stopping; the proposal may yet be done.
+    /// This peer is shutting down. The proposal may still be committed.
     #[error("this peer is stopping")]
     Stopped,
 }
 
 impl ProposeError {
-    /// `leader` is raft's: 0 if unknown.
+    /// Builds a `NotLeader` error from a raft-rs leader ID, where 0 means unknown.
     pub(crate) fn not_leader(leader: u64) -> Self {
         Self::NotLeader { hint: Some(leader).filter(|id| *id != 0).map(PeerId) }
     }
 }
 
-/// Why a linearizable read is not possible now.
+/// The reason that a linearizable read cannot be served now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// There is no leader to confirm it, or leadership changed meanwhile.
+    /// There is no leader to confirm the read, or leadership changed in the meantime.
     #[error("there is no leader to confirm the read")]
     NoLeader,
-    /// No majority confirmed it in time.
+    /// No majority confirmed the read in time.
     #[error("no majority confirmed the read in time")]
     Timeout,
-    /// As many reads are under way as may be.
+    /// Too many reads are in flight.
     #[error("too many reads are under way")]
     Busy,
-    /// This peer is stopping.
+    /// This peer is shutting down.
     #[error("this peer is stopping")]
     Stopped,
 }

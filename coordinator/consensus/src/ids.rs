@@ -1,13 +1,13 @@
-//! The names of a group and of its peers.
+//! Identifiers of a cluster and its peers.
 
 use std::fmt;
 
-/// Names one group of peers for ever. Random, chosen when the group is made.
+/// The permanent ID of a cluster, chosen at random when the cluster is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
-/// Names one peer of a group. Random and never reused: a peer that lost its directory comes back
-/// under a new id. Zero is not an id.
+/// The ID of a peer in a cluster. IDs are random and never reused: a peer that has lost its
+/// directory rejoins under a new ID. Zero is not a valid ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerId(pub u64);
 
@@ -23,15 +23,16 @@ impl fmt::Display for PeerId {
     }
 }
 
-/// Who a data directory belongs to, written by [`init`](crate::init).
+/// The owner of a data directory, as recorded by [`init`](crate::init).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// The group.
+    /// The cluster's ID.
     pub group: ClusterId,
-    /// The peer whose directory this is.
+    /// The peer's ID.
     pub peer: PeerId,
-    /// Raised by each restore and recover of the group; agents obey no lower one.
+    /// Raised by every restore or recovery of the cluster. Agents reject coordinators of a lower
+    /// generation.
     pub generation: u64,
-    /// How often this peer was started, this start included (0 before the first).
+    /// Number of times that this peer has started, including the current start. 0 before the first.
     pub incarnation: u64,
 }

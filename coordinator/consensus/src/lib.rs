@@ -1,11 +1,14 @@
-//! Replicates bytes for any [`StateMachine`]: raft driver, durable log, snapshots.
+//! Replicates opaque commands for any [`StateMachine`]. Provides the Raft driver, the write-ahead
+//! log (WAL) and snapshots.
 //!
-//! * [`RaftCore`] decides: a sync state machine around raft-rs, `step(inputs) -> outputs`.
-//! * [`RaftHandle`] is the shell around it: a thread each for raft's clock, the log and the state machine.
-//! * [`LockstepPeer`] is the same peer on one thread, for simulations.
-//! * The log and the snapshots are files of our own, written through a [`Disk`].
+//! * [`RaftCore`] makes all decisions. It is a synchronous state machine around raft-rs:
+//!   `step(inputs) -> outputs`.
+//! * [`RaftHandle`] is the shell that runs the core, with one thread each for the Raft clock, the
+//!   WAL and the state machine.
+//! * [`LockstepPeer`] runs the same peer on a single thread, for simulations.
+//! * The WAL and snapshots use this crate's own file formats and are written through a [`Disk`].
 //!
-//! Invariant: nothing here knows what the bytes mean, and no type of raft-rs leaves this crate.
+//! Invariant: this crate never interprets the commands, and exposes no raft-rs types.
 
 mod applier;
 mod bootstrap;

@@ -1,4 +1,5 @@
-//! A whole peer on one thread: for simulations, and for tests that crash at every operation.
+//! A complete single-threaded peer, for simulations and for tests that crash at every disk
+//! operation.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::{
     snapshot::{self, SnapshotMeta},
 };
 
-/// The product's core, log, snapshots and state machine, carried out in order by whoever calls.
+/// The production core, WAL, snapshots and state machine, driven synchronously by the caller.
 #[derive(Debug)]
 pub struct LockstepPeer<S> {
     config: RaftConfig,
@@ -29,27 +30,27 @@ pub struct LockstepPeer<S> {
     core: RaftCore,
     log: WalWriter,
     applier: Applier<S>,
-    /// What the log had no room for, or the disk no time.
+    /// Writes held back because the disk is full or slow.
     held: Vec<LogWrite>,
-    /// The disk is slow: what is to be written waits for [`LockstepPeer::write`].
+    /// Whether to simulate a slow disk, on which writes wait for [`LockstepPeer::write`].
     is_slow: bool,
     notes: Vec<String>,
     _lock: Box<dyn DirLock>,
 }
 
-/// What a step had for the world outside.
+/// The externally visible effects of a step.
 #[derive(Debug)]
 pub struct StepEffects<R> {
-    /// To send.
+    /// Messages to send.
     pub messages: Vec<OutboundMessage>,
-    /// Proposals' replies: the entry is durable, committed and applied. Refused changes of membership
-    /// are here as well.
+    /// Results of proposals. A successful reply means that the entry is durable, committed and
+    /// applied. Rejected membership changes also appear here.
     pub replies: Vec<(u64, Result<R, ProposeError>)>,
-    /// Changes of membership that are committed, with the members since.
+    /// Committed membership changes, each with the resulting membership.
     pub changes: Vec<(u64, Members)>,
-    /// Reads, with the index applied when they may be served.
+    /// Results of reads. A read that may be served carries the applied index at that time.
     pub reads: Vec<(u64, Result<u64, ReadError>)>,
-    /// A snapshot to fetch from a peer; then [`LockstepPeer::receive_snapshot`].
+    /// A snapshot to download from a peer and pass to [`LockstepPeer::receive_snapshot`].
     pub fetch_snapshot: Option<(PeerId, SnapshotMeta)>,
 }
 
@@ -61,11 +62,12 @@ impl<R> Default for StepEffects<R> {
 }
 
 impl<S: StateMachine> LockstepPeer<S> {
-    /// Opens the peer's directory and goes on from there; `machine` is in its initial state.
+    /// Opens the peer's directory and resumes from its contents. `machine` must be in its initial
+    /// state.
     ///
     /// # Errors
     ///
-    /// As for [`start`](crate::start).
+    /// See [`start`](crate::start).
     pub fn start(
         config: RaftConfig,
         disk: Arc<dyn Disk>,
@@ -85,12 +87,12 @@ impl<S: StateMachine> LockstepPeer<S> {
         Ok(Self { config, disk, identity, core, log, applier, held, is_slow, notes, _lock: lock })
     }
 
-    /// Takes the inputs and carries out all that follows from them here: what is written is
-    /// durable, unless the disk is slow, and what is committed is applied when this returns.
+    /// Processes `inputs` and performs all resulting local work. On return, writes are durable
+    /// (unless the disk is slow) and committed entries are applied.
     ///
     /// # Errors
     ///
-    /// After an error this peer is dead; start it anew.
+    /// Any error is fatal: the peer must be restarted.
     pub fn step(
         &mut self,
         inputs: impl IntoIterator<Item = RaftInput>,
@@ -106,37 +108,39 @@ impl<S: StateMachine> LockstepPeer<S> {
         }
     }
 
-    /// From now on the log's disk is slow, or is not: then what is to be written waits for [`write`](Self::write), and the peer
-    /// goes on meanwhile.
+    /// Turns the slow-disk simulation on or off. While it is on, the peer keeps running but its
+    /// writes wait for [`write`](Self::write).
     pub fn set_slow(&mut self, is_slow: bool) {
         self.is_slow = is_slow;
     }
 
-    /// Whether others are to hear what is committed, by [`RaftInput::Tell`], unless something else tells them before.
+    /// Returns whether a follower may not know the commit index. If so, send [`RaftInput::Tell`]
+    /// unless another message informs it first.
     pub fn has_to_tell(&self) -> bool {
         self.core.has_to_tell()
     }
 
-    /// Whether something is yet to be written.
+    /// Returns whether any writes are pending.
     pub fn is_writing(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// The disk has come to what waits for it: that is durable now, as far as there is room.
+    /// Makes pending writes durable, as far as free space allows.
     ///
     /// # Errors
     ///
-    /// As for [`step`](Self::step).
+    /// See [`step`](Self::step).
     pub fn write(&mut self) -> Result<StepEffects<S::Reply>, FatalError> {
         let synced = self.write_held()?.map(|write| RaftInput::Synced { write });
         self.step(synced)
     }
 
-    /// A snapshot that was fetched: saved and, if it is what was named, taken over.
+    /// Saves and installs a downloaded snapshot if it matches `mark`. Otherwise reports it to the
+    /// core as lost.
     ///
     /// # Errors
     ///
-    /// As for [`step`](Self::step).
+    /// See [`step`](Self::step).
     pub fn receive_snapshot(
         &mut self,
         mark: &SnapshotMeta,
@@ -152,8 +156,8 @@ impl<S: StateMachine> LockstepPeer<S> {
         self.step([RaftInput::SnapshotReceived { index }])
     }
 
-    /// The bytes of a snapshot of this peer, for another one that was told of it. If there are none, the peer is to hear
-    /// of that by [`RaftInput::SnapshotDamaged`].
+    /// Returns the contents of a local snapshot that was offered to another peer. On `None`, the
+    /// caller should send this peer [`RaftInput::SnapshotDamaged`].
     pub fn snapshot_bytes(&self, mark: &SnapshotMeta) -> Option<Vec<u8>> {
         let known = self.log.head.snapshots.iter().find(|m| m.index == mark.index)?;
         snapshot::load(self.disk.as_ref(), &self.config.dir, known).ok()
@@ -163,38 +167,39 @@ impl<S: StateMachine> LockstepPeer<S> {
     ///
     /// # Errors
     ///
-    /// As for [`step`](Self::step).
+    /// See [`step`](Self::step).
     pub fn snapshot_now(&mut self) -> Result<StepEffects<S::Reply>, FatalError> {
         let saved = self.save_snapshot()?;
         self.step(saved)
     }
 
-    /// The state machine.
+    /// Returns the state machine.
     pub fn machine(&self) -> &S {
         self.applier.machine()
     }
 
-    /// Where the core stands.
+    /// Returns the core's status.
     pub fn status(&self) -> CoreStatus {
         self.core.status()
     }
 
-    /// The term of an entry, unless it went with a snapshot: for whoever checks that the peers' logs match.
+    /// Returns the term of an entry, or `None` if it is no longer in memory. Used to check that the
+    /// peers' logs match.
     pub fn term_of(&self, index: u64) -> Option<u64> {
         self.core.term_of(index)
     }
 
-    /// Who this is.
+    /// Returns this peer's identity.
     pub fn identity(&self) -> &PeerIdentity {
         &self.identity
     }
 
-    /// What was found odd at the start, and put right.
+    /// Returns the anomalies that were repaired at startup.
     pub fn notes(&self) -> &[String] {
         &self.notes
     }
 
-    /// What the disk allows.
+    /// Returns the disk's free-space state.
     pub fn disk_state(&self) -> DiskState {
         if !self.held.is_empty() && !self.is_slow {
             return DiskState::ReadOnly;
@@ -213,7 +218,8 @@ impl<S: StateMachine> LockstepPeer<S> {
             if let RaftInput::Propose { id, data } = &input {
                 let admission =
                     disk_admission::admits(room, queued, self.config.segment_bytes, data.len());
-                // Here the next segment is made in line, so nothing is ever waited for.
+                // This peer allocates segments synchronously, so there is never anything to wait
+                // for.
                 if admission != DiskAdmission::Yes {
                     effects.replies.push((*id, Err(ProposeError::DiskFull)));
                     continue;
@@ -274,7 +280,8 @@ impl<S: StateMachine> LockstepPeer<S> {
         Ok(next)
     }
 
-    /// Writes as much of what is held as there is room for; the last write that is durable.
+    /// Writes as many held writes as free space allows. Returns the number of the last one made
+    /// durable.
     fn write_held(&mut self) -> Result<Option<u64>, FatalError> {
         self.log.ensure_reserve()?;
         let mut durable = None;

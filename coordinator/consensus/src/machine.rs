@@ -1,43 +1,44 @@
-//! What is replicated.
+//! The trait for the replicated state machine.
 
 use crate::error::{CannotApply, RestoreError};
 
-/// Turns a captured state into bytes; runs on a thread of its own.
+/// Serializes a captured state. Runs on its own thread.
 pub type SnapshotSerializer = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
-/// A deterministic state machine: the same entries in the same order make the same state.
+/// A deterministic state machine: the same entries in the same order produce the same state.
 ///
-/// One thread owns it. Whoever wants to look at the state gets what the machine publishes.
+/// A single thread owns the machine. Readers see only the views that it publishes.
 pub trait StateMachine: Send + 'static {
-    /// What a proposer gets back.
+    /// The result returned to the proposer of a command.
     type Reply: Send + 'static;
 
-    /// Whether this program can apply the committed entry that comes next; [`apply`](Self::apply) of it
-    /// follows. The answer must depend on the bytes and the program only.
+    /// Checks whether this binary can apply the next committed entry. Called immediately before
+    /// [`apply`](Self::apply). The result must depend only on the entry's bytes and the binary.
     ///
     /// # Errors
     ///
-    /// If it cannot: the peer stops before the entry, which stays in the log for a program that can.
+    /// Fails if the entry is not supported. The peer then stops before the entry, which stays in
+    /// the log for a version that supports it.
     fn admit(&mut self, _index: u64, _data: &[u8]) -> Result<(), CannotApply> {
         Ok(())
     }
 
-    /// Takes one committed entry. `index` grows with each call, not always by one. Must not fail
-    /// and must not panic: a refusal is a `Reply`.
+    /// Applies one committed entry. `index` increases with each call, not always by one. Must not
+    /// fail or panic: a rejected command is expressed as a `Reply`.
     fn apply(&mut self, index: u64, data: &[u8]) -> Self::Reply;
 
-    /// All up to `index` is applied and the replies are about to go out: the place to publish a
-    /// new view, so that whoever has a reply sees its effect.
+    /// Called when all entries up to `index` are applied, just before their replies are sent.
+    /// Publish a new view here, so that a caller who has a reply can see its effect.
     fn publish(&mut self, _index: u64) {}
 
-    /// Captures the state in O(1), so that serialising it stops nobody.
+    /// Captures the state in O(1), so that serializing it blocks no other work.
     fn snapshot(&self) -> SnapshotSerializer;
 
-    /// Replaces the state by one that [`snapshot`](Self::snapshot) made, perhaps on another peer.
-    /// The bytes' checksum was verified.
+    /// Replaces the state with one produced by [`snapshot`](Self::snapshot), possibly on another
+    /// peer. The checksum of `bytes` has already been verified.
     ///
     /// # Errors
     ///
-    /// If they are of a version that this one does not understand.
+    /// Fails if this binary does not support the snapshot's version.
     fn restore(&mut self, bytes: &[u8]) -> Result<(), RestoreError>;
 }

@@ -1,4 +1,4 @@
-//! Who belongs to the group at one index of its log.
+//! The cluster's membership at a given log index.
 
 use std::collections::BTreeSet;
 
@@ -9,53 +9,53 @@ use crate::{
     log::codec::{FieldReader, MalformedRecord, put_u32, put_u64},
 };
 
-/// The members of the group as of one index. During a change of membership two majorities are
-/// needed: that of `voters` and that of `voters_outgoing`.
+/// The cluster's members as of one log index. During joint consensus, decisions need a majority of
+/// both `voters` and `voters_outgoing`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
     /// Peers that vote.
     pub voters: Vec<u64>,
-    /// Peers that only follow.
+    /// Peers that replicate the log but do not vote.
     pub learners: Vec<u64>,
-    /// Voters of the membership being left.
+    /// Voters of the previous membership, during joint consensus.
     pub voters_outgoing: Vec<u64>,
     /// Peers that become learners when the change is complete.
     pub learners_next: Vec<u64>,
-    /// Whether the change completes by itself.
+    /// Whether raft-rs leaves joint consensus automatically.
     pub auto_leave: bool,
 }
 
-/// More members than any group has; a larger count in a file is damage.
+/// Sanity limit on a member list. A larger count in a file indicates corruption.
 const MEMBERS_MAX: u32 = 1024;
 
 impl Members {
-    /// A group whose voters are `voters` and that has no learner.
+    /// Creates a membership with the given voters and no learners.
     pub fn of_voters(voters: Vec<u64>) -> Self {
         Self { voters, ..Self::default() }
     }
 
-    /// Whether this peer is all there is.
+    /// Returns whether `peer` is the only member.
     pub fn is_only(&self, peer: PeerId) -> bool {
         self.voters == [peer.0] && self.learners.is_empty() && self.voters_outgoing.is_empty()
     }
 
-    /// Whether a change is under way for which two majorities are needed.
+    /// Returns whether the cluster is in joint consensus, where two majorities are needed.
     pub fn are_joint(&self) -> bool {
         !self.voters_outgoing.is_empty()
     }
 
-    /// Those who can decide by themselves. While a change is under way these are the voters from before it: without most of
-    /// them it is never complete.
+    /// Returns the voters that determine the quorum. During joint consensus these are the outgoing
+    /// voters, because the change cannot complete without a majority of them.
     pub fn deciding(&self) -> &[u64] {
         if self.are_joint() { &self.voters_outgoing } else { &self.voters }
     }
 
-    /// Whether the peer's vote counts, as it does of one that is about to lose it.
+    /// Returns whether `peer` is a voter, including an outgoing one.
     pub(crate) fn has_vote(&self, peer: PeerId) -> bool {
         self.voters.contains(&peer.0) || self.voters_outgoing.contains(&peer.0)
     }
 
-    /// Whether these can be the members of any group. Raft ends the process over others.
+    /// Returns whether this is a valid membership. raft-rs panics on an invalid one.
     pub(crate) fn are_possible(&self) -> bool {
         let Self { voters, learners, voters_outgoing, learners_next, auto_leave } = self;
         let set = |lists: &[&Vec<u64>]| -> Option<BTreeSet<u64>> {
@@ -63,7 +63,8 @@ impl Members {
             let count: usize = lists.iter().map(|list| list.len()).sum();
             (all.len() == count && !all.contains(&0)).then_some(all)
         };
-        // Who loses his vote follows when the change is complete; until then he is among those who had one.
+        // A demoted voter becomes a learner when the change completes. Until then it is among the
+        // outgoing voters.
         let before = set(&[voters_outgoing, learners]);
         let after = set(&[voters, learners, learners_next]);
         !voters.is_empty()
@@ -73,7 +74,7 @@ impl Members {
             && (self.are_joint() || !auto_leave)
     }
 
-    /// Whether the peer belongs to the group, voting or not.
+    /// Returns whether `peer` is a member, either voter or learner.
     pub fn has(&self, peer: PeerId) -> bool {
         [&self.voters, &self.learners, &self.voters_outgoing]
             .iter()

@@ -1,9 +1,10 @@
-//! Groups that begin anew from a state: one that a backup has, or what one peer has when all others are lost.
+//! Disaster recovery: bootstraps a cluster again from a backup, or from one peer's data when all
+//! other peers are lost.
 //!
-//! Invariant: nothing of the new life is as low as anything of an old one. Its generation, its first term and the
-//! index of its first state are one number, above all that this directory or backup knows. Callers take the time in
-//! microseconds for it: no group has that many elections or entries, so it is also above what others, which are
-//! lost, may have known.
+//! Invariant: the new generation, its first term and the index of its initial snapshot are the same
+//! number, higher than any such number known to this directory or backup. Callers use the current
+//! time in microseconds. No cluster has that many elections or entries, so it also exceeds anything
+//! that the lost peers may have seen.
 
 use std::{path::Path, sync::Arc};
 
@@ -22,12 +23,13 @@ use crate::{
     snapshot::{self, SnapshotMeta},
 };
 
-/// Makes the directory of the first peer of a group that begins with `state`, as the state machine wrote it.
-/// `founding.generation` must be above all that the group ever had.
+/// Initializes the data directory of the first peer of a cluster that starts from `state`, a
+/// serialized state machine snapshot. `founding.generation` must exceed every generation, term and
+/// index that the cluster has ever had.
 ///
 /// # Errors
 ///
-/// As for [`init`](crate::init).
+/// See [`init`](crate::init).
 pub fn init_from_snapshot(
     dir: &Path,
     disk: &dyn Disk,
@@ -41,7 +43,8 @@ pub fn init_from_snapshot(
     bootstrap::make(dir, disk, founding, Some(state))
 }
 
-/// Saves the state; what the log is to say, in one record, so that the new life has begun or has not.
+/// Saves `state` as a snapshot and returns the WAL items that start generation `life`. The caller
+/// writes them in one record, so that the switch is atomic.
 pub(crate) fn begin(
     disk: &dyn Disk,
     dir: &Path,
@@ -49,7 +52,7 @@ pub(crate) fn begin(
     members: Members,
     state: &[u8],
 ) -> Result<[WalItem; 4], StartError> {
-    // As if another peer had sent it: the log begins behind it.
+    // Mark the snapshot as received, so that the log restarts after it.
     let mark = SnapshotMeta { received: true, ..SnapshotMeta::of(life, life, members, state) };
     snapshot::save(disk, dir, &mark, state).map_err(|source| StartError::Io {
         what: "saving",
@@ -64,23 +67,25 @@ pub(crate) fn begin(
     ])
 }
 
-/// What a stopped peer has, read to the end of its log. Its directory is locked as long as this is there.
+/// The state of a stopped peer, replayed to the end of its log. The data directory stays locked
+/// until this is dropped.
 #[derive(Debug)]
 pub struct RecoveredPeer<S> {
-    /// Whose directory it is.
+    /// The owner of the data directory.
     pub identity: PeerIdentity,
-    /// Raft's term there.
+    /// The peer's Raft term.
     pub term: u64,
     /// The highest index that this peer knew to be committed.
     pub commit: u64,
-    /// The end of the log: all up to here is in `machine`.
+    /// The last log index. All entries up to it are applied to `machine`.
     pub last_index: u64,
-    /// Raft's members, as far as this peer knew them to be agreed upon.
+    /// The latest Raft membership that this peer knew to be committed.
     pub members: Members,
-    /// Whether the peer needs nobody: started, it leads. The state may say so earlier than raft does.
+    /// Whether the peer would become leader on its own if started. The state machine may show it as
+    /// the only member before Raft does.
     pub is_alone: bool,
-    /// The state, with what was durable here and not known to be committed. Whoever proposed that has an
-    /// acknowledgement, or does not know what became of it.
+    /// The state machine, including entries that were locally durable but not known to be
+    /// committed. Their proposers either received an acknowledgement or do not know the outcome.
     pub machine: S,
     config: RaftConfig,
     disk: Arc<dyn Disk>,
@@ -88,11 +93,11 @@ pub struct RecoveredPeer<S> {
     _lock: Box<dyn DirLock>,
 }
 
-/// Reads what a stopped peer has; `machine` is in its initial state.
+/// Loads a stopped peer's state and replays its whole log. `machine` must be in its initial state.
 ///
 /// # Errors
 ///
-/// As for [`start`](crate::start).
+/// See [`start`](crate::start).
 pub fn salvage<S: StateMachine>(
     config: RaftConfig,
     disk: Arc<dyn Disk>,
@@ -107,7 +112,7 @@ pub fn salvage<S: StateMachine>(
     }
     let members = members(&config, &identity, boot.clone())?;
     let is_change = |entry: &Entry| entry.entry_type != EntryType::EntryNormal;
-    // Learners have no vote.
+    // Learners are ignored, because they do not vote.
     let is_alone = members.voters == [identity.peer.0]
         && members.voters_outgoing.is_empty()
         && !boot.entries.iter().any(|entry| entry.index > boot.commit && is_change(entry));
@@ -137,7 +142,8 @@ pub fn salvage<S: StateMachine>(
     })
 }
 
-/// With whom this peer would begin if it was started. Nothing of that start leaves this function.
+/// Returns the membership that this peer would start with. Uses a throwaway core, with no side
+/// effects.
 fn members(
     config: &RaftConfig,
     identity: &PeerIdentity,
@@ -149,12 +155,14 @@ fn members(
 }
 
 impl<S: StateMachine> RecoveredPeer<S> {
-    /// Makes this peer the only one of its group, with the state that `machine` has by now. `generation` must be above
-    /// all that the group ever had.
+    /// Makes this peer the only member of its cluster, starting from the current state of
+    /// `machine`. `generation` must exceed every generation, term and index that the cluster has
+    /// ever had.
     ///
     /// # Errors
     ///
-    /// If it is not above what is known here, or the disk refuses; then all is as it was.
+    /// Fails if `generation` does not exceed the locally known values, or on an I/O error. The
+    /// peer's state is then unchanged.
     pub fn rebootstrap(mut self, generation: u64) -> Result<(), StartError> {
         let known = self.identity.generation.max(self.term).max(self.last_index);
         if generation <= known {

@@ -1,4 +1,4 @@
-//! Snapshot files: saved whole or not at all, and verified before they are believed.
+//! Snapshot files, which are saved atomically and verified when loaded.
 
 use std::{
     io,
@@ -11,38 +11,38 @@ use crate::{
     members::Members,
 };
 
-/// Raised when older binaries could not read what this one writes.
+/// Snapshot format version. Increment it when older binaries cannot read what this one writes.
 const FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"RUNYSNAP";
-/// Magic, format, length and checksum of the header's fields.
+/// Size of the fixed prefix: magic, format version, length of the header fields and checksum.
 const PREFIX: usize = 8 + 4 + 4 + 4;
 
-/// What the log says of a snapshot.
+/// A snapshot's metadata, as recorded in the WAL.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
-    /// The last entry whose effect is in it.
+    /// Index of the last entry that the snapshot includes.
     pub index: u64,
-    /// That entry's term.
+    /// Term of the last entry that the snapshot includes.
     pub term: u64,
-    /// The size of the state machine's bytes.
+    /// Size of the serialized state, in bytes.
     pub bytes: u64,
-    /// Their BLAKE3 digest.
+    /// BLAKE3 digest of the serialized state.
     pub digest: [u8; 32],
-    /// The group's members at `index`.
+    /// The cluster's members at `index`.
     pub members: Members,
-    /// Whether it came from another peer: the log then begins behind it.
+    /// Whether the snapshot came from another peer. If so, the log restarts after it.
     pub received: bool,
 }
 
 impl SnapshotMeta {
-    /// The form in which one peer names it to another.
+    /// Encodes the metadata for sending to another peer.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);
         bytes
     }
 
-    /// Reads what [`to_bytes`](Self::to_bytes) wrote; `None` if it is garbled.
+    /// Decodes the output of [`to_bytes`](Self::to_bytes). Returns `None` if it is malformed.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Self::decode(&mut FieldReader::new(bytes)).ok()
     }
@@ -72,8 +72,9 @@ impl SnapshotMeta {
         })
     }
 
-    /// The name of its file. A received one is named apart: left over without a record in the
-    /// log, it proves nothing, while one of our own above the log's end would.
+    /// Returns the snapshot's file name. Received snapshots have a different prefix: a leftover one
+    /// without a WAL record is harmless, whereas a local snapshot beyond the end of the log proves
+    /// that entries were lost.
     pub(crate) fn file_name(&self) -> String {
         let kind = if self.received { RECEIVED } else { OWN };
         format!("{kind}-{:016}.snap", self.index)
@@ -83,7 +84,7 @@ impl SnapshotMeta {
 const OWN: &str = "own";
 const RECEIVED: &str = "received";
 
-/// A snapshot file's name, taken apart: (received, index).
+/// Parses a snapshot's file name into (received, index).
 pub(crate) fn parse_name(name: &str) -> Option<(bool, u64)> {
     let (kind, digits) = name.strip_suffix(".snap")?.split_once('-')?;
     let index = digits.parse().ok()?;
@@ -94,33 +95,33 @@ pub(crate) fn parse_name(name: &str) -> Option<(bool, u64)> {
     }
 }
 
-/// The index of the snapshot of which a file has what has arrived so far.
+/// Returns the snapshot's index if `name` is a partial download.
 pub(crate) fn part_of(name: &str) -> Option<u64> {
     let whole = format!("{}.snap", name.strip_suffix(".tmp")?);
     parse_name(&whole).filter(|(received, _)| *received).map(|(_, index)| index)
 }
 
-/// The files in `dir` with what has arrived of snapshots.
+/// Returns the paths of the partial downloads in `dir`.
 pub(crate) fn parts(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
     let names = disk.list(dir)?.into_iter();
     Ok(names.filter(|name| part_of(name).is_some()).map(|name| dir.join(name)).collect())
 }
 
-/// What stands before the state machine's bytes.
+/// Encodes the file header that precedes the serialized state.
 pub(crate) fn header(mark: &SnapshotMeta) -> Vec<u8> {
     let mut fields = Vec::new();
     mark.encode(&mut fields);
     let mut header = MAGIC.to_vec();
     put_u32(&mut header, FORMAT);
     put_bytes(&mut header, &fields);
-    // The checksum of all this stands in front of the fields.
+    // The checksum covers the whole header and is inserted before the fields.
     let crc = crc32c::crc32c(&header);
     header.splice(PREFIX - 4..PREFIX - 4, crc.to_le_bytes());
     header
 }
 
-/// Saves a snapshot: temporary file, sync, rename, sync of the directory. On an error nothing is
-/// left behind that could be taken for a snapshot.
+/// Saves a snapshot atomically: writes a temporary file, syncs it, renames it and syncs the
+/// directory. An error leaves no partial file that could be mistaken for a snapshot.
 pub(crate) fn save(
     disk: &dyn Disk,
     dir: &Path,
@@ -145,7 +146,7 @@ pub(crate) fn save(
     disk.sync_dir(dir)
 }
 
-/// Why a snapshot file is not to be believed.
+/// The reason that a snapshot file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotLoadError {
     #[error("cannot be read: {0}")]
@@ -156,7 +157,7 @@ pub(crate) enum SnapshotLoadError {
     Newer(u32),
 }
 
-/// The state machine's bytes of the snapshot that `mark` names, verified.
+/// Loads and verifies the snapshot described by `mark`, and returns its serialized state.
 pub(crate) fn load(
     disk: &dyn Disk,
     dir: &Path,
@@ -196,23 +197,24 @@ pub(crate) fn load(
     Ok(bytes)
 }
 
-/// The paths of snapshot files that are in `dir`, with (received, index).
+/// Lists the snapshot files in `dir` as (path, received, index).
 pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(PathBuf, bool, u64)>> {
     let names = disk.list(dir)?;
     let parsed = names.into_iter().filter_map(|name| Some((dir.join(&name), parse_name(&name)?)));
     Ok(parsed.map(|(path, (received, index))| (path, received, index)).collect())
 }
 
-/// Which of the snapshot files that the log does not name may go.
+/// Which snapshot files to delete, among those not recorded in the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PruneMode {
-    /// All: nobody is about to name one.
+    /// All such files. Only safe when no snapshot is about to be recorded.
     Unnamed,
-    /// Those before the newest named one. A later one may just have been saved, and is named next.
+    /// Only files older than the newest recorded snapshot. A newer one may have just been saved and
+    /// be about to be recorded.
     Older,
 }
 
-/// Removes snapshot files that `kept`, the last the newest, does not name.
+/// Deletes snapshot files that are not in `kept`, which is ordered oldest first.
 pub(crate) fn prune(
     disk: &dyn Disk,
     dir: &Path,
@@ -248,11 +250,11 @@ mod tests {
             let found = files(&disk, dir).expect("listed");
             found.into_iter().map(|(_, _, index)| index).collect::<Vec<_>>()
         };
-        // The log names the third; the fourth is saved, and its name on its way.
+        // The WAL records the third snapshot. The fourth is saved but not yet recorded.
         prune(&disk, dir, &marks[1..3], PruneMode::Older).expect("pruned");
         assert_eq!(left(), [20, 30, 40]);
         assert_eq!(load(&disk, dir, &marks[3]).expect("it is there"), b"state");
-        // At a start nothing is on its way.
+        // At startup, no snapshot is about to be recorded.
         prune(&disk, dir, &marks[1..3], PruneMode::Unnamed).expect("pruned");
         assert_eq!(left(), [20, 30]);
     }

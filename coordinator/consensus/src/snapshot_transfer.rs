@@ -1,4 +1,4 @@
-//! A snapshot's way from one peer to another, in pieces of any size.
+//! Resumable transfer of snapshots between peers, in chunks of any size.
 
 use std::{
     fmt, io,
@@ -12,11 +12,11 @@ use crate::{
     snapshot::{self, SnapshotMeta},
 };
 
-/// Bytes that are read at once to verify a file.
+/// Read size for verifying a file, in bytes.
 const PIECE: usize = 1 << 20;
 
-/// A snapshot of this peer that another one fetches. It can be read to its end even if newer ones take its
-/// place meanwhile.
+/// A local snapshot opened for another peer to download. It stays readable even if newer snapshots
+/// replace it.
 #[derive(Debug)]
 pub struct SnapshotFile {
     file: Box<dyn DiskFile>,
@@ -25,10 +25,12 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// The one that `wanted` names, if this peer still has it as it was saved. It is read once for that: what has rotted
-    /// here would be refused only when all of it is there.
+    /// Opens the snapshot described by `wanted`, if this peer still has it intact. Verifies the
+    /// whole file first, because the receiver would detect corruption only after a complete
+    /// download.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path, wanted: &SnapshotMeta) -> io::Result<Self> {
-        // Its reader knows it as received; here it may be either.
+        // The requester's metadata always has `received` set, but the local file may be of either
+        // kind.
         for received in [false, true] {
             let mark = SnapshotMeta { received, ..wanted.clone() };
             let header = snapshot::header(&mark);
@@ -55,11 +57,11 @@ impl SnapshotFile {
         Ok(*hasher.finalize().as_bytes())
     }
 
-    /// At most `count` bytes from `offset` on; none at the end.
+    /// Reads up to `count` bytes at `offset`. Returns no bytes at the end of the snapshot.
     ///
     /// # Errors
     ///
-    /// If the disk refuses. What it gives is verified by the receiver.
+    /// Fails on an I/O error. The data read is verified by the receiver.
     pub fn read(&self, offset: u64, count: usize) -> io::Result<Vec<u8>> {
         let left = self.bytes.saturating_sub(offset);
         let count = usize::try_from(left).map_or(count, |left| left.min(count));
@@ -69,12 +71,14 @@ impl SnapshotFile {
     }
 }
 
-/// What becomes of a download is told to the core.
+/// Reports the result of a download to the core.
 pub(crate) type InputCallback = Box<dyn Fn(RaftInput) + Send + Sync>;
 
-/// A snapshot that this peer was offered and has to fetch. Dropped before it is [finished](Self::finish), it
-/// counts as lost, and the leader offers one again. What has arrived stays: if it is the same one, also after a restart,
-/// that download [goes on](Self::take_up) from there.
+/// A download of a snapshot that was offered to this peer.
+///
+/// If it is dropped before `finish`, it is reported as lost and the leader offers a snapshot again.
+/// The partial file is kept, so a download of the same snapshot can [resume](Self::take_up), even
+/// after a restart.
 pub struct SnapshotDownload {
     mark: SnapshotMeta,
     disk: Arc<dyn Disk>,
@@ -85,7 +89,7 @@ pub struct SnapshotDownload {
     digest: blake3::Hasher,
     tell: InputCallback,
     is_over: bool,
-    /// What has arrived is of no use, or in the way.
+    /// Whether the partial file is unusable or in the way, and must be deleted on drop.
     is_broken: bool,
 }
 
@@ -98,22 +102,22 @@ impl fmt::Debug for SnapshotDownload {
     }
 }
 
-/// Why a download came to nothing.
+/// The reason that a snapshot download failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
-    /// The disk refused.
+    /// Writing the file failed.
     #[error("the snapshot of entry {index} cannot be written")]
     Io {
-        /// Its index.
+        /// The snapshot's index.
         index: u64,
-        /// The disk's answer.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// The bytes are not those that the leader named.
+    /// The data does not match the size or digest that the leader offered.
     #[error("the snapshot of entry {index} came damaged or cut short")]
     Damaged {
-        /// Its index.
+        /// The snapshot's index.
         index: u64,
     },
 }
@@ -130,12 +134,15 @@ impl SnapshotDownload {
         Self { mark, disk, dir, file, body: 0, arrived: 0, digest, tell, is_over, is_broken }
     }
 
-    /// Goes on from what arrived before of this snapshot, if anything did; what arrived of others goes. Blocks for the disk,
-    /// which may have lost some of it: that shows at the end, and then all is fetched again.
+    /// Resumes from an earlier partial download of this snapshot, if there is one, and deletes
+    /// those of other snapshots. Blocks on disk I/O.
+    ///
+    /// If the disk has lost part of the data, the final digest check fails and the whole snapshot
+    /// is downloaded again.
     ///
     /// # Errors
     ///
-    /// If the disk refuses. Then it begins anew.
+    /// Fails on an I/O error. The download then starts from the beginning.
     pub fn take_up(&mut self) -> io::Result<()> {
         let (disk, own) = (self.disk.as_ref(), self.temp());
         for part in snapshot::parts(disk, &self.dir)?.into_iter().filter(|part| *part != own) {
@@ -161,26 +168,27 @@ impl SnapshotDownload {
         Ok(())
     }
 
-    /// What is to be fetched.
+    /// Returns the metadata of the snapshot to download.
     pub fn mark(&self) -> &SnapshotMeta {
         &self.mark
     }
 
-    /// How many bytes are here: a transfer that broke off goes on from there.
+    /// Returns the number of bytes received, which is the offset at which an interrupted transfer
+    /// resumes.
     pub fn arrived(&self) -> u64 {
         self.arrived
     }
 
-    /// Whether nothing is missing.
+    /// Returns whether all bytes have been received.
     pub fn is_whole(&self) -> bool {
         self.arrived >= self.mark.bytes
     }
 
-    /// Takes the next bytes. Blocks for the disk.
+    /// Appends the next chunk. Blocks on disk I/O.
     ///
     /// # Errors
     ///
-    /// If there are too many, or the disk refuses.
+    /// Fails if the data exceeds the snapshot's size, or on an I/O error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), DownloadError> {
         let index = self.mark.index;
         let written = match self.arrived + bytes.len() as u64 > self.mark.bytes {
@@ -208,11 +216,12 @@ impl SnapshotDownload {
         Ok(())
     }
 
-    /// All is here: verifies it, makes it durable and hands it to the core. Blocks for the disk.
+    /// Verifies the completed download, makes it durable and reports it to the core. Blocks on disk
+    /// I/O.
     ///
     /// # Errors
     ///
-    /// If it is not what was named, or the disk refuses.
+    /// Fails if the size or digest does not match, or on an I/O error.
     pub fn finish(mut self) -> Result<(), DownloadError> {
         let index = self.mark.index;
         self.is_broken = true;
@@ -226,7 +235,7 @@ impl SnapshotDownload {
     }
 
     fn keep(&mut self) -> io::Result<()> {
-        // A state may have no bytes at all.
+        // Create the file even if the state is empty.
         self.write_file(&[])?;
         if let Some(file) = &self.file {
             file.sync()?;
@@ -244,7 +253,7 @@ impl Drop for SnapshotDownload {
     fn drop(&mut self) {
         if !self.is_over {
             if self.file.take().is_some() && self.is_broken {
-                // Best effort: a leftover goes with the next download.
+                // Best effort: the next download removes any leftover.
                 let _ = self.disk.remove(&self.temp());
             }
             (self.tell)(RaftInput::SnapshotLost { index: self.mark.index });
@@ -286,7 +295,7 @@ mod tests {
         disk.create_dir(&to).expect("a directory");
         let (mut incoming, told) = download(&disk, &to, &mark);
         while !incoming.is_whole() {
-            // Each piece as if the connection had broken before it.
+            // Reopen the file for each chunk, as if the connection had been lost.
             let file = SnapshotFile::open(&disk, &dir, incoming.mark()).expect("it is there");
             let piece = file.read(incoming.arrived(), 3_000).expect("read");
             assert!(!piece.is_empty());
@@ -296,7 +305,7 @@ mod tests {
         incoming.finish().expect("whole");
         assert_eq!(*told.lock().expect("no panic"), ["SnapshotReceived { index: 40 }"]);
         assert_eq!(snapshot::load(&disk, &to, &received).expect("it loads"), bytes);
-        // And it can be handed on.
+        // A received snapshot can be served to other peers.
         let again = SnapshotFile::open(&disk, &to, &mark).expect("it is there");
         assert_eq!(again.read(9_990, 3_000).expect("read"), bytes[9_990..]);
         assert!(again.read(10_000, 10).expect("read").is_empty());

@@ -1,11 +1,13 @@
-//! The same under the names that NVIDIA's dcgm-exporter gives, for dashboards and alerts that go by them.
+//! GPU metrics under the names used by NVIDIA's dcgm-exporter, for existing dashboards and alerts.
 //!
-//! Names, types and units are those of its `etc/default-counters.csv`. What only DCGM itself can measure is missing, and so is
-//! `DCGM_FI_DEV_NVLINK_BANDWIDTH_TOTAL`, of which nobody can say whether it is a count or a rate.
+//! Names, types and units follow its `etc/default-counters.csv`. Metrics that only DCGM itself can
+//! measure are omitted. So is `DCGM_FI_DEV_NVLINK_BANDWIDTH_TOTAL`, because it is unclear whether
+//! it is a count or a rate.
 
 use crate::{GpuMetrics, PrometheusEncoder};
 
-/// A name, whether it is a counter, what it means, and its value if the driver tells it.
+/// A metric's name, whether it is a counter, its help text, and a function that returns its value
+/// if the driver reports it.
 type DcgmField = (&'static str, bool, &'static str, fn(&GpuMetrics) -> Option<f64>);
 
 const MIB: f64 = (1 << 20) as f64;
@@ -114,7 +116,8 @@ const FIELDS: [DcgmField; 21] = [
     ),
 ];
 
-/// Writes the families of whole devices; instances of divided ones have other labels there.
+/// Writes the DCGM metric families for whole GPUs. MIG instances are skipped, because dcgm-exporter
+/// labels them differently.
 pub fn dcgm(seen: &[GpuMetrics], all: &mut PrometheusEncoder) {
     for (name, is_counter, help, read) in FIELDS {
         let mut family = if is_counter { all.counter(name, help) } else { all.gauge(name, help) };

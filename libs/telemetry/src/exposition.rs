@@ -1,48 +1,49 @@
-//! Prometheus's text format.
+//! An encoder for the Prometheus text exposition format.
 
 use std::fmt::Write;
 
 use crate::Histogram;
 
-/// What an answer in this format says that it is.
+/// The `Content-Type` of a response in this format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Writes families one after the other.
+/// Encodes metric families, one after another.
 #[derive(Debug, Default)]
 pub struct PrometheusEncoder {
     text: String,
 }
 
 impl PrometheusEncoder {
-    /// Begins a family of values that go up and down; its samples follow at once.
+    /// Starts a gauge family. Add its samples before starting the next family.
     pub fn gauge<'a>(&'a mut self, name: &'a str, help: &str) -> MetricFamily<'a> {
         self.family(name, help, "gauge")
     }
 
-    /// Begins a family of values that only go up, until they begin anew; its name ends in `_total`.
+    /// Starts a counter family, whose values only increase until they reset. By convention, `name`
+    /// ends in `_total`.
     pub fn counter<'a>(&'a mut self, name: &'a str, help: &str) -> MetricFamily<'a> {
         self.family(name, help, "counter")
     }
 
-    /// Begins a family of durations; its name ends in `_seconds`.
+    /// Starts a histogram family of durations. By convention, `name` ends in `_seconds`.
     pub fn histogram<'a>(&'a mut self, name: &'a str, help: &str) -> MetricFamily<'a> {
         self.family(name, help, "histogram")
     }
 
     fn family<'a>(&'a mut self, name: &'a str, help: &str, kind: &str) -> MetricFamily<'a> {
         let help = help.replace('\\', r"\\").replace('\n', r"\n");
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
         MetricFamily { text: &mut self.text, name }
     }
 
-    /// All that was written.
+    /// Returns the encoded text.
     pub fn into_text(self) -> String {
         self.text
     }
 }
 
-/// The samples of one name.
+/// Writes the samples of one metric family.
 #[derive(Debug)]
 pub struct MetricFamily<'a> {
     text: &'a mut String,
@@ -50,12 +51,12 @@ pub struct MetricFamily<'a> {
 }
 
 impl MetricFamily<'_> {
-    /// Adds a sample; its labels differ from those of the others.
+    /// Adds a sample. `labels` must be unique within the family.
     pub fn sample(&mut self, labels: &[(&str, &str)], value: f64) -> &mut Self {
         self.line("", labels, value)
     }
 
-    /// Adds the durations of a histogram.
+    /// Adds the buckets, sum and count of a histogram.
     pub fn durations(&mut self, labels: &[(&str, &str)], all: &Histogram) -> &mut Self {
         for (bound, count) in all.buckets() {
             let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".to_owned() };

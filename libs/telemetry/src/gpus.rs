@@ -1,10 +1,11 @@
-//! What is told of each GPU. A coordinator joins work to them by `runyard_gpu_allocation_info`.
+//! Per-GPU Prometheus metrics. A coordinator links them to workloads through
+//! `runyard_gpu_allocation_info`.
 
 use runyard_proto::v1::{Device, DeviceSample};
 
 use crate::PrometheusEncoder;
 
-/// A device that was heard of lately.
+/// A GPU and its latest sample.
 #[derive(Debug)]
 pub struct GpuMetrics {
     pub(crate) node: String,
@@ -14,18 +15,18 @@ pub struct GpuMetrics {
 }
 
 impl GpuMetrics {
-    /// A node's device; `None` if it has not been read.
+    /// Creates the metrics for a device on `node`. Returns `None` if the device has no sample.
     pub fn new(node: &str, mut device: Device) -> Option<Self> {
         let sample = device.last.take()?;
         Some(Self { node: node.to_owned(), index: device.index.to_string(), device, sample })
     }
 
-    /// All of its memory, if its driver tells it.
+    /// Returns the device's total memory, if the driver reports it.
     pub(crate) fn memory_bytes(&self) -> Option<u64> {
         Some(self.device.memory_bytes).filter(|bytes| *bytes > 0)
     }
 
-    /// By which a device is known, and then `more`.
+    /// Returns the labels that identify the device, followed by `more`.
     fn labels<'a>(&'a self, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let own: [(&str, &str); 3] =
             [("node", &self.node), ("gpu", &self.index), ("uuid", &self.device.uuid)];
@@ -33,12 +34,12 @@ impl GpuMetrics {
     }
 }
 
-/// A value of a device, if its driver tells it.
+/// Reads one value of a device, if the driver reports it.
 type GpuValueFn = fn(&GpuMetrics) -> Option<f64>;
-/// The same under labels that say what of it.
+/// A value function with the extra labels that distinguish it within its family.
 type LabelledGpuValue = (&'static [(&'static str, &'static str)], GpuValueFn);
 
-/// What a driver tells, or a check.
+/// Metric families with values from the driver or from the health check, as (name, help, values).
 const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     (
         "runyard_gpu_utilization_ratio",
@@ -139,7 +140,7 @@ fn count(value: Option<u64>) -> Option<f64> {
     value.map(|value| value as f64)
 }
 
-/// Writes the families of devices, with those that were `seen`.
+/// Writes the GPU metric families for the devices in `seen`.
 pub fn gpus(seen: &[GpuMetrics], all: &mut PrometheusEncoder) {
     let word = |is_so: bool| if is_so { "true" } else { "false" };
     let mut info = all.gauge("runyard_gpu_info", "What a device is.");
@@ -177,7 +178,7 @@ pub fn gpus(seen: &[GpuMetrics], all: &mut PrometheusEncoder) {
     }
     let help = "Errors that the driver told of since the device's agent began, by NVIDIA's number.";
     let mut family = all.counter("runyard_gpu_xid_errors_total", help);
-    // Those of an instance are the whole device's.
+    // Skip MIG instances, whose XID errors are those of the whole device.
     for own in seen.iter().filter(|own| own.device.slice_of.is_empty()) {
         for (xid, times) in &own.sample.xids {
             family.sample(&own.labels(&[("xid", &xid.to_string())]), *times as f64);

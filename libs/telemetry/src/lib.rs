@@ -1,6 +1,7 @@
-//! Metrics in Prometheus's text format: how they are written, and those of GPUs, which coordinators and agents tell alike.
+//! Prometheus metrics: the text format encoder, and the GPU metrics that both coordinators and
+//! agents export.
 //!
-//! Invariant: what is not known has no sample. A number that stands for "unknown" would be averaged by somebody.
+//! Invariant: an unknown value has no sample. A placeholder number would end up in averages.
 
 mod dcgm;
 mod exposition;

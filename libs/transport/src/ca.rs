@@ -1,4 +1,4 @@
-//! The CA of a group: what it signs, for whom, for how long.
+//! The cluster's certificate authority (CA), which issues server, peer and agent certificates.
 
 mod external;
 
@@ -23,44 +23,45 @@ use crate::{CaPin, CertRole, CertValidity, PemError, PinError, TlsIdentity, pem}
 
 pub use external::ExternalCaError;
 
-/// How long an agent's certificate holds; it is renewed at two thirds.
+/// Lifetime of an agent certificate. It is renewed after two thirds of this time.
 pub const AGENT_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
-/// How long a server's or peer's certificate holds; it is made anew at each start of its process, and
-/// while it runs once a third of it is left.
+/// Lifetime of a server or peer certificate. It is reissued at every process start, and while
+/// running once a third of the lifetime remains.
 pub const SERVER_LIFETIME: Duration = Duration::from_secs(397 * 86_400);
-/// How long the CA holds.
+/// Lifetime of the CA certificate.
 pub const CA_LIFETIME: Duration = Duration::from_secs(20 * 365 * 86_400);
-/// Certificates begin this long before they are made, for clocks that are behind, and for one that was ahead when it made
-/// them: a hardware clock that has the local time is up to 14 hours off until NTP has put it right.
+/// Certificates are backdated by this much to tolerate clock skew: a verifier that is behind, or an
+/// issuer that was ahead. A hardware clock set to local time is up to 14 hours off until NTP
+/// corrects it.
 pub(crate) const BACKDATE: Duration = Duration::from_secs(86_400);
-/// A signing request with a P-256 key has some 250 bytes.
+/// Maximum size of a certificate signing request (CSR). One with a P-256 key is about 250 bytes.
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 
-/// Why a certificate was not made.
+/// An error from loading the CA or issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
     /// The stored CA cannot be used.
     #[error("the CA's certificate or key cannot be used")]
     Unusable(#[source] rcgen::Error),
-    /// The stored certificate and key do not belong together.
+    /// The stored key does not match the stored certificate.
     #[error("the CA's key is not that of its certificate")]
     KeyMismatch,
-    /// The CA's own certificate has no readable key.
+    /// The public key in the CA certificate cannot be read.
     #[error("the CA's certificate cannot be read")]
     Pin(#[from] PinError),
-    /// The stored certificates are no PEM.
+    /// The stored certificates are not valid PEM.
     #[error("the CA's certificate cannot be read")]
     Pem(#[from] PemError),
-    /// A name cannot stand in a certificate.
+    /// A name is not valid in a certificate.
     #[error("`{0}` is neither a host name nor an IP address")]
     Name(String),
-    /// The request is not a PKCS #10 request of a sane size.
+    /// The signing request is not valid PKCS #10, or is too large.
     #[error("the signing request cannot be read ({bytes} bytes)")]
     Request { bytes: usize },
-    /// The requester does not hold the key.
+    /// The signing request does not prove possession of its key.
     #[error("the signing request is not signed by the key in it")]
     NotPossessed,
-    /// The request's key is of another kind.
+    /// The signing request's key is not ECDSA P-256.
     #[error("the signing request's key is not ECDSA P-256")]
     KeyKind,
     /// Signing failed.
@@ -72,20 +73,21 @@ pub enum CaError {
     },
 }
 
-/// A certificate made for an agent.
+/// A certificate issued to an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentCertificate {
     pub certificate: CertificateDer<'static>,
-    /// The BLAKE3 of the key's SubjectPublicKeyInfo, by which the state knows the agent's key.
+    /// BLAKE3 digest of the key's `SubjectPublicKeyInfo`, which identifies the agent's key in the
+    /// replicated state.
     pub fingerprint: Digest,
-    /// The certificate's end, in milliseconds since 1970 UTC.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
 }
 
-/// A group's certificate authority.
+/// A cluster's certificate authority.
 pub struct Ca {
     certificate: CertificateDer<'static>,
-    /// Of those who signed it, one after the other.
+    /// The certificates of the issuers above this CA, nearest first.
     above: Vec<CertificateDer<'static>>,
     pin: CaPin,
     issuer: Issuer<'static, KeyPair>,
@@ -98,7 +100,7 @@ impl fmt::Debug for Ca {
 }
 
 impl Ca {
-    /// A new CA for the group named `group`, beginning at `now`.
+    /// Creates a self-signed CA for the cluster named `group`, valid from `now`.
     pub fn create(group: &str, now: SystemTime) -> Result<Self, CaError> {
         let subject = format!("Runyard CA {group}");
         let failed = |source| CaError::Sign { subject: subject.clone(), source };
@@ -110,20 +112,21 @@ impl Ca {
         Self::assemble(certificate, key)
     }
 
-    /// The CA from its stored parts: its certificate and its key as PKCS #8, both DER.
+    /// Loads a CA from its DER certificate and PKCS #8 DER key.
     pub fn from_der(certificate: &[u8], key: &[u8]) -> Result<Self, CaError> {
         let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(key)).map_err(CaError::Unusable)?;
         Self::assemble(CertificateDer::from(certificate.to_vec()), key)
     }
 
-    /// The same, with the certificates as [`to_pem`](Self::to_pem) gives them.
+    /// Loads a CA from a certificate chain as written by [`to_pem`](Self::to_pem) and a PKCS #8 DER
+    /// key.
     pub fn from_pem(certificates: &str, key: &[u8]) -> Result<Self, CaError> {
         let mut certificates = pem::certificates(certificates)?.into_iter();
         let own = certificates.next().ok_or(PemError::Missing("CERTIFICATE"))?;
         Ok(Self { above: certificates.collect(), ..Self::from_der(&own, key)? })
     }
 
-    /// The CA's certificate, and behind it those of the ones above.
+    /// Returns the CA certificate followed by those of its issuers, as PEM.
     pub fn to_pem(&self) -> String {
         self.chain().map(pem::certificate_to_pem).collect()
     }
@@ -139,16 +142,16 @@ impl Ca {
         Ok(Self { certificate, above: Vec::new(), pin, issuer })
     }
 
-    /// The CA's certificate.
+    /// Returns the CA certificate.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
-    /// As its certificate names it.
+    /// Returns the subject name of the CA certificate.
     pub fn name(&self) -> String {
         external::subject(&self.certificate)
     }
-    /// Of its certificate and those of the ones above, the one that ends first: its name, and its last instant in
-    /// milliseconds since 1970 UTC.
+    /// Returns the subject and expiry time of the certificate in the CA's chain that expires first.
+    /// The time is in milliseconds since the Unix epoch.
     pub fn first_end(&self) -> Option<(String, u64)> {
         let ends = self.chain().filter_map(|certificate| {
             let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
@@ -156,17 +159,18 @@ impl Ca {
         });
         ends.min_by_key(|(_, end_ms)| *end_ms)
     }
-    /// The CA's key, as PKCS #8 DER. A secret: seal it before it is stored.
+    /// Returns the CA's private key as PKCS #8 DER. It is secret: encrypt it before storing it.
     pub fn key_der(&self) -> &[u8] {
         self.issuer.key().serialized_der()
     }
-    /// The SHA-256 of the CA's public key, which join tokens carry.
+    /// Returns the SHA-256 digest of the CA's public key, which join tokens carry.
     pub fn pin(&self) -> CaPin {
         self.pin
     }
 
-    /// A server's identity for 7443: good for `hosts` (DNS names or IP addresses, for browsers) and
-    /// for the names that clients of ours ask for whatever address they dial.
+    /// Issues a server identity for port 7443. It is valid for `hosts` (DNS names or IP addresses,
+    /// for browsers) and for the fixed names that Runyard clients request regardless of the address
+    /// they dial.
     pub fn issue_server(&self, hosts: &[String], now: SystemTime) -> Result<TlsIdentity, CaError> {
         let mut params = params("Runyard server", now, SERVER_LIFETIME);
         let names = [USER_SERVER_NAME, ROAMING_SERVER_NAME, AGENT_SERVER_NAME];
@@ -178,8 +182,8 @@ impl Ca {
         self.issue("Runyard server", params)
     }
 
-    /// Whether clients would take a server's certificate with this host in it: name constraints may forbid it, and then
-    /// nothing that the certificate says is believed.
+    /// Returns whether clients would accept a server certificate that includes `host`. If name
+    /// constraints forbid one name, the whole certificate is rejected.
     pub fn permits(&self, host: &str, now: SystemTime) -> bool {
         if !self.chain().any(external::is_constrained) {
             return true;
@@ -188,12 +192,12 @@ impl Ca {
         trial.is_ok_and(|trial| external::trusts(self, &trial, now).is_ok())
     }
 
-    /// Its certificate, and behind it those of the ones above.
+    /// Returns the CA certificate followed by those of its issuers.
     fn chain(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         std::iter::once(&self.certificate).chain(&self.above)
     }
 
-    /// A coordinator's identity for 7444, where both ends show one.
+    /// Issues a coordinator's identity for the peer port 7444, which uses mutual TLS.
     pub fn issue_peer(&self, id: u64, now: SystemTime) -> Result<TlsIdentity, CaError> {
         let subject = format!("Runyard peer {id}");
         let mut params = params(&subject, now, SERVER_LIFETIME);
@@ -203,8 +207,8 @@ impl Ca {
         self.issue(&subject, params)
     }
 
-    /// Signs an agent's certificate for `node`. Of the request (PKCS #10, DER) only the key is
-    /// taken, and the proof that the requester holds it; names and extensions in it are ignored.
+    /// Signs an agent certificate for `node`. Only the key and the proof of possession are taken
+    /// from `request` (PKCS #10, DER). Its names and extensions are ignored.
     pub fn sign_agent(
         &self,
         request: &[u8],
@@ -214,7 +218,8 @@ impl Ca {
         self.sign_agent_for(request, node, now, AGENT_LIFETIME)
     }
 
-    /// The same with another lifetime than [`AGENT_LIFETIME`].
+    /// Signs an agent certificate like `sign_agent`, but with `lifetime` instead of
+    /// [`AGENT_LIFETIME`].
     pub fn sign_agent_for(
         &self,
         request: &[u8],
@@ -240,7 +245,8 @@ impl Ca {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let leaf = params.signed_by(&key, &self.issuer).map_err(failed)?;
         Ok(TlsIdentity {
-            // The CA is sent along, for those who know only its pin; not the topmost, which whoever trusts it has.
+            // Include the CA certificate for clients that know only its pin. Omit a root above it,
+            // because clients that trust the root already have it.
             chain: [leaf.into(), self.certificate.clone()]
                 .into_iter()
                 .chain(self.above.iter().filter(|above| !external::is_root(above)).cloned())
@@ -260,7 +266,7 @@ fn requested_key(request: &[u8]) -> Result<SubjectPublicKeyInfo, CaError> {
     if !rest.is_empty() {
         return Err(unreadable());
     }
-    // The kind is checked first: verifying a huge RSA key's signature is work for nothing.
+    // Check the key type first, to avoid wasting time on verifying a huge RSA key's signature.
     let key = SubjectPublicKeyInfo::from_der(parsed.certification_request_info.subject_pki.raw)
         .map_err(|_| CaError::KeyKind)?;
     if key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
@@ -282,7 +288,7 @@ fn params(subject: &str, now: SystemTime, lifetime: Duration) -> CertificatePara
     params
 }
 
-/// Whole seconds, which is all that a certificate can hold.
+/// Returns the time since the Unix epoch in whole seconds, the resolution of certificate times.
 fn since_epoch(at: SystemTime) -> Duration {
     Duration::from_secs(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
@@ -338,7 +344,8 @@ mod tests {
     fn a20_of_a_request_only_the_key_is_taken() {
         let ca = Ca::create("test", now()).expect("made");
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
-        // A greedy request: a CA, a peer's URI, the server's name, any use.
+        // A request that asks for too much: CA status, a peer's URI, the server's name and server
+        // authentication.
         let mut greedy = CertificateParams::default();
         greedy.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         greedy.distinguished_name.push(DnType::CommonName, "root");

@@ -1,4 +1,4 @@
-//! Where the command line keeps what it knows of each group: addresses, CA, token.
+//! CLI contexts: the stored addresses, CA and token for each cluster.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -11,52 +11,52 @@ use serde::{Deserialize, Serialize};
 use crate::token::{TokenError, UserToken};
 use crate::{PemError, SecretFileError, authorities_from_pem, read_secret, write_secret};
 
-/// Why a context was not read or written.
+/// An error from reading or writing a context.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
-    /// There is no such context.
+    /// The context does not exist.
     #[error("there is no context `{name}` in `{}`; `runyard login` makes one", folder.display())]
     Unknown { name: Name, folder: PathBuf },
-    /// The folder for settings is unknown.
+    /// The configuration directory cannot be determined.
     #[error("neither XDG_CONFIG_HOME nor HOME is set, so there is no folder for contexts")]
     NoHome,
-    /// The file could not be read or written, or is too open.
+    /// The file could not be read or written, or its permissions are too open.
     #[error(transparent)]
     File(#[from] SecretFileError),
-    /// The file is not one of ours.
+    /// The file is not a valid context file.
     #[error("`{path}` is not a context file; run `runyard login` again")]
     Malformed {
         path: String,
         #[source]
         source: toml::de::Error,
     },
-    /// The CA in the file is damaged.
+    /// The CA certificate in the file is invalid.
     #[error("`{path}` holds a damaged CA; run `runyard login` again")]
     Ca {
         path: String,
         #[source]
         source: PemError,
     },
-    /// The token in the file is damaged.
+    /// The token in the file is invalid.
     #[error("`{path}` holds a damaged token; run `runyard login` again")]
     Token {
         path: String,
         #[source]
         source: TokenError,
     },
-    /// The name of the current context is not a name.
+    /// The stored name of the current context is invalid.
     #[error("the current context has no valid name; run `runyard context use NAME`")]
     Current(#[source] IdError),
 }
 
-/// What the command line needs to call one group.
+/// The addresses and credentials that the CLI needs to reach one cluster.
 #[derive(Clone)]
 pub struct CredentialsFile {
-    /// All coordinators, `host:port`.
+    /// The coordinator addresses, as `host:port`.
     pub addresses: Vec<String>,
-    /// The group's CA; two while one follows the other.
+    /// The cluster's CA certificate, or two during CA rotation.
     pub ca: Vec<CertificateDer<'static>>,
-    /// Absent before `login`.
+    /// The user's token. `None` before `login`.
     pub token: Option<UserToken>,
 }
 
@@ -69,7 +69,7 @@ impl fmt::Debug for CredentialsFile {
     }
 }
 
-/// The file's form.
+/// The TOML representation of a context file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CredentialsToml {
@@ -80,12 +80,12 @@ struct CredentialsToml {
 }
 
 impl CredentialsFile {
-    /// Reads a context's file, unless others can read it, too.
+    /// Reads a context file. Fails if other users have access to it.
     pub fn load(path: &Path) -> Result<Self, ContextError> {
         let shown = || path.display().to_string();
         let stored: CredentialsToml =
             toml::from_str(&read_secret(path)?).map_err(|mut source| {
-                // The message would quote the line at fault, which may be the token's.
+                // The error would otherwise quote the offending line, which may contain the token.
                 source.set_input(None);
                 ContextError::Malformed { path: shown(), source }
             })?;
@@ -99,7 +99,7 @@ impl CredentialsFile {
         Ok(Self { addresses: stored.addresses, ca, token })
     }
 
-    /// Writes it with mode 0600.
+    /// Writes the context file with mode 0600.
     pub fn save(&self, path: &Path) -> Result<(), ContextError> {
         let stored = CredentialsToml {
             addresses: self.addresses.clone(),
@@ -111,19 +111,20 @@ impl CredentialsFile {
     }
 }
 
-/// The folder of contexts: `contexts/NAME.toml`, and `current`, which holds a name.
+/// The directory that stores contexts as `contexts/NAME.toml`, and the current context's name in
+/// `current`.
 #[derive(Debug, Clone)]
 pub struct ContextStore {
     folder: PathBuf,
 }
 
 impl ContextStore {
-    /// Contexts under `folder`.
+    /// Creates a store rooted at `folder`.
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self { folder: folder.into() }
     }
 
-    /// Contexts of the user: `$XDG_CONFIG_HOME/runyard`, else `$HOME/.config/runyard`.
+    /// Returns the user's store: `$XDG_CONFIG_HOME/runyard`, or else `$HOME/.config/runyard`.
     pub fn of_user() -> Result<Self, ContextError> {
         Self::from_environment(std::env::var_os("XDG_CONFIG_HOME"), std::env::var_os("HOME"))
     }
@@ -134,14 +135,14 @@ impl ContextStore {
     ) -> Result<Self, ContextError> {
         let absolute =
             |value: Option<OsString>| value.map(PathBuf::from).filter(|p| p.is_absolute());
-        // The XDG specification has relative paths ignored.
+        // The XDG specification requires relative paths to be ignored.
         absolute(xdg)
             .or_else(|| absolute(home).map(|home| home.join(".config")))
             .map(|config| Self::at(config.join("runyard")))
             .ok_or(ContextError::NoHome)
     }
 
-    /// The file of the context `name`.
+    /// Returns the path of the context `name`.
     pub fn path(&self, name: &Name) -> PathBuf {
         self.folder.join("contexts").join(format!("{name}.toml"))
     }
@@ -161,7 +162,8 @@ impl ContextStore {
         credentials.save(&self.path(name))
     }
 
-    /// Changes the context `name`, if `change` says that there is anything to write.
+    /// Updates the context `name` under the store's lock. It is written back only if `change`
+    /// returns `true`.
     pub fn change(
         &self,
         name: &Name,
@@ -172,7 +174,7 @@ impl ContextStore {
         if change(&mut credentials) { credentials.save(&self.path(name)) } else { Ok(()) }
     }
 
-    /// Forgets the context `name`, and that it was the current one.
+    /// Deletes the context `name`, and unsets it if it is the current one.
     pub fn remove(&self, name: &Name) -> Result<(), ContextError> {
         let _lock = self.lock();
         let removed = |path: PathBuf| fs_err::remove_file(path).map_err(SecretFileError::Io);
@@ -191,15 +193,15 @@ impl ContextStore {
         Ok(())
     }
 
-    /// Held by whoever writes a context: of two who change one at the same time, neither undoes what the other did. Where
-    /// the file system knows no locks, the last one stands.
+    /// Locks the store for writing, so that concurrent updates are not lost. On a file system
+    /// without locks, the last write wins.
     fn lock(&self) -> Option<fs_err::File> {
         let folder = fs_err::File::open(&self.folder).ok()?;
         folder.file().lock().ok()?;
         Some(folder)
     }
 
-    /// The names of all contexts, sorted. Files with other names are passed over.
+    /// Returns the sorted names of all contexts. Other files are ignored.
     pub fn list(&self) -> Result<Vec<Name>, ContextError> {
         let entries = match fs_err::read_dir(self.folder.join("contexts")) {
             Ok(entries) => entries,
@@ -216,7 +218,7 @@ impl ContextStore {
         Ok(names)
     }
 
-    /// The context that is used where none is named; `None` before the first `login`.
+    /// Returns the context used when none is specified, or `None` before the first `login`.
     pub fn current(&self) -> Result<Option<Name>, ContextError> {
         match fs_err::read_to_string(self.folder.join("current")) {
             Ok(text) => Name::new(text.trim()).map(Some).map_err(ContextError::Current),

@@ -1,22 +1,26 @@
-//! Short writes of a busy connection wait for the tasks that are ready, and go together with what these have to say.
+//! Write coalescing: on a busy connection, a small write first yields to other ready tasks so that
+//! their output is sent with it.
 //!
-//! Each answer wakes its connection, which the runtime runs next: with many callers there would be a record of TLS and a packet
-//! for each. gRPC's Go library yields before a short write for the same reason.
+//! Each response wakes its connection, which the runtime runs next. With many callers, each
+//! response would otherwise get its own TLS record and packet. gRPC's Go library yields before a
+//! small write for the same reason.
 
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// A connection is busy for so long after a write. Who waits for each answer before he asks again is slower.
+/// How long a connection counts as busy after a write. A client that waits for each response before
+/// its next request is slower than this.
 const BUSY: Duration = Duration::from_micros(250);
-/// So many bytes are worth a write of their own.
+/// Writes of at least this many bytes are never delayed.
 const ENOUGH_BYTES: usize = 4 << 10;
 
-/// When a connection last wrote, unless it has waited since.
+/// The time of a connection's last write, cleared once the connection has yielded.
 #[derive(Debug, Default)]
 pub(crate) struct Cork(Option<Instant>);
 
 impl Cork {
-    /// Whether so many bytes are written `now`. If not, the task is woken at once, behind those that are ready, and may then.
+    /// Returns `Ready` if a write of `bytes` may proceed at `now`. Otherwise reschedules the task
+    /// behind the other ready tasks, and the next poll succeeds.
     pub(crate) fn poll_open(&mut self, cx: &Context<'_>, bytes: usize, now: Instant) -> Poll<()> {
         let is_busy = self.0.take().is_some_and(|last| now.duration_since(last) < BUSY);
         if is_busy && bytes < ENOUGH_BYTES {
@@ -26,8 +30,8 @@ impl Cork {
         Poll::Ready(())
     }
 
-    /// Notes what became of the write. One at a full socket does not count: hyper tries twice in each poll, and would wake itself
-    /// without end.
+    /// Records the result of a write. A write to a full socket does not count: hyper tries twice
+    /// per poll and would wake itself forever.
     pub(crate) fn note<T>(&mut self, written: Poll<T>, now: Instant) -> Poll<T> {
         self.0 = written.is_ready().then_some(now);
         written

@@ -1,19 +1,20 @@
-//! How many descriptors this process may open.
+//! Reads and raises this process's limit on open file descriptors.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// More than this serves nobody, and some systems have no bound at all.
+/// Cap on the raised limit. More is of no use, and some systems have no hard limit.
 const DESCRIPTORS_MAX: u64 = 1 << 20;
-/// What is assumed where the system does not say.
+/// The limit assumed if it cannot be read.
 const DESCRIPTORS_ASSUMED: u64 = 1_024;
 
-/// The number of descriptors that this process may open.
+/// Returns the number of file descriptors that this process may open.
 pub fn descriptor_limit() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(DESCRIPTORS_ASSUMED, |(soft, _)| soft)
 }
 
-/// Raises the limit to what the system allows without asking, and says what it is then. For servers,
-/// at their start: the usual limit of 1,024 is meant for programs that call `select`.
+/// Raises the soft limit on file descriptors towards the hard limit, and returns the new value.
+/// Servers call this at startup, because the usual limit of 1,024 is meant for code that uses
+/// `select`.
 pub fn raise_descriptor_limit() -> u64 {
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
         let wanted = hard.min(DESCRIPTORS_MAX);

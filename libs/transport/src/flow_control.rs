@@ -1,7 +1,9 @@
-//! Bytes that go as messages of a stream, beside others: from a reader here to a writer at the other end, and back.
+//! Flow control for byte streams that are sent as messages of a gRPC stream, in both directions and
+//! alongside other messages.
 //!
-//! Each side has at most [`WINDOW_BYTES`] on their way until the other says that it has taken them. So what is read slowly, or
-//! not at all, holds up neither the words beside it nor other streams of the connection.
+//! Each side has at most [`WINDOW_BYTES`] in flight until the other acknowledges them. This
+//! backpressure keeps a slow or stalled reader from blocking the other messages or the connection's
+//! other streams.
 
 use std::future::Future;
 use std::io;
@@ -11,18 +13,20 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, mpsc};
 
-/// Bytes that may be on their way. Whoever receives them has room for so many, and need not wait for his writer.
+/// Maximum unacknowledged bytes. The receiver can buffer this many, so it never has to wait for its
+/// writer.
 pub const WINDOW_BYTES: usize = 1 << 20;
-/// The largest message that has such bytes, or says what they are for.
+/// Maximum size of a message that carries such bytes or describes their purpose.
 pub const MESSAGE_BYTES_MAX: usize = 512 << 10;
-/// What of them one message has.
+/// Maximum data bytes per message.
 const PIECE_BYTES: usize = 64 << 10;
-/// What was taken is told for so many bytes at once.
+/// Number of consumed bytes that triggers an acknowledgement.
 const ACK_THRESHOLD_BYTES: u64 = (WINDOW_BYTES / 4) as u64;
-/// After the source is over, how long more may take to come: somebody else may hold it open for ever.
+/// How long to wait for more data after the source has finished, because another process may hold
+/// it open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What may be sent before the other end has taken more.
+/// The send window: how many bytes may be sent before the next acknowledgement.
 #[derive(Debug)]
 pub struct FlowWindow(Semaphore);
 
@@ -33,23 +37,23 @@ impl Default for FlowWindow {
 }
 
 impl FlowWindow {
-    /// The other end says that it has taken so many bytes.
+    /// Records that the other end has acknowledged `bytes`.
     pub fn taken(&self, bytes: u64) {
-        // Never more than were on their way, whatever it says.
+        // Never release more than is in flight, whatever the other end claims.
         let missing = WINDOW_BYTES.saturating_sub(self.0.available_permits());
         self.0.add_permits(usize::try_from(bytes).unwrap_or(usize::MAX).min(missing));
     }
 
     async fn take(&self, bytes: usize) {
-        // Nobody closes it, and a piece is much less than the window.
+        // The semaphore is never closed, and a chunk is much smaller than the window.
         if let Ok(room) = self.0.acquire_many(bytes as u32).await {
             room.forget();
         }
     }
 }
 
-/// Sends what comes from `source` until it ends, or nobody takes messages any more. Once `over` has come, only what is
-/// there is sent.
+/// Sends data from `source` until it ends or the channel closes. Once `over` completes, only drains
+/// the data that is still available.
 pub async fn send<T>(
     mut source: impl AsyncRead + Unpin,
     window: &FlowWindow,
@@ -62,7 +66,7 @@ pub async fn send<T>(
     let mut is_over = false;
     loop {
         let read = tokio::select! {
-            // What is there comes first. Cancel-safe: a read that was dropped has taken nothing.
+            // Available data takes priority. Cancel-safe: a dropped read has consumed nothing.
             biased;
             read = source.read(&mut buffer) => read,
             () = &mut over, if !is_over => {
@@ -71,7 +75,8 @@ pub async fn send<T>(
             }
             () = tokio::time::sleep(DRAIN_TIMEOUT), if is_over => return,
         };
-        // The other end of a terminal that nobody has open any more is an error.
+        // Treat errors as end of file: reading a terminal whose other end is closed returns an
+        // error.
         let Ok(read @ 1..) = read else { return };
         window.take(read).await;
         if to.send(message(Bytes::copy_from_slice(&buffer[..read]))).await.is_err() {
@@ -80,10 +85,10 @@ pub async fn send<T>(
     }
 }
 
-/// Writes what has `arrived` to its end, and says what was taken.
+/// Copies `arrived` to `to` until end of file, and sends acknowledgements through `tell`.
 ///
 /// # Errors
-/// The writer takes no more.
+/// Fails if the writer accepts no more data.
 pub async fn write<T>(
     mut arrived: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -101,7 +106,7 @@ pub async fn write<T>(
         to.flush().await?;
         untold += read as u64;
         if untold >= ACK_THRESHOLD_BYTES {
-            // If nobody hears it, nothing more will arrive.
+            // If the acknowledgement cannot be sent, no more data will arrive anyway.
             let _ = tell.send(message(std::mem::take(&mut untold))).await;
         }
     }

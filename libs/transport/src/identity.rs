@@ -1,4 +1,5 @@
-//! Keys with their certificates: a server's or peer's in memory, an agent's in its file.
+//! TLS identities (a key with its certificates). Servers and peers keep theirs in memory, and
+//! agents in a file.
 
 use std::fmt;
 use std::path::Path;
@@ -13,45 +14,45 @@ use crate::{
     write_secret,
 };
 
-/// What an agent's or peer's identity was refused for.
+/// An error from creating, loading or renewing an identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The file could not be read or written, or is too open.
+    /// The file could not be read or written, or its permissions are too open.
     #[error(transparent)]
     File(#[from] SecretFileError),
-    /// The file is not what was written.
+    /// The identity file is corrupt.
     #[error("the identity in `{path}` is unusable; remove it and join again with a fresh token")]
     Damaged {
         path: String,
         #[source]
         source: PemError,
     },
-    /// The certificate is not an agent's.
+    /// The certificate has no valid role.
     #[error("the certificate is not an agent's")]
     Role(#[from] CertRoleError),
-    /// The certificate is a peer's, not an agent's.
+    /// The certificate belongs to a peer, not an agent.
     #[error("the certificate is for `{0}`, not for an agent")]
     NotAnAgent(CertRole),
-    /// The certificate was made for another key.
+    /// The certificate was issued for a different key.
     #[error("the certificate does not fit the key that it was asked for with")]
     OtherKey,
-    /// What is to be trusted is no certificate.
+    /// A CA certificate cannot be parsed.
     #[error("the certificate of the group's authority cannot be read")]
     Authority(#[from] PinError),
-    /// The renewed certificate names another node.
+    /// The renewed certificate is for a different node.
     #[error("the renewed certificate is for node {found}, not for {wanted}")]
     OtherNode { found: NodeName, wanted: NodeName },
-    /// A key could not be made or used.
+    /// A key could not be generated or used.
     #[error("cannot make a key or a signing request")]
     Key(#[source] rcgen::Error),
 }
 
-/// What a server shows: its chain (leaf first, the group's CA last) and its key, and whose client
-/// certificates it takes.
+/// A server's TLS identity: its certificate chain (the leaf, then the cluster's CA), its key, and
+/// the CAs that it trusts for client certificates.
 pub struct TlsIdentity {
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
-    /// CAs whose certificates are taken of others; more than one while a CA is being replaced.
+    /// CAs trusted for client certificates. There are several during CA rotation.
     pub client_roots: Vec<CertificateDer<'static>>,
 }
 
@@ -83,13 +84,13 @@ impl fmt::Debug for AgentKey {
 }
 
 impl AgentKey {
-    /// A fresh ECDSA P-256 key.
+    /// Generates an ECDSA P-256 key.
     pub fn generate() -> Result<Self, IdentityError> {
         KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(Self).map_err(IdentityError::Key)
     }
 
-    /// The key that is kept at `path`, else a fresh one that is kept there from now on: who asks for a certificate
-    /// again, because the answer was lost, is known by it.
+    /// Loads the key at `path`, or generates one and saves it there. An agent that retries its
+    /// certificate request after a lost response is recognized by this key.
     pub fn kept(path: &Path) -> Result<Self, IdentityError> {
         if !path.try_exists().map_err(SecretFileError::Io)? {
             let key = Self::generate()?;
@@ -101,13 +102,13 @@ impl AgentKey {
         key_pair(&key).map(Self)
     }
 
-    /// A signing request (PKCS #10, DER) that proves possession of the key and asks for nothing
-    /// else: the name in the certificate is the coordinator's to give.
+    /// Returns a signing request (PKCS #10, DER) that only proves possession of the key. The
+    /// coordinator chooses the name in the certificate.
     pub fn signing_request(&self) -> Result<Vec<u8>, IdentityError> {
         request_of(&self.0)
     }
 
-    /// Puts the key and the certificate made for it together.
+    /// Combines the key with the certificate issued for it.
     pub fn with_certificate(
         self,
         certificate: CertificateDer<'static>,
@@ -140,7 +141,7 @@ fn check_key(certificate: &CertificateDer<'_>, key: &KeyPair) -> Result<(), Iden
     }
 }
 
-/// An agent's key, its certificate and the authorities of its group.
+/// An agent's key and certificate, and its cluster's CA certificates.
 pub struct AgentIdentity {
     node: NodeName,
     key: PrivateKeyDer<'static>,
@@ -178,19 +179,19 @@ impl AgentIdentity {
         }
     }
 
-    /// The node that the certificate names.
+    /// Returns the node named in the certificate.
     pub fn node(&self) -> &NodeName {
         &self.node
     }
-    /// The authorities that coordinators may have their certificates from: two while one follows the other.
+    /// Returns the CAs trusted for coordinator certificates. There are two during CA rotation.
     pub fn authorities(&self) -> &[CertificateDer<'static>] {
         &self.authorities
     }
-    /// Their fingerprints.
+    /// Returns the pins of the trusted CAs.
     pub fn pins(&self) -> Vec<CaPin> {
         self.authorities.iter().filter_map(|authority| CaPin::of(authority).ok()).collect()
     }
-    /// The agent's certificate.
+    /// Returns the agent's certificate.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
@@ -201,27 +202,27 @@ impl AgentIdentity {
         self.key.clone_key()
     }
 
-    /// When the certificate holds.
+    /// Returns the certificate's validity period.
     pub fn validity(&self) -> Result<CertValidity, IdentityError> {
         Ok(CertValidity::of(&self.certificate)?)
     }
 
-    /// The instant from which the certificate should be renewed, in milliseconds since 1970 UTC: two
-    /// thirds of its life.
+    /// Returns when the certificate is due for renewal, at two thirds of its lifetime, in
+    /// milliseconds since the Unix epoch.
     pub fn renew_at_ms(&self) -> Result<u64, IdentityError> {
         Ok(self.validity()?.renew_at_ms())
     }
 
-    /// A signing request for this very key, with which the certificate is renewed. The key stays: by
-    /// it the group knows the node.
+    /// Returns a signing request for renewing the certificate. The key stays the same, because the
+    /// cluster identifies the node by it.
     pub fn signing_request(&self) -> Result<Vec<u8>, IdentityError> {
         request_of(&key_pair(&self.key)?)
     }
 
-    /// This identity with a renewed certificate for the same key and node.
+    /// Returns this identity with a renewed certificate for the same key and node.
     ///
     /// # Errors
-    /// The certificate is for another key, another node, or no agent's.
+    /// Fails if the certificate is for a different key or node, or is not an agent certificate.
     pub fn with_certificate(
         &self,
         certificate: CertificateDer<'static>,
@@ -235,10 +236,11 @@ impl AgentIdentity {
         }
     }
 
-    /// The same, which trusts these authorities; with none, those that it did.
+    /// Returns this identity with `authorities` as its trusted CAs. An empty list leaves them
+    /// unchanged.
     ///
     /// # Errors
-    /// One of them is no certificate.
+    /// Fails if one of them is not a valid certificate.
     pub fn trusting(
         self,
         authorities: Vec<CertificateDer<'static>>,
@@ -263,8 +265,8 @@ impl AgentIdentity {
         }
     }
 
-    /// Writes key, certificate and authorities as one PEM file of mode 0600, so that a renewal replaces all
-    /// of them in one step.
+    /// Writes the key, the certificate and the CA certificates to one PEM file with mode 0600, so
+    /// that a renewal replaces them atomically.
     pub fn save(&self, path: &Path) -> Result<(), IdentityError> {
         let certificates = std::iter::once(&self.certificate).chain(&self.authorities);
         let certificates: String = certificates.map(pem::certificate_to_pem).collect();

@@ -1,10 +1,11 @@
-//! Identity, TLS, channels with keepalive and deadlines, retry.
+//! Transport layer: identities, TLS, channels with keepalive and deadlines, and retries.
 //!
-//! One listener serves users and agents: the server name `agent.runyard` asks for a client
-//! certificate of the group's own CA, all other names ask for none. TLS 1.3 only, by ring.
+//! One listener serves both users and agents. The TLS server name `agent.runyard` requires a client
+//! certificate from the cluster's CA, and other names require none. Only TLS 1.3 is supported,
+//! using ring.
 //!
-//! Invariant: nothing here knows what the services mean; who may call what is the coordinator's
-//! table. This crate says only who is at the other end of a connection.
+//! Invariant: this crate only authenticates the other end of a connection and knows nothing about
+//! the services. Authorization is the coordinator's job.
 
 pub mod ca;
 pub mod client;
@@ -50,16 +51,16 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::crypto::CryptoProvider;
 
-/// The only cryptography used: ring's, given explicitly so that nothing depends on a process-wide
-/// default having been installed.
+/// Returns the ring crypto provider, the only one used. It is passed explicitly so that nothing
+/// depends on a process-wide default being installed.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
 }
 
-/// Makes ring the process's provider for libraries that ask for a default. Call it first in `main`;
-/// a second call changes nothing.
+/// Installs ring as the process-wide default provider, for libraries that need one. Call it first
+/// in `main`. Idempotent.
 pub fn install_crypto() {
-    // An error means that a provider is installed already, which is what was wanted.
+    // An error means that a provider is already installed, which is fine.
     let _ = CryptoProvider::install_default((*provider()).clone());
 }

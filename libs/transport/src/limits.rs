@@ -1,7 +1,7 @@
-//! The limits that hold on every connection, and a server builder that has them.
+//! Limits and timeouts for every connection, and a server builder that applies them.
 //!
-//! The windows and the frame size come from a measurement: with HTTP/2's defaults a loopback stream
-//! moves a tenth of what the machine can, because flow control leaves both ends waiting.
+//! The window and frame sizes were measured. With the HTTP/2 defaults, a loopback stream reaches a
+//! tenth of the machine's throughput because flow control leaves both ends waiting.
 
 use std::time::Duration;
 
@@ -9,73 +9,85 @@ use tonic::transport::Server;
 
 pub use runyard_proto::MESSAGE_BYTES_MAX;
 
-/// Bytes that one stream may have under way.
+/// Flow-control window of one stream, in bytes.
 pub const STREAM_WINDOW_BYTES: u32 = 8 << 20;
-/// Bytes that all streams of a connection may have under way.
+/// Flow-control window shared by all streams of a connection, in bytes.
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The same where bytes may take their time, and where pings must come through however slow the link is.
+/// Flow-control window for non-urgent transfers, where pings must get through however slow the link
+/// is.
 pub const SLOW_LINK_WINDOW_BYTES: u32 = 128 << 10;
-/// The largest frame there.
+/// Maximum frame size for such slow-link transfers, in bytes.
 pub const SLOW_LINK_FRAME_BYTES_MAX: u32 = 16 << 10;
-/// How long a ping may take behind long messages to a slow host. One that takes nothing at all has [`TCP_TIMEOUT`].
+/// Keepalive timeout where pings may queue behind large messages to a slow host. A host that
+/// accepts no data at all hits [`TCP_TIMEOUT`] instead.
 pub const LONG_MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The largest HTTP/2 frame taken, in bytes. A ping waits until the frame before it is sent: over a link of 1 Mbit/s this one
-/// takes half a second, and after [`KEEPALIVE_TIMEOUT`] the connection would be cut.
+/// Maximum size of a received HTTP/2 frame, in bytes. A ping waits for the frame before it, and the
+/// connection is closed after [`KEEPALIVE_TIMEOUT`]. A frame of this size takes half a second at 1
+/// Mbit/s.
 pub const FRAME_BYTES_MAX: u32 = 64 << 10;
-/// The largest list of headers taken, in bytes; longer ones (CONTINUATION floods) end the stream.
+/// Maximum size of a received header list, in bytes. A larger one (a CONTINUATION flood) ends the
+/// stream.
 pub const HEADER_LIST_BYTES_MAX: u32 = 32 << 10;
-/// What a server may note of its answers' headers for a client, in bytes, so that it can say them in short the next time. Each answer has
-/// another date: it would keep some sixty of them, in 9 KiB, to save a few bytes.
+/// Size of the HPACK table that a server may use for its response headers, in bytes. It is disabled
+/// because every response has a different date: the server would keep about sixty of them, in 9
+/// KiB, to save a few bytes.
 pub const HEADER_TABLE_BYTES: u32 = 0;
-/// Calls that one connection may have open.
+/// Maximum concurrent requests per connection.
 pub const STREAMS_MAX: u32 = 1_024;
-/// Resets of streams not yet accepted that are taken before a connection is closed (rapid reset).
+/// Maximum resets of not yet accepted streams before the connection is closed (rapid reset
+/// protection).
 pub const PENDING_RESETS_MAX: usize = 20;
 
-/// A client pings an idle connection this often.
+/// Interval at which a client pings an idle connection.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// A client gives up a connection whose ping was not answered for this long.
+/// Time after which a client closes a connection whose ping is unacknowledged.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A server pings less often: each agent pings already.
+/// Interval between server pings. It is longer than the client's because every agent already pings.
 pub const SERVER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// A server gives up a connection whose ping was not answered for this long: over a slow link the answer waits behind all that
-/// the client is sending.
+/// Time after which a server closes a connection whose ping is unacknowledged. On a slow link, the
+/// acknowledgement queues behind everything that the client is sending.
 pub const SERVER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The kernel gives up a connection whose other end has for so long taken none of the bytes that wait for it, be it gone or only
-/// not reading, or has answered no probe. That ends what pings do not: HTTP/1, and a server that finds no room for its last words.
-/// gRPC's own libraries wait as long (gRFC A18).
+/// Time after which the kernel closes a connection whose peer has accepted no pending data, because
+/// it is dead or not reading, or has not responded to keepalive probes.
+///
+/// This covers the cases that pings do not: HTTP/1, and a server whose send buffer is too full for
+/// its final frames. The gRPC libraries use the same timeout (gRFC A18).
 pub const TCP_TIMEOUT: Duration = Duration::from_secs(20);
-/// The kernel probes an idle connection this often. Where pings go, it never has to.
+/// Interval between TCP keepalive probes on an idle connection. Connections with HTTP/2 pings never
+/// need them.
 pub const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time a client gives to one address: name resolution, TCP and TLS together.
+/// A client's timeout for one address, covering name resolution, TCP connection and TLS handshake.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time a client of the listener has from the accepted TCP connection to the end of the TLS
-/// handshake.
+/// Time that a listener allows from accepting a TCP connection to the end of the TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Within this an honest client is done, also where hundreds come at once.
+/// Time within which a legitimate client completes its handshake, even when hundreds connect at
+/// once.
 pub const EXPECTED_HANDSHAKE_TIME: Duration = Duration::from_secs(1);
-/// Unfinished handshakes of an address (IPv6: of a /64) that may say nothing for longer than [`EXPECTED_HANDSHAKE_TIME`].
+/// Maximum half-open handshakes per address (per /64 for IPv6) that may stay silent for longer than
+/// [`EXPECTED_HANDSHAKE_TIME`].
 pub const HALF_OPEN_PER_IP_MAX: usize = 64;
-/// Unfinished handshakes kept in all; a further one costs another one its place.
+/// Maximum half-open handshakes in total. A further one evicts another.
 pub const HALF_OPEN_MAX: usize = 1_024;
 
-/// What a caller must have said within [`FIRST_BYTES_TIMEOUT`]: HTTP/2's preface has as many bytes, and
-/// a request of HTTP/1 hardly fewer. Pings begin only after that.
+/// Bytes that a client must send within [`FIRST_BYTES_TIMEOUT`]. This is the size of the HTTP/2
+/// preface, and an HTTP/1 request is hardly shorter. Pings start only after that.
 pub const FIRST_BYTES: usize = 24;
-/// From the end of the TLS handshake. Without it one byte would hold a connection for ever.
+/// Timeout for the first bytes, from the end of the TLS handshake. Without it, a single byte could
+/// hold a connection open forever.
 pub const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
-/// Connections without a certificate kept per address (IPv6: per /64); a further one is closed.
+/// Maximum connections without a client certificate per address (per /64 for IPv6). Further ones
+/// are closed.
 pub const ANONYMOUS_PER_IP_MAX: usize = 1_024;
-/// Connections without a certificate kept in all; a further one is closed.
+/// Maximum connections without a client certificate in total. Further ones are closed.
 pub const ANONYMOUS_MAX: usize = 8_192;
 
-/// What a quiet connection takes, in bytes: buffers of TLS and HTTP/2, and its task.
+/// Memory used by an idle connection, in bytes: its TLS and HTTP/2 buffers and its task.
 const CONNECTION_BYTES: u64 = 128 << 10;
 
-/// How many connections a listener keeps, fitted to the process's descriptors and memory: what strangers may hold
-/// never takes what logs, blobs and agents need.
+/// A listener's connection limits, scaled to the process's file descriptors and memory, so that
+/// unauthenticated clients cannot exhaust what logs, blobs and agents need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListenerLimits {
     pub half_open_per_ip: usize,
@@ -85,7 +97,7 @@ pub struct ListenerLimits {
 }
 
 impl ListenerLimits {
-    /// The room in a process that may open `descriptors`.
+    /// Returns the limits for a process that may open `descriptors` file descriptors.
     pub fn of(descriptors: u64) -> Self {
         let share = |part: u64, max: usize| {
             usize::try_from(descriptors / part).unwrap_or(usize::MAX).clamp(8, max)
@@ -94,13 +106,14 @@ impl ListenerLimits {
         Self {
             half_open_per_ip: HALF_OPEN_PER_IP_MAX.min(half_open),
             half_open,
-            // One address alone must not fill it.
+            // A single address must not be able to use the whole limit.
             anonymous_per_ip: ANONYMOUS_PER_IP_MAX.min(anonymous / 2),
             anonymous,
         }
     }
 
-    /// The same in a process that may have so many bytes of memory: strangers get an eighth.
+    /// Lowers the limits for a process with `memory` bytes. Anonymous connections may use an eighth
+    /// of it.
     #[must_use]
     pub fn within(self, memory: u64) -> Self {
         let fit = usize::try_from(memory / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX).max(16);
@@ -114,10 +127,10 @@ impl ListenerLimits {
     }
 }
 
-/// A tonic server with the limits of this module, for `serve_with_incoming` on a
-/// [`Listener`](crate::TlsListener). HTTP/1 is accepted, for browsers and for plain `curl`.
+/// Returns a tonic server with this module's limits, for `serve_with_incoming` on a `TlsListener`.
+/// It also accepts HTTP/1, for browsers and plain `curl`.
 ///
-/// The size of messages is a setting of each service: give every one
+/// The message size limit is set per service: give each one
 /// `.max_decoding_message_size(MESSAGE_BYTES_MAX)`.
 pub fn server() -> Server {
     Server::builder()

@@ -1,11 +1,12 @@
-//! Errors of permissions, with whose the thing is and what to do.
+//! Adds ownership details and a remedy to permission errors.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Adds to a refusal of the file system who owns `path` (or the nearest folder above it that can be
-/// looked at), who this process is, and the remedy. Other errors come back as they are.
+/// Extends a permission error with the owner of `path` (or of its nearest accessible ancestor),
+/// this process's UID and a remedy. Also explains read-only file systems. Other errors are returned
+/// unchanged.
 pub fn explain_denied(path: &Path, error: io::Error) -> io::Error {
     let place = path
         .ancestors()

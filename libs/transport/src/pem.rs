@@ -1,16 +1,16 @@
-//! PEM (RFC 7468) of certificates and keys.
+//! PEM encoding (RFC 7468) of certificates and keys.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// Why a PEM text was refused.
+/// An error from parsing PEM text.
 #[derive(Debug, thiserror::Error)]
 pub enum PemError {
-    /// A section is damaged.
+    /// A section is malformed.
     #[error("the PEM text is damaged")]
     Damaged(#[source] rustls::pki_types::pem::Error),
-    /// A section that must be there is not.
+    /// A required section is missing.
     #[error("the PEM text has no section `{0}`")]
     Missing(&'static str),
 }
@@ -20,8 +20,8 @@ pub fn certificate_from_pem(text: &str) -> Result<CertificateDer<'static>, PemEr
     certificates(text)?.into_iter().next().ok_or(PemError::Missing("CERTIFICATE"))
 }
 
-/// Reads the authorities of a PEM text: one, or two while one follows the other. Those that stand above another are
-/// left out: what they sign elsewhere is not to be trusted here.
+/// Reads the CA certificates to trust from PEM text: one, or two during CA rotation. Their issuers
+/// are omitted, because other certificates that those sign must not be trusted here.
 pub fn authorities_from_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let all = certificates(text)?;
     let first = all.first().ok_or(PemError::Missing("CERTIFICATE"))?;
@@ -38,7 +38,7 @@ fn has_signed(above: &CertificateDer<'_>, below: &CertificateDer<'_>) -> bool {
     }
 }
 
-/// The PEM form of a certificate.
+/// Encodes a certificate as PEM.
 pub fn certificate_to_pem(certificate: &CertificateDer<'_>) -> String {
     encode("CERTIFICATE", certificate)
 }
@@ -57,7 +57,7 @@ pub(crate) fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError
     }
 }
 
-/// Lines of 64 characters between the two marks.
+/// Encodes `der` as a PEM section with 64-character lines.
 pub(crate) fn encode(label: &str, der: &[u8]) -> String {
     let body = base64(der);
     let mut text = format!("-----BEGIN {label}-----\n");
@@ -72,7 +72,7 @@ pub(crate) fn encode(label: &str, der: &[u8]) -> String {
     text
 }
 
-/// RFC 4648 §4, with padding.
+/// Encodes `bytes` as Base64 with padding (RFC 4648 §4).
 fn base64(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
@@ -101,7 +101,7 @@ mod tests {
         let (one, next) = (made(), made());
         let text = certificate_to_pem(&one) + &certificate_to_pem(&next);
         assert_eq!(authorities_from_pem(&text).expect("read"), [one.clone(), next]);
-        // It has signed itself.
+        // A self-signed certificate counts as the issuer of its own copy.
         let above = certificate_to_pem(&one).repeat(2);
         assert_eq!(authorities_from_pem(&above).expect("read"), [one]);
         assert!(matches!(authorities_from_pem("none"), Err(PemError::Missing("CERTIFICATE"))));

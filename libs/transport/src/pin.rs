@@ -1,4 +1,5 @@
-//! The pin of a CA: the SHA-256 of its public key, by which a join token names its group.
+//! CA pins. A pin is the SHA-256 digest of a CA's public key, and identifies the cluster in a join
+//! token.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,29 +8,29 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
 use sha2::{Digest as _, Sha256};
 
-/// The SHA-256 of a certificate's SubjectPublicKeyInfo (as in RFC 7469).
+/// The SHA-256 digest of a certificate's `SubjectPublicKeyInfo`, as in RFC 7469.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct CaPin([u8; 32]);
 
-/// Why there is no pin.
+/// An error from parsing or computing a pin.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum PinError {
-    /// The text is no pin.
+    /// The text is not a valid pin.
     #[error("a CA pin is 64 hexadecimal digits (a SHA-256), this has {length} characters")]
     Malformed { length: usize },
-    /// The bytes are no certificate.
+    /// The certificate cannot be parsed.
     #[error("the certificate cannot be read")]
     Certificate(#[source] rustls::Error),
 }
 
 impl CaPin {
-    /// The pin of `certificate`'s key.
+    /// Computes the pin of `certificate`'s public key.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, PinError> {
         let parsed = ParsedCertificate::try_from(certificate).map_err(PinError::Certificate)?;
         Ok(Self(Sha256::digest(parsed.subject_public_key_info()).into()))
     }
 
-    /// The first certificate of `chain` whose key this is.
+    /// Returns the first certificate in `chain` that matches this pin.
     pub(crate) fn find<'a, 'b>(
         self,
         chain: &'a [CertificateDer<'b>],

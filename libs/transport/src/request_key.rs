@@ -1,7 +1,8 @@
-//! What makes a call that is repeated one call.
+//! Idempotency keys, which make a retried request take effect only once.
 //!
-//! Where an answer is lost, its caller can't know whether the change was made. He asks again with the same key: the group
-//! remembers under it what it did, and answers as it did the first time.
+//! When a response is lost, the client cannot know whether the change was made. It retries with the
+//! same key. The cluster records the outcome under that key and returns the same response as the
+//! first time.
 
 use std::fmt;
 use std::path::Path;
@@ -12,10 +13,11 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::{SecretFileError, read_secret, write_secret};
 
-/// The metadata key that it goes by, as 64 hexadecimal digits.
+/// The metadata header that carries the key, as 64 hexadecimal digits.
 const HEADER: &str = "runyard-key";
 
-/// 32 random bytes that only the caller of one call knows. They are not shown by `Debug`.
+/// An idempotency key: 32 random bytes known only to the sender of one request. `Debug` does not
+/// print them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct RequestKey([u8; 32]);
 
@@ -26,13 +28,13 @@ impl fmt::Debug for RequestKey {
 }
 
 impl RequestKey {
-    /// One for a call that is about to be made.
+    /// Generates a key for a new request.
     pub fn generate() -> Self {
         Self(rand::random())
     }
 
-    /// The one that is kept at `path`, else a new one that is kept there from now on: for a call that another process may
-    /// have to repeat.
+    /// Loads the key at `path`, or generates one and saves it there. Use this for a request that
+    /// another process may have to retry.
     pub fn kept(path: &Path) -> Result<Self, SecretFileError> {
         if path.try_exists()?
             && let Some(key) = Self::parse(read_secret(path)?.trim())
@@ -50,19 +52,20 @@ impl RequestKey {
         Some(Self(bytes))
     }
 
-    /// Puts it into a call's metadata.
+    /// Adds the key to a request's metadata.
     pub fn write(&self, metadata: &mut MetadataMap) {
         let digits = hex::encode(self.0);
         let mut value = MetadataValue::try_from(digits).expect("hexadecimal digits are ASCII");
-        // Keeps it out of logs and of the header compression's table.
+        // Keeps the key out of logs and the HPACK compression table.
         value.set_sensitive(true);
         metadata.insert(HEADER, value);
     }
 
-    /// The key of a call that came, if it has one. Each caller has keys of his own: `whose` names him.
+    /// Reads the key of an incoming request, if it has one. The key is scoped to the caller
+    /// identified by `whose`.
     ///
     /// # Errors
-    /// `InvalidArgument`: it has something else in its place.
+    /// Returns `InvalidArgument` if the header is malformed.
     pub fn of(metadata: &MetadataMap, whose: &str) -> Result<Option<Self>, Status> {
         let Some(value) = metadata.get(HEADER) else { return Ok(None) };
         let given = value.to_str().ok().and_then(Self::parse).ok_or_else(|| {
@@ -75,12 +78,13 @@ impl RequestKey {
         Ok(Some(Self(*own.finalize().as_bytes())))
     }
 
-    /// By which the group remembers the call. Nobody finds the key by it.
+    /// Returns the digest under which the cluster records the request. It does not reveal the key.
     pub fn digest(&self) -> Digest {
         Digest::of(&self.0)
     }
 
-    /// What is random in the answer, so that it is the same each time.
+    /// Derives the random parts of a response from the key, so that they are the same on every
+    /// retry.
     pub(crate) fn draw<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         let mut drawn = blake3::Hasher::new_derive_key("runyard v1 answer to a call");

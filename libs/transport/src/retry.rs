@@ -1,4 +1,4 @@
-//! Deadlines of calls, and retries of calls that may be repeated.
+//! Request deadlines, and retries with backoff for idempotent requests.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,23 +9,25 @@ use tonic::{Code, Request, Status};
 
 use crate::DialError;
 
-/// The metadata key by which a server that sheds load says when to come back, in milliseconds.
+/// The metadata key with which a server that sheds load tells clients when to retry, in
+/// milliseconds.
 pub const RETRY_AFTER_MS: &str = "retry-after-ms";
 
-/// How long a client of a server that sheds load is asked to stay away.
+/// The retry delay that an overloaded server asks for.
 const BUSY_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What a server says that has too much to do at the moment: `what` is said to people, and clients come back later.
+/// Builds the status for an overloaded server (backpressure). `what` is the message for users, and
+/// clients retry later.
 pub fn busy(what: impl Into<String>) -> Status {
     let mut status = Status::resource_exhausted(what);
     status.metadata_mut().insert(RETRY_AFTER_MS, (BUSY_RETRY_AFTER.as_millis() as u64).into());
     status
 }
 
-/// The metadata key of a refusal that came before anything was done for the call.
+/// The metadata key that marks a request as rejected before it had any effect.
 const NOT_EXECUTED_KEY: &str = "runyard-undone";
 
-/// What a server says that can do nothing for a call at the moment, and has done nothing.
+/// Builds an `Unavailable` status that guarantees that the request had no effect.
 pub fn not_executed(why: impl Into<String>) -> Status {
     let mut status = Status::unavailable(why);
     status
@@ -34,26 +36,27 @@ pub fn not_executed(why: impl Into<String>) -> Status {
     status
 }
 
-/// Whether nothing was done for a call that failed so: it was refused before, or never sent. Then also one may be repeated
-/// that must not be carried out twice.
+/// Returns whether a failed request had no effect, because it was rejected up front or never sent.
+/// If so, even a non-idempotent request may be retried.
 pub fn is_not_executed(status: &Status) -> bool {
     status.metadata().contains_key(NOT_EXECUTED_KEY) || is_unconnected(status)
 }
 
-/// How a call is repeated: exponential delays, each drawn from its upper half, so that clients that
-/// failed together do not come back together.
+/// A retry policy with exponential backoff. Each delay is drawn from the upper half of its range
+/// (jitter), so that clients that failed together do not retry together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     /// The first delay.
     pub base: Duration,
-    /// No delay is longer, unless the server asks for it.
+    /// The maximum delay, unless the server asks for a longer one.
     pub max: Duration,
-    /// No attempt begins later than this after the first.
+    /// Time after the first attempt beyond which no new attempt starts.
     pub budget: Duration,
 }
 
 impl Default for Backoff {
-    /// From 50 ms to 5 s, for 30 s: a failover is a pause, not an error.
+    /// Backs off from 50 ms to 5 s for up to 30 s, so that a failover causes a pause rather than an
+    /// error.
     fn default() -> Self {
         Self {
             base: Duration::from_millis(50),
@@ -64,14 +67,16 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The delay after attempt `attempt` (from 0), where `unit` is uniform in [0, 1).
+    /// Returns the delay after attempt number `attempt`, counted from 0. `unit` is uniform in
+    /// `[0, 1)`.
     pub fn delay(&self, attempt: u32, unit: f64) -> Duration {
         let doubled = self.base.saturating_mul(2_u32.saturating_pow(attempt.min(31)));
         doubled.min(self.max).mul_f64(0.5 + 0.5 * unit.clamp(0.0, 1.0))
     }
 
-    /// A delay drawn after attempt `attempt` (from 0). Where the server `asked` for one, it is no shorter, and up to half
-    /// longer: all who were sent away were told the same.
+    /// Returns a random delay after attempt number `attempt`, counted from 0. If the server `asked`
+    /// for a delay, the result is at least that plus up to 50% jitter, because all rejected clients
+    /// were given the same value.
     pub fn draw(&self, attempt: u32, asked: Option<Duration>) -> Duration {
         let unit = rand::random::<f64>();
         let own = self.delay(attempt, unit);
@@ -79,29 +84,31 @@ impl Backoff {
     }
 }
 
-/// What a failed call's status says about trying again.
+/// Whether a failed request is worth retrying.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetryDecision {
-    /// It may work later; the server may have said when.
+    /// The failure is transient. `after` is the delay that the server asked for, if any.
     Retry { after: Option<Duration> },
-    /// It will fail again.
+    /// The failure is permanent.
     Final,
 }
 
-/// Classifies a status. A connection that broke during a call is `Retry`, though the call may have
-/// been carried out: repeat only calls that carry an idempotency key or change nothing.
+/// Classifies a status as transient or permanent. A connection that broke mid-request yields
+/// `Retry` although the request may have been executed, so retry only requests that carry an
+/// idempotency key or change nothing.
 pub fn classify(status: &Status) -> RetryDecision {
     let after = status
         .metadata()
         .get(RETRY_AFTER_MS)
         .and_then(|value| value.to_str().ok()?.parse().ok())
-        // More than a day is no time to wait for, and might not fit a clock.
+        // Cap at one day: a longer wait is pointless and could overflow the clock.
         .map(|ms: u64| Duration::from_millis(ms.min(86_400_000)));
     match status.code() {
         Code::Unavailable => RetryDecision::Retry { after },
-        // Without a time it is a limit that stays, e.g. a message that is too large.
+        // Without a retry delay, the limit is permanent, such as a message that is too large.
         Code::ResourceExhausted if after.is_some() => RetryDecision::Retry { after },
-        // tonic gives these codes to a broken connection; sent by a server they have no source.
+        // tonic uses these codes for a broken connection. When a server sends them, they have no
+        // source error.
         Code::Unknown | Code::Internal | Code::Cancelled if is_transport(status) => {
             RetryDecision::Retry { after: None }
         }
@@ -109,11 +116,12 @@ pub fn classify(status: &Status) -> RetryDecision {
     }
 }
 
-/// Whether the failure came from the connection, and neither from the server nor from the caller's
-/// own deadline, which tonic reports as a failure of the transport, too.
+/// Returns whether the failure came from the connection rather than from the server or the caller's
+/// own deadline, which tonic also reports as a transport error.
 pub fn is_transport(status: &Status) -> bool {
     let broken = |error: &(dyn std::error::Error + 'static)| {
-        // hyper's error comes where a stream is cut in the middle: h2 hides the cause from the chain.
+        // A stream that breaks midway yields a hyper error, because h2 hides the cause from the
+        // error chain.
         error.is::<std::io::Error>()
             || error.is::<tonic::transport::Error>()
             || error.is::<hyper::Error>()
@@ -121,15 +129,17 @@ pub fn is_transport(status: &Status) -> bool {
     causes(status).any(broken) && !causes(status).any(|error| error.is::<tonic::TimeoutExpired>())
 }
 
-/// Whether no connection came about for the call, as opposed to one that broke.
+/// Returns whether the request failed because no connection could be established, as opposed to a
+/// broken connection.
 pub fn is_unconnected(status: &Status) -> bool {
     causes(status).any(|error| error.is::<tonic::ConnectError>())
 }
 
-/// Whether there is no connection because a certificate is good at another time, by the clock of either end: between
-/// coordinators both show one.
+/// Returns whether the connection failed because a certificate is expired or not yet valid by
+/// either end's clock. Between coordinators, both ends present one.
 pub fn is_cert_time_error(status: &Status) -> bool {
-    // The other end's word on ours is an alert, of which h2 keeps the text only.
+    // The other end rejects this end's certificate with a TLS alert, of which h2 keeps only the
+    // text.
     let alert = rustls::Error::AlertReceived(AlertDescription::CertificateExpired).to_string();
     causes(status).any(|error| {
         matches!(error.downcast_ref(), Some(DialError::Clock { .. })) || error.to_string() == alert
@@ -140,11 +150,11 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'st
     std::iter::successors(std::error::Error::source(status), |error| error.source())
 }
 
-/// Repeats `call` until it succeeds, fails for good, or the budget is spent; then its last status is
-/// returned. Only for calls that may be carried out twice.
+/// Retries `call` until it succeeds, fails permanently or exhausts the budget, and returns the last
+/// result. Use only for idempotent requests.
 ///
 /// # Cancel safety
-/// Dropping the future drops the call at hand and makes no further one.
+/// Dropping the future cancels the current attempt and starts no further one.
 pub async fn retry<T, F, Fut>(backoff: Backoff, mut call: F) -> Result<T, Status>
 where
     F: FnMut() -> Fut,
@@ -170,15 +180,16 @@ where
     }
 }
 
-/// A request that the client gives up, and the server may, after `limit`. For a stream the limit is
-/// on its beginning.
+/// Builds a request with a timeout of `limit`, which the client enforces and the server may. For a
+/// stream, the timeout covers only its start.
 pub fn request<T>(message: T, limit: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(limit);
     request
 }
 
-/// Runs `work`, or answers `DeadlineExceeded` naming `what` after `limit`.
+/// Runs `work` with a timeout of `limit`. On expiry, returns `DeadlineExceeded` with `what` in the
+/// message.
 pub async fn deadline<T>(
     what: &str,
     limit: Duration,
@@ -199,7 +210,7 @@ mod tests {
 
     use super::*;
 
-    /// What must end ends long before this, on any machine.
+    /// A timeout that no expected event reaches, even on a slow machine.
     const LONG: Duration = Duration::from_secs(60);
 
     fn quick(budget: Duration) -> Backoff {

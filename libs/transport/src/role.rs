@@ -1,4 +1,5 @@
-//! What a certificate of the group is for: an agent's or a peer's, told by a URI in its SAN.
+//! The role of a cluster certificate, agent or peer, encoded as a URI in its subject alternative
+//! name (SAN).
 
 use std::fmt;
 
@@ -6,25 +7,25 @@ use runyard_types::NodeName;
 use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 
-/// Whom a client certificate stands for.
+/// The agent or coordinator that a client certificate identifies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CertRole {
     /// The agent of a node: `runyard://agent/NODE`.
     Agent(NodeName),
-    /// A coordinator of the group: `runyard://peer/ID`.
+    /// A coordinator of the cluster: `runyard://peer/ID`.
     Peer(u64),
 }
 
-/// Why a certificate has no role.
+/// The reason that a certificate has no valid role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertRoleError {
-    /// The bytes are no certificate.
+    /// The certificate cannot be parsed.
     #[error("the certificate cannot be read")]
     Unreadable,
-    /// There is not exactly one URI among the names.
+    /// The certificate does not have exactly one URI name.
     #[error("the certificate names {0} roles where one is due")]
     Count(usize),
-    /// The URI is not one of ours.
+    /// The URI is not a Runyard role.
     #[error("the certificate is for `{0}`, which is neither an agent nor a peer")]
     Unknown(String),
 }
@@ -39,7 +40,7 @@ impl fmt::Display for CertRole {
 }
 
 impl CertRole {
-    /// The role that `certificate` names. Whether it may be believed is for the verifier to say.
+    /// Returns the role named in `certificate`. Does not verify the certificate.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, CertRoleError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
             .map_err(|_| CertRoleError::Unreadable)?;

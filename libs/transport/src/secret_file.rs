@@ -1,4 +1,5 @@
-//! Files that hold secrets: made with mode 0600, replaced whole, refused when others can read them.
+//! Files that hold secrets. They are created with mode 0600, replaced atomically, and rejected if
+//! other users can read them.
 
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
@@ -8,30 +9,31 @@ use fs_err::os::unix::fs::OpenOptionsExt;
 
 use crate::explain_denied;
 
-/// No secret of ours is larger; a larger file is not one.
+/// Maximum size of a secret file. No valid secret is larger.
 const SECRET_BYTES_MAX: u64 = 1 << 20;
 
-/// Why a secret was not read or written.
+/// An error from reading or writing a secret file.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
-    /// Others could have read the secret already.
+    /// The file's permissions are too open, so the secret may already be exposed.
     #[error(
         "`{}` holds a secret but its mode is {mode:04o}, so others can read it; run `chmod 600 {}` and replace the secret if that matters",
         path.display(),
         path.display()
     )]
     TooOpen { path: PathBuf, mode: u32 },
-    /// Not a file of text of at most 1 MiB.
+    /// The path is not a text file of at most 1 MiB.
     #[error("`{}` is not a file of at most 1 MiB of text", path.display())]
     NotText { path: PathBuf },
-    /// The system refused; its message names the path.
+    /// An I/O error, whose message includes the path.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Reads a secret, unless its group or others may read or write the file, as `ssh` does.
+/// Reads a secret file. Like `ssh`, fails if its mode grants any access to the file's group or to
+/// others.
 pub fn read_secret(path: &Path) -> Result<String, SecretFileError> {
-    // The mode is that of the file that was opened, so a swap between check and read changes nothing.
+    // Check the mode of the opened file, so that the file cannot be swapped between check and read.
     let file = fs_err::File::open(path).map_err(|error| explain_denied(path, error))?;
     let metadata = file.metadata()?;
     let not_text = || SecretFileError::NotText { path: path.into() };
@@ -47,8 +49,9 @@ pub fn read_secret(path: &Path) -> Result<String, SecretFileError> {
     String::from_utf8(bytes).map_err(|_| not_text())
 }
 
-/// Replaces the file at `path` by one with `text` and mode 0600: written aside, synced, renamed, the
-/// folder synced. A crash leaves the old file or the new one. Missing folders are made with 0700.
+/// Atomically replaces the file at `path` with `text` and mode 0600. Writes and syncs a temporary
+/// file, renames it and syncs the directory, so a crash leaves either the old or the new file.
+/// Missing directories are created with mode 0700.
 pub fn write_secret(path: &Path, text: &str) -> Result<(), SecretFileError> {
     let folder = match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
@@ -60,7 +63,7 @@ pub fn write_secret(path: &Path, text: &str) -> Result<(), SecretFileError> {
         folder.join(format!(".{}.{:016x}.new", name.to_string_lossy(), rand::random::<u64>()));
     let written = write_aside(&aside, text).and_then(|()| fs_err::rename(&aside, path));
     if let Err(error) = written {
-        // The half-made file is of no use; what stopped us is the error to tell.
+        // Best-effort cleanup. The original error is the one to report.
         let _ = fs_err::remove_file(&aside);
         return Err(explain_denied(folder, error).into());
     }

@@ -1,4 +1,4 @@
-//! What every connection asks of the kernel.
+//! Socket options set on every connection.
 
 use std::io;
 
@@ -7,11 +7,13 @@ use tokio::net::TcpStream;
 
 use crate::limits::{TCP_KEEPALIVE_INTERVAL, TCP_TIMEOUT};
 
-/// Bytes that the kernel takes before it has sent those before them. By default it takes megabytes: over a link of 1 Mbit/s a
-/// ping would wait behind them for half a minute, and its connection be cut.
+/// Limit on unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). By default the kernel buffers
+/// megabytes. At 1 Mbit/s, a ping would wait half a minute behind them and the connection would
+/// time out.
 const UNSENT_BYTES: u32 = 32 << 10;
 
-/// Sends at once what is small, keeps what waits where a ping can overtake it, and gives up an end that is gone.
+/// Disables Nagle's algorithm, limits unsent data so that pings are not delayed, and enables TCP
+/// keepalive and a timeout to detect dead peers.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
@@ -24,7 +26,8 @@ pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     ];
     for (option, answer) in asked {
         if let Err(error) = answer {
-            // Some kernels for sandboxes lack one or the other; links are fast there, and pings do the most.
+            // Some sandbox kernels lack these options. Links are fast there, and HTTP/2 pings cover
+            // most cases.
             tracing::debug!(option, %error, "the kernel does without");
         }
     }

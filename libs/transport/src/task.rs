@@ -1,4 +1,5 @@
-//! The one place where tasks are spawned: each has a name, a span, and a stated meaning of its end.
+//! Helpers through which all tasks are spawned. Each task gets a name, a tracing span and defined
+//! behaviour on failure.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -8,14 +9,13 @@ use futures::FutureExt;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
-/// The exit status of a process that stops because a task it cannot do without has ended
-/// (`EX_SOFTWARE` of sysexits.h).
+/// Exit status of a process whose essential task has failed (`EX_SOFTWARE` in `sysexits.h`).
 pub const EXIT_TASK_FAILED: i32 = 70;
 
-/// Runs `f` on the current runtime in a span `task{name}`.
+/// Spawns `f` on the current runtime, in a span `task{name}`.
 ///
-/// A panic is logged with the task's name and then given to whoever awaits the handle, so that it
-/// is never lost when nobody does. Dropping the handle detaches the task.
+/// A panic is logged with the task's name and then propagated to the handle, so it is not lost if
+/// the handle is never awaited. Dropping the handle detaches the task.
 #[expect(clippy::disallowed_methods, reason = "the one helper through which all tasks are spawned")]
 pub fn spawn<F>(name: &'static str, f: F) -> JoinHandle<F::Output>
 where
@@ -23,7 +23,8 @@ where
     F::Output: Send + 'static,
 {
     let span = tracing::info_span!("task", name);
-    // Not in an async block: that would have room for `f` twice, and there is a task for each of many agents.
+    // Avoid an async block, which would store `f` twice. That matters with one task for each of
+    // many agents.
     let ended = AssertUnwindSafe(f).catch_unwind().map(move |ended| {
         ended.unwrap_or_else(|panic| {
             tracing::error!(task = name, panic = panic_text(&*panic), "task panicked");
@@ -34,8 +35,8 @@ where
     tokio::spawn(ended.boxed().instrument(span))
 }
 
-/// Runs a task without which the process must not go on: on an error or a panic it logs the cause
-/// and ends the process with [`EXIT_TASK_FAILED`]. A return of `Ok` is an orderly end.
+/// Spawns a task that is essential to the process. If it fails or panics, logs the cause and exits
+/// with [`EXIT_TASK_FAILED`]. Returning `Ok` ends the task normally.
 pub fn spawn_or_exit<F, E>(name: &'static str, f: F) -> JoinHandle<()>
 where
     F: Future<Output = Result<(), E>> + Send + 'static,
@@ -58,7 +59,7 @@ where
     spawn(name, ended)
 }
 
-/// What a panic says.
+/// Returns the message of a panic payload.
 pub fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
     panic
         .downcast_ref::<&'static str>()

@@ -1,8 +1,9 @@
-//! Tokens: opaque, random, stored only as hashes.
+//! Join and user tokens. They are opaque and random, and stored only as hashes.
 //!
-//! A join token, `ry1.PIN.ID.SECRET`, lets one agent or peer into the group and names the group's CA,
-//! so that it is never sent to another. A user token, `runyard_ID_SECRET`, is a person's or a
-//! script's. In both the id is public and finds the record; the secret proves it.
+//! A join token, `ry1.PIN.ID.SECRET`, admits one agent or peer to the cluster. It includes the pin
+//! of the cluster's CA, so it is never sent to another cluster. A user token, `runyard_ID_SECRET`,
+//! authenticates a person or a script. In both, the ID is public and locates the stored record, and
+//! the secret proves ownership.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,27 +15,27 @@ use crate::{CaPin, RequestKey};
 const ID_BYTES: usize = 8;
 const SECRET_BYTES: usize = 20;
 
-/// Why a text is not a token. The text itself is never shown.
+/// An error from parsing a token. It never includes the input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Not a join token.
+    /// The text is not a join token.
     #[error("this is not a join token (`ry1.…`, as printed by `runyard token create agent`)")]
     Join,
-    /// Not a user token.
+    /// The text is not a user token.
     #[error("this is not a user token (`runyard_…`, as printed by `runyard token create`)")]
     User,
 }
 
-/// The public part of a token, by which its record is found: 16 hexadecimal digits.
+/// The public part of a token, which locates its record: 16 hexadecimal digits.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenId(String);
 
 impl TokenId {
-    /// Checks an id that came in a message.
+    /// Parses an ID. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Self> {
         is_hex(text, ID_BYTES).then(|| Self(text.into()))
     }
-    /// The digits.
+    /// Returns the ID's hexadecimal digits.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -52,7 +53,7 @@ impl fmt::Debug for TokenId {
     }
 }
 
-/// The secret part of a token: 160 random bits, 40 hexadecimal digits. It is not shown by `Debug`.
+/// The secret part of a token: 160 random bits as 40 hexadecimal digits. `Debug` does not print it.
 #[derive(Clone)]
 pub struct TokenSecret(String);
 
@@ -63,17 +64,18 @@ impl fmt::Debug for TokenSecret {
 }
 
 impl TokenSecret {
-    /// Checks a secret that came in a message.
+    /// Parses a secret. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Self> {
         is_hex(text, SECRET_BYTES).then(|| Self(text.into()))
     }
-    /// The secret itself, to be sent over TLS and nowhere else.
+    /// Returns the secret. Send it only over TLS.
     pub fn expose(&self) -> &str {
         &self.0
     }
 }
 
-/// What a token is for; it enters the hash, so that no token serves as one of the other kind.
+/// The kind of a token. It is part of the hash, so that a token of one kind cannot be used as the
+/// other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenPurpose {
     /// A join token.
@@ -82,15 +84,15 @@ pub enum TokenPurpose {
     User,
 }
 
-/// The hash under which a token is stored: BLAKE3 keyed by a context per kind, over id and secret.
-/// The secret has 160 random bits, so a slow hash would add nothing.
+/// Returns the hash under which a token is stored: BLAKE3 over the ID and secret, keyed by a
+/// context per kind. The secret has 160 random bits, so a slow hash would add nothing.
 pub fn hash(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret) -> Digest {
     Digest::from_bytes(*hash_of(kind, id, secret).as_bytes())
 }
 
-/// Whether `secret` is the one that was stored as `stored`; takes the same time whatever differs.
+/// Checks in constant time whether the token matches the `stored` hash.
 pub fn verify(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret, stored: &Digest) -> bool {
-    // blake3::Hash compares in constant time.
+    // `blake3::Hash` compares in constant time.
     hash_of(kind, id, secret) == blake3::Hash::from_bytes(*stored.as_bytes())
 }
 
@@ -106,7 +108,7 @@ fn hash_of(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret) -> blake3::Ha
         .finalize()
 }
 
-/// A token with which an agent or peer joins the group whose CA has the pin.
+/// A token with which an agent or peer joins the cluster whose CA matches `pin`.
 #[derive(Debug, Clone)]
 pub struct JoinToken {
     pub pin: CaPin,
@@ -115,20 +117,22 @@ pub struct JoinToken {
 }
 
 impl JoinToken {
-    /// A fresh token for the group of `pin`.
+    /// Generates a token for the cluster whose CA matches `pin`.
     pub fn generate(pin: CaPin) -> Self {
         Self::of(&RequestKey::generate(), pin)
     }
-    /// The token that a call is answered with: the same each time that it is repeated.
+    /// Derives a token from a request's idempotency key, so that every retry returns the same
+    /// token.
     pub fn of(call: &RequestKey, pin: CaPin) -> Self {
         let (id, secret) = drawn(call);
         Self { pin, id, secret }
     }
-    /// The text to hand to the new node. A secret, hence not `Display`.
+    /// Returns the token's text for the new node. The type does not implement `Display`, because
+    /// the text is secret.
     pub fn expose(&self) -> String {
         format!("ry1.{}.{}.{}", self.pin, self.id, self.secret.0)
     }
-    /// The hash under which the token is stored.
+    /// Returns the hash under which the token is stored.
     pub fn hash(&self) -> Digest {
         hash(TokenPurpose::Join, &self.id, &self.secret)
     }
@@ -149,7 +153,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// A token that a user's calls carry as `authorization: Bearer …`.
+/// A token that a user's requests carry as `authorization: Bearer …`.
 #[derive(Debug, Clone)]
 pub struct UserToken {
     pub id: TokenId,
@@ -157,24 +161,27 @@ pub struct UserToken {
 }
 
 impl UserToken {
-    /// A fresh token.
+    /// Generates a random token.
     pub fn generate() -> Self {
         Self::of(&RequestKey::generate())
     }
-    /// The token that a call is answered with: the same each time that it is repeated.
+    /// Derives a token from a request's idempotency key, so that every retry returns the same
+    /// token.
     pub fn of(call: &RequestKey) -> Self {
         let (id, secret) = drawn(call);
         Self { id, secret }
     }
-    /// The text to hand to the user. A secret, hence not `Display`.
+    /// Returns the token's text for the user. The type does not implement `Display`, because the
+    /// text is secret.
     pub fn expose(&self) -> String {
         format!("runyard_{}_{}", self.id, self.secret.0)
     }
-    /// The hash under which the token is stored.
+    /// Returns the hash under which the token is stored.
     pub fn hash(&self) -> Digest {
         hash(TokenPurpose::User, &self.id, &self.secret)
     }
-    /// Reads the value of an `authorization` header. `None` for another scheme or a malformed token.
+    /// Parses the value of an `authorization` header. Returns `None` for another scheme or a
+    /// malformed token.
     pub fn from_authorization(value: &str) -> Option<Self> {
         let (scheme, token) = value.split_once(' ')?;
         if scheme.eq_ignore_ascii_case("bearer") { token.parse().ok() } else { None }
@@ -199,7 +206,7 @@ fn drawn(call: &RequestKey) -> (TokenId, TokenSecret) {
     (TokenId(hex::encode(id)), TokenSecret(hex::encode(secret)))
 }
 
-/// Lower case only, so that a token has one spelling.
+/// Accepts only lowercase digits, so that a token has exactly one spelling.
 fn is_hex(text: &str, bytes: usize) -> bool {
     text.len() == 2 * bytes && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
 }
@@ -260,7 +267,7 @@ mod tests {
         assert_eq!(UserToken::of(&call).hash(), UserToken::of(&call).hash());
         let shown = format!("{one:?}");
         assert!(!shown.contains(one.secret.expose()), "{shown}");
-        // A stored hash must keep its meaning for ever.
+        // Hashes are stored, so the hash function must never change.
         let id = TokenId::parse("0123456789abcdef").expect("an id");
         let secret = TokenSecret::parse(&"5a".repeat(20)).expect("a secret");
         let mut hasher = blake3::Hasher::new_derive_key("runyard v1 user token");

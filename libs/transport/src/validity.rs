@@ -1,24 +1,24 @@
-//! From when to when a certificate holds.
+//! The validity period of a certificate.
 
 use rustls::pki_types::CertificateDer;
 
 use crate::CertRoleError;
 
-/// From when to when a certificate holds, in milliseconds since 1970 UTC.
+/// A certificate's validity period, in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CertValidity {
     pub not_before_ms: u64,
-    /// Its last instant.
+    /// The last valid instant.
     pub not_after_ms: u64,
 }
 
 impl CertValidity {
-    /// The dates in `certificate`.
+    /// Reads the validity period of `certificate`.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, CertRoleError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
             .map_err(|_| CertRoleError::Unreadable)?;
         let validity = parsed.validity();
-        // Dates before 1970 are long over.
+        // Clamp dates before 1970 to 0, which is equally in the past.
         let ms = |at_s: i64| u64::try_from(at_s).unwrap_or(0).saturating_mul(1_000);
         Ok(Self {
             not_before_ms: ms(validity.not_before.timestamp()),
@@ -26,17 +26,17 @@ impl CertValidity {
         })
     }
 
-    /// How long it holds in all, in milliseconds.
+    /// Returns the length of the period, in milliseconds.
     pub fn lifetime_ms(self) -> u64 {
         self.not_after_ms.saturating_sub(self.not_before_ms)
     }
 
-    /// From when on it should be renewed: two thirds of its life.
+    /// Returns when renewal is due: at two thirds of the lifetime.
     pub fn renew_at_ms(self) -> u64 {
         self.not_before_ms.saturating_add(self.lifetime_ms() / 3 * 2)
     }
 
-    /// Whether it is over at `now_ms`.
+    /// Returns whether the certificate has expired at `now_ms`.
     pub fn is_over(self, now_ms: u64) -> bool {
         now_ms > self.not_after_ms
     }

@@ -1,7 +1,8 @@
-//! What a leader has told others of what is committed.
+//! Tracks the commit index that the leader has sent to each follower.
 //!
-//! Whatever brings entries says it, too. A message for that alone, and its answer, would be half of all that a client who makes
-//! one change after the other has the group say. So there is one only where no entry follows soon.
+//! Every append message carries the commit index. Separate notifications and their responses would
+//! make up half of the cluster's messages when a client makes one change at a time. The leader
+//! therefore sends one only if no new entry follows soon.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +11,18 @@ use raft::{ProgressState, Raft, StateRole};
 
 use super::tail::LogTail;
 
-/// For each peer, up to which entry it was told that all is committed.
+/// The last commit index sent to each peer.
 #[derive(Debug, Default)]
 pub(super) struct CommitNotifier(BTreeMap<u64, u64>);
 
 impl CommitNotifier {
-    /// This message is sent.
+    /// Records the commit index carried by an outgoing message.
     pub(super) fn by(&mut self, message: &Message) {
         self.0.insert(message.to, message.commit);
     }
 
-    /// Those of whom a leader knows that they follow, and who may not know yet what is committed.
+    /// Returns the actively replicating followers that may not know the current commit index. Empty
+    /// unless this peer is the leader.
     pub(super) fn lack<'a>(&'a self, raft: &'a Raft<LogTail>) -> impl Iterator<Item = u64> + 'a {
         let leads = raft.state == StateRole::Leader;
         let (own, commit) = (raft.id, raft.raft_log.committed);

@@ -1,37 +1,40 @@
-//! When a peer stands for election: soon after its leader is lost, two never at once, and the same in each replay.
+//! Election timeouts. They are short after a leader is lost, staggered so that two peers do not
+//! campaign at once, and deterministic for replay.
 
 use raft::{Raft, StateRole, Storage};
 
-/// Between the turns of two peers: by then the first one has won, or cannot.
+/// Gap between the election turns of two peers. By then the first has either won or cannot win.
 const TURN_TICKS: usize = 3;
-/// Nobody votes while he hears a leader. The last heartbeat may have reached others later than this peer.
+/// Extra delay before campaigning. A peer does not vote while it still hears from a leader, and the
+/// last heartbeat may have reached the others later than this peer.
 const SLACK_TICKS: usize = 2;
-/// A silence that was not the leader's end is remembered for so long, then half of it, and so on.
+/// Half-life of the longest remembered pause after which the leader carried on.
 const MEMORY_TICKS: u32 = 600;
-/// Silences up to this are an ordinary host's: two more than there are between heartbeats.
+/// Longest leader silence that counts as normal: the heartbeat interval plus two ticks.
 const USUAL_TICKS: usize = 4;
-/// Patience is at most so many times the shortest timeout.
+/// Cap on the extra timeout added after leader pauses, as a multiple of the base timeout.
 const TIMEOUT_FACTOR_MAX: usize = 4;
-/// Later turns are as late as this one.
+/// Last distinct election turn. Later turns get the same delay.
 const TURN_MAX: usize = 6;
-/// The times that the timeout is doubled.
+/// Maximum number of times that backoff doubles the timeout.
 const DOUBLED_MAX: u32 = 3;
 
-/// Sets raft's timeout after whatever may have made it draw a new one: what raft draws differs from run to run.
+/// Overrides the election timeout whenever raft-rs may have drawn a new one, because its random
+/// choice is not reproducible.
 #[derive(Debug)]
 pub(super) struct ElectionTimer {
     seed: u64,
-    /// The shortest timeout.
+    /// The base (shortest) election timeout.
     ticks: usize,
     seen: (u64, StateRole, u64),
     changes: u64,
-    /// Who led last.
+    /// The last known leader.
     led: u64,
-    /// Candidacies since then.
+    /// Number of campaigns since a leader was last known.
     in_vain: u32,
-    /// For how long the leader has said nothing.
+    /// Ticks since the last message from the leader.
     silence: usize,
-    /// The longest silence after which it went on, as on a host that is busy.
+    /// Longest silence after which the leader carried on, as happens on a busy host.
     longest: usize,
     since_longest: u32,
 }
@@ -51,14 +54,15 @@ impl ElectionTimer {
         }
     }
 
-    /// Raft takes no timeout that is as long as this.
+    /// Returns an exclusive upper bound on the timeout, for `max_election_tick`. raft-rs rejects
+    /// timeouts at or above it.
     pub(super) fn limit(ticks: usize) -> usize {
         1 + ticks.max(1) * (1 + TIMEOUT_FACTOR_MAX + (1 << DOUBLED_MAX))
             + SLACK_TICKS
             + TURN_TICKS * TURN_MAX
     }
 
-    /// A tick has passed.
+    /// Advances the timer by one tick.
     pub(super) fn tick<T: Storage>(&mut self, raft: &Raft<T>) {
         self.since_longest += 1;
         if self.since_longest >= MEMORY_TICKS {
@@ -68,7 +72,8 @@ impl ElectionTimer {
         self.silence = if hears { raft.election_elapsed } else { 0 };
     }
 
-    /// The timeout follows from the seed and from what happened; not from what raft drew.
+    /// Sets the election timeout from the seed and the observed history, replacing the random value
+    /// from raft-rs.
     pub(super) fn settle<T: Storage>(&mut self, raft: &mut Raft<T>, voters: &[u64]) {
         let now = (raft.term, raft.state, raft.leader_id);
         if now != self.seen {
@@ -91,18 +96,20 @@ impl ElectionTimer {
         raft.set_randomized_election_timeout(timeout);
     }
 
-    /// The leader's process has ended: it is not waited for any longer, by this peer's vote neither.
+    /// Stops waiting for `leader`, whose process has exited. This peer can then campaign sooner and
+    /// vote for others at once.
     pub(super) fn give_up<T: Storage>(&self, raft: &mut Raft<T>, leader: u64) {
         if raft.state == StateRole::Follower && raft.leader_id == leader {
             raft.election_elapsed = raft.election_elapsed.max(self.ticks + self.patience());
         }
     }
 
-    /// Whose turn comes how early: first he who follows the last leader in the order of ids, and that one at the end.
-    /// All who have heard the same leader agree.
+    /// Returns this peer's position in the election order. The peer whose ID follows the last
+    /// leader's goes first, and that leader goes last. All peers that saw the same leader agree on
+    /// the order.
     fn turn(&self, own: u64, term: u64, voters: &[u64]) -> usize {
         let count = voters.len().max(1);
-        // Raft's order of members differs from peer to peer.
+        // Rank by ID, because raft-rs orders the members differently on each peer.
         let at = |peer| voters.iter().filter(|id| **id < peer).count();
         let led = match voters.contains(&self.led) {
             true => at(self.led),
@@ -111,12 +118,13 @@ impl ElectionTimer {
         (at(own) + count - led - 1) % count
     }
 
-    /// What is added where leaders were silent for long and went on.
+    /// Returns the extra timeout that applies after a leader paused for long and then carried on.
     fn patience(&self) -> usize {
         (2 * self.longest.saturating_sub(USUAL_TICKS)).min(TIMEOUT_FACTOR_MAX * self.ticks)
     }
 
-    /// What is added after an election that came to nothing: on slow disks a vote may take longer than the timeout.
+    /// Returns the backoff added after failed elections. On a slow disk, a vote can take longer
+    /// than the timeout.
     fn pause(&self) -> usize {
         let doubled = self.in_vain.saturating_sub(1).min(DOUBLED_MAX);
         if doubled == 0 {
@@ -127,7 +135,7 @@ impl ElectionTimer {
     }
 }
 
-/// SplitMix64's finaliser (Steele, Lea, Flood 2014).
+/// The SplitMix64 finalizer (Steele, Lea, Flood 2014).
 pub(super) fn mix(seed: u64) -> u64 {
     let z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,4 @@
-//! Members that say anything, at any moment: none of it ends this peer.
+//! Fuzz tests: arbitrary messages from cluster members, at any time, must never crash a peer.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -48,7 +48,8 @@ impl FuzzRng {
         self.below(count) == 0
     }
 
-    /// Mostly near to what is true: raft looks more closely at that.
+    /// Returns a value that is usually close to `number`, because plausible values reach deeper
+    /// into raft-rs.
     fn near(&mut self, number: u64) -> u64 {
         match self.below(40) {
             0 => u64::MAX - self.below(2),
@@ -84,7 +85,7 @@ impl FuzzRng {
             _ => ConfChangeType::RemoveNode,
         });
         match self.below(16) {
-            // What is no change of members, said to be one.
+            // An entry marked as a membership change whose payload is not one.
             0 => entry.set_entry_type(EntryType::EntryConfChange),
             1 => entry.set_entry_type(EntryType::EntryConfChangeV2),
             2..=4 => {
@@ -152,13 +153,13 @@ impl FuzzRng {
         message
     }
 
-    /// Somewhere between the first number and the last.
+    /// Returns a random value in `done..=last`.
     fn up_to(&mut self, done: u64, last: u64) -> u64 {
         done + self.below(last - done + 1)
     }
 }
 
-/// What the disk and the state machine have to do, and have done.
+/// Simulated progress of the disk and the state machine: work requested and work completed.
 #[derive(Default)]
 struct PendingIo {
     written: u64,

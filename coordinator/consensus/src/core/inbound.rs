@@ -1,4 +1,4 @@
-//! What comes from other peers, and leaves for them.
+//! Handles messages from other peers, including snapshot offers, and transfers leadership.
 
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -8,7 +8,8 @@ use crate::ids::PeerId;
 use crate::snapshot::SnapshotMeta;
 
 impl RaftCore {
-    /// A message from outside is data to distrust: size, form, addressee and kind are checked.
+    /// Handles an untrusted message from another peer, after validating its size, encoding,
+    /// recipient and type.
     pub(super) fn message(&mut self, bytes: &[u8], out: &mut RaftOutputs) {
         if bytes.len() > self.config.max_message_bytes {
             out.refused_messages += 1;
@@ -26,7 +27,8 @@ impl RaftCore {
             return;
         }
         match message.get_msg_type() {
-            // It comes again. An answer to an empty one, too, would have to wait for the disk.
+            // Backpressure: drop the append, and the leader resends it. Even the response to an
+            // empty append would have to wait for the disk.
             MessageType::MsgAppend if self.is_full() => {}
             MessageType::MsgTimeoutNow if !self.may_stand() => {}
             MessageType::MsgSnapshot => self.offer(message, out),
@@ -35,7 +37,8 @@ impl RaftCore {
         }
     }
 
-    /// Says so, but not each time: what is wrong with a member may be wrong for days.
+    /// Counts an invalid message. Logs at exponentially growing intervals, because a faulty member
+    /// may keep sending them for days.
     fn refuse(&mut self, message: &Message, why: &'static str, out: &mut RaftOutputs) {
         out.refused_messages += 1;
         self.refused += 1;
@@ -45,7 +48,8 @@ impl RaftCore {
         }
     }
 
-    /// Raft's snapshot message only names the file. It is stepped when the file is here.
+    /// Handles a snapshot offer. The message only identifies the file, so it is passed to raft-rs
+    /// once the file has been downloaded.
     fn offer(&mut self, message: Message, out: &mut RaftOutputs) {
         match tail::mark_of(message.get_snapshot()) {
             Some(mark) if mark.index > self.raw.raft.raft_log.committed => {
@@ -55,8 +59,10 @@ impl RaftCore {
                     before.as_ref().map_or((false, false), |(known, m)| {
                         (*known == mark, (m.from, m.term) == (message.from, message.term))
                     });
-                // A leader offers again what it hears nothing of; what is on its way comes first. So does another leader's of the same
-                // index, which a program of another version may have written differently: both would be received in one file.
+                // A leader repeats its offer when it gets no response, so the download in progress
+                // takes priority. It also takes priority over another leader's snapshot at the same
+                // index: a different version may have serialized that one differently, and both
+                // would be downloaded into the same file.
                 let comes_first = |(known, _): &(SnapshotMeta, Message)| {
                     !is_same && (is_of_leader || known.index == mark.index)
                 };
@@ -69,7 +75,7 @@ impl RaftCore {
                     out.fetch_snapshot = Some((from, mark));
                 }
             }
-            // Already here; raft answers with how far it is.
+            // This peer already has those entries. raft-rs responds with its position.
             Some(mark) if self.can_follow(&mark) => self.step_raft(message),
             Some(_) => self.refuse(&message, "its snapshot is not of our log", out),
             None => self.refuse(&message, "its snapshot's name is garbled", out),
@@ -77,24 +83,27 @@ impl RaftCore {
     }
 
     pub(super) fn step_raft(&mut self, message: Message) {
-        // The errors are: a response of a stranger, a local kind. Both are only dropped.
+        // The only errors are a response from an unknown peer and a local-only message type.
+        // Dropping either is harmless.
         if let Err(error) = self.raw.step(message) {
             tracing::debug!(%error, "raft message dropped");
         }
     }
 
-    /// Another peer is to lead: `successor`, or whoever can.
+    /// Starts a leadership transfer to `successor`, or to any suitable voter if it is `None`.
     pub(super) fn begin_to_hand_over(&mut self, successor: Option<u64>) {
         self.successor = successor;
         self.hand_over_until = self.ticks + HAND_OVER_TICKS;
         self.hand_over();
     }
 
-    /// Gives leadership to the voter that is furthest and alive, or to the one that is wanted.
+    /// Transfers leadership to the requested successor, or else to the most up-to-date active
+    /// voter.
     pub(super) fn hand_over(&mut self) {
         let (term, at) = self.handed_over;
         let is_wanted = |id: u64| self.successor.is_none_or(|successor| successor == id);
-        // Whoever is asked twice begins twice; on a slow disk he would never come to an end.
+        // A repeated request restarts the target's election, which on a slow disk would then never
+        // finish.
         let is_under_way = term == self.raw.raft.term
             && self.ticks < at + HAND_OVER_TICKS
             && is_wanted(self.handed_over_to);

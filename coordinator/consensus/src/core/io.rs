@@ -1,4 +1,4 @@
-//! What goes into the core and what comes out.
+//! Configuration, inputs and outputs of the Raft core.
 
 use std::sync::Arc;
 
@@ -15,41 +15,44 @@ use crate::{
     snapshot::SnapshotMeta,
 };
 
-/// The core's settings. All sizes are bounds on memory.
+/// Configuration of the Raft core. All sizes are memory bounds.
 #[derive(Debug, Clone)]
 pub struct CoreConfig {
-    /// This peer.
+    /// This peer's ID.
     pub peer: PeerId,
-    /// How often it was started.
+    /// Number of times that this peer has started.
     pub incarnation: u64,
-    /// Where election timeouts are drawn from; the same seed and inputs give the same outputs.
+    /// Seed for election timeouts. The same seed and inputs produce the same outputs.
     pub seed: u64,
-    /// Ticks without a leader after which a peer votes for another one. It stands for election itself two ticks later,
-    /// or three more for each peer whose turn comes first, and later still where leaders have paused or disks are slow.
+    /// Ticks without hearing from a leader before a peer will vote for another.
+    ///
+    /// The peer itself campaigns two ticks later, plus three for each peer ahead of it in the
+    /// election order. It waits longer if leaders have paused or disks are slow.
     pub election_ticks: usize,
-    /// Ticks between a leader's heartbeats. Each costs all peers some wake-ups, also when nothing happens.
+    /// Ticks between heartbeats. Each heartbeat wakes all peers, even in an idle cluster.
     pub heartbeat_ticks: usize,
-    /// The largest entry in bytes.
+    /// Maximum size of an entry, in bytes.
     pub max_entry_bytes: usize,
-    /// The largest message taken from another peer, in bytes.
+    /// Maximum size of a message accepted from another peer, in bytes.
     pub max_message_bytes: usize,
-    /// How many bytes of entries one message carries (one entry goes in any case). The buffers of both ends stay as large
-    /// as the longest message was.
+    /// Maximum bytes of entries per message. A single entry is sent regardless of its size. Buffers
+    /// at both ends stay as large as the largest message so far.
     pub max_append_bytes: u64,
-    /// How many messages with entries are under way to one peer.
+    /// Maximum number of in-flight append messages per peer.
     pub max_inflight_messages: usize,
-    /// How many bytes of entries may wait to be committed.
+    /// Maximum bytes of uncommitted entries.
     pub max_uncommitted_bytes: u64,
-    /// How many bytes of entries are handed to apply at once.
+    /// Maximum bytes of entries passed to the state machine in one batch.
     pub max_apply_bytes: u64,
-    /// How many bytes of entries may wait to be durable or applied before a follower takes no more.
+    /// Backpressure limit: bytes of entries waiting to be synced or applied before a follower stops
+    /// accepting more.
     pub max_backlog_bytes: u64,
-    /// Ticks for which a new peer must have kept up before it votes.
+    /// Ticks for which a learner must keep up before it is promoted to voter.
     pub promote_ticks: u64,
 }
 
 impl CoreConfig {
-    /// The defaults of DESIGN's limits for this peer.
+    /// Returns the default configuration for `peer`.
     pub fn new(peer: PeerId, incarnation: u64) -> Self {
         Self {
             peer,
@@ -69,7 +72,8 @@ impl CoreConfig {
     }
 }
 
-/// Where a peer begins: the newest snapshot, or the founding, and the entries behind it.
+/// The state that a peer starts from: the newest snapshot or the bootstrap state, and the entries
+/// after it.
 #[derive(Debug, Clone)]
 pub(crate) struct InitialState {
     pub(crate) term: u64,
@@ -78,189 +82,200 @@ pub(crate) struct InitialState {
     pub(crate) applied: u64,
     pub(crate) applied_term: u64,
     pub(crate) members: Members,
-    /// Those behind `applied`.
+    /// The entries after `applied`.
     pub(crate) entries: Vec<Entry>,
     pub(crate) snapshot: Option<SnapshotMeta>,
 }
 
-/// What happened.
+/// An event for the Raft core to process.
 #[derive(Debug, Clone)]
 pub enum RaftInput {
-    /// A tick of the clock passed.
+    /// One clock tick has elapsed.
     Tick,
-    /// Others are to hear now what is committed. Ticks tell them, too, but later.
+    /// Sends the commit index to followers now, instead of at the next tick.
     Tell,
-    /// Another peer's [`OutboundMessage`] arrived.
+    /// An [`OutboundMessage`] from another peer has arrived.
     Message(Vec<u8>),
-    /// Somebody wants `data` in the log; `id` names the proposal until its answer.
+    /// Proposes appending `data` to the log. `id` identifies the proposal until it is resolved.
     Propose {
-        /// Unique among this start's proposals.
+        /// Unique among the proposals of this incarnation.
         id: u64,
-        /// Not empty.
+        /// The command. Must not be empty.
         data: Vec<u8>,
     },
-    /// Somebody wants the group's members changed; `id` is one of the proposals'.
+    /// Proposes a membership change. `id` shares its ID space with other proposals.
     Change {
-        /// Unique among this start's proposals.
+        /// Unique among the proposals of this incarnation.
         id: u64,
-        /// The one change.
+        /// The change to make.
         change: MembershipChange,
     },
-    /// Somebody wants to read what is true now.
+    /// Requests a linearizable read.
     Read {
-        /// Unique among this start's reads.
+        /// Unique among the reads of this incarnation.
         id: u64,
     },
-    /// All writes up to this number are durable.
+    /// All writes up to and including `write` are durable.
     Synced {
-        /// A `LogWrite`'s number.
+        /// Sequence number of a `LogWrite`.
         write: u64,
     },
-    /// All entries up to this one are applied.
+    /// All entries up to and including `index` have been applied.
     Applied {
-        /// Its index.
+        /// Index of the last applied entry.
         index: u64,
     },
-    /// A snapshot's file is durable.
+    /// A local snapshot file has been saved durably.
     SnapshotSaved(SnapshotMeta),
-    /// The file asked for by `fetch_snapshot` is durable here.
+    /// The snapshot requested by `fetch_snapshot` has been downloaded and is durable.
     SnapshotReceived {
         /// The snapshot's index.
         index: u64,
     },
-    /// It cannot be had; the leader will offer one again.
+    /// A snapshot download failed. The leader will offer a snapshot again.
     SnapshotLost {
         /// The snapshot's index.
         index: u64,
     },
-    /// The file of this peer's own snapshot of `index` is damaged or gone: nobody can have it.
+    /// This peer's snapshot file at `index` is corrupt or missing, so it cannot be sent to other
+    /// peers.
     SnapshotDamaged {
         /// The snapshot's index.
         index: u64,
     },
-    /// What became of a snapshot's way to a peer. Must follow each message that names one, or
-    /// that peer gets no entries any more.
+    /// Reports the result of a snapshot transfer. Must follow every message that offers a snapshot,
+    /// or replication to that peer stalls.
     SnapshotSent {
-        /// The peer.
+        /// The recipient.
         to: PeerId,
-        /// Whether it has the file.
+        /// Whether the recipient has the file.
         arrived: bool,
     },
-    /// The last message to this peer could not be delivered.
+    /// The last message to the given peer could not be delivered.
     Unreachable(PeerId),
-    /// The process of this peer has ended: it hears nothing, and will say nothing.
+    /// The given peer's process has exited.
     Gone(PeerId),
-    /// This peer should not lead any longer (its disk is slow).
+    /// Transfers leadership to any suitable voter, for example because the local disk is slow.
     HandOver,
-    /// This peer should let that one lead.
+    /// Transfers leadership to the given peer.
     HandOverTo(PeerId),
-    /// Whether this peer leaves leading to others, from now on: it votes, and does not stand for election.
+    /// Sets whether this peer abstains from leadership. An abstaining peer votes but does not
+    /// campaign.
     Abstain(bool),
-    /// Whether two may vote while this peer leads, from now on. Neither can be lost then; else a second one waits for a third.
+    /// Sets whether this peer, as leader, allows a cluster of two voters, which tolerates no
+    /// failure. Otherwise a second voter is promoted only together with a third.
     AllowTwo(bool),
 }
 
 /// A message for another peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboundMessage {
-    /// The addressee.
+    /// The recipient.
     pub to: PeerId,
-    /// Opaque; becomes the addressee's [`RaftInput::Message`].
+    /// Opaque payload, to be passed to the recipient as [`RaftInput::Message`].
     pub bytes: Vec<u8>,
-    /// The snapshot that it names, if it does: the sender's shell answers with
+    /// Whether the message offers a snapshot. If so, the caller must report the result with
     /// [`RaftInput::SnapshotSent`].
     pub names_snapshot: bool,
-    /// It brings entries, which may be long: where links are slow, others must not wait for it. Those that do should arrive
-    /// in the order in which they were sent.
+    /// Whether this is an append message, which may be large. On slow links, other messages must
+    /// not queue behind it. Append messages should be delivered in order.
     pub brings_entries: bool,
 }
 
-/// Something for the log, in the order of its number.
+/// A batch of WAL items. Batches must be written in the order of `number`.
 #[derive(Debug, Clone)]
 pub(crate) struct LogWrite {
     pub(crate) number: u64,
     pub(crate) items: Vec<WalItem>,
 }
 
-/// Something for the state machine, in order. It is committed, and durable here.
+/// An item for the state machine to apply in order. It is committed and locally durable.
 #[derive(Debug, Clone)]
 pub enum ApplyItem {
-    /// An entry.
+    /// A log entry.
     Entry {
-        /// Its index.
+        /// The entry's index.
         index: u64,
-        /// Its term.
+        /// The entry's term.
         term: u64,
-        /// The proposal of this start that it is, if it is one.
+        /// The proposal ID, if this incarnation of the peer proposed the entry.
         proposal: Option<u64>,
-        /// What it says.
+        /// The entry's payload.
         body: EntryPayload,
     },
-    /// The state machine's state is replaced by this snapshot.
+    /// Replaces the state machine's state with this snapshot.
     Restore(SnapshotMeta),
 }
 
-/// What an entry says.
+/// The payload of a log entry.
 #[derive(Debug, Clone)]
 pub enum EntryPayload {
-    /// A new leader's first entry.
+    /// The no-op entry that a new leader appends first.
     Nothing,
-    /// Bytes for the state machine.
+    /// A command for the state machine.
     Command(Bytes),
-    /// The members from here on.
+    /// The membership in effect from this entry on.
     Members(Members),
 }
 
-/// An answer that does not wait for the state machine.
+/// A response that does not wait for the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RaftResponse {
-    /// The proposal has no reply.
+    /// A proposal was rejected or its outcome is unknown. No reply from the state machine follows.
     Refused {
-        /// The proposal.
+        /// The proposal's ID.
         id: u64,
-        /// Why.
+        /// The reason.
         error: ProposeError,
     },
-    /// The read may be served once all up to `index` is applied.
+    /// A read may be served once all entries up to `index` are applied.
     ReadAt {
-        /// The read.
+        /// The read's ID.
         id: u64,
-        /// The index.
+        /// The read index.
         index: u64,
     },
-    /// The read cannot be served.
+    /// A read cannot be served.
     ReadRefused {
-        /// The read.
+        /// The read's ID.
         id: u64,
-        /// Why.
+        /// The reason.
         error: ReadError,
     },
 }
 
-/// What is to be done. Writes, applications and answers are in order; messages may be lost.
+/// Work that the caller must perform after a step. Writes, apply items and responses are ordered.
+/// Messages may be dropped.
 #[derive(Debug, Default)]
 pub struct RaftOutputs {
-    /// To send, now.
+    /// Messages to send immediately.
     pub messages: Vec<OutboundMessage>,
-    /// To make durable, in order, each before the next; then [`RaftInput::Synced`].
+    /// Writes to make durable in order, each before the next. Acknowledge them with
+    /// [`RaftInput::Synced`].
     pub(crate) writes: Vec<LogWrite>,
-    /// To apply, in order; then [`RaftInput::Applied`].
+    /// Items to apply in order. Acknowledge them with [`RaftInput::Applied`].
     pub apply: Vec<ApplyItem>,
-    /// To hand to whoever asked.
+    /// Responses to deliver to proposers and readers.
     pub answers: Vec<RaftResponse>,
-    /// To fetch from that peer; then [`RaftInput::SnapshotReceived`] or [`RaftInput::SnapshotLost`].
+    /// A snapshot to download from the given peer. Report the result with
+    /// [`RaftInput::SnapshotReceived`] or [`RaftInput::SnapshotLost`].
     pub fetch_snapshot: Option<(PeerId, SnapshotMeta)>,
-    /// A peer needs a newer snapshot than there is: one is to be taken.
+    /// Requests a snapshot because another peer needs a newer one than exists.
     pub snapshot_wanted: bool,
-    /// The newest snapshot is damaged: one is to be taken in its place, though nothing may have happened since.
+    /// Requests a snapshot to replace the newest one, which is corrupt, even if nothing was applied
+    /// since.
     pub snapshot_damaged: bool,
-    /// How many messages raft did not see: too large, garbled, not for us, or such as no member says.
+    /// Number of messages rejected before reaching raft-rs: too large, malformed, misaddressed or
+    /// in violation of the protocol.
     pub refused_messages: u64,
 }
 
 impl RaftOutputs {
-    /// Raft joins what it appends for a peer to one message, without a limit, and no peer takes a message of any size. It
-    /// may also join entries to an empty message that names another place; those it sends again when it hears of the gap.
+    /// Sends an append message, split into pieces of at most `bytes_max` bytes of entries.
+    ///
+    /// raft-rs batches all appends for a peer into one message of unlimited size, but peers reject
+    /// oversized messages. It may also attach entries to an empty message with a different index.
+    /// Such a message is dropped, and raft-rs resends the entries when it learns of the gap.
     pub(super) fn send_append(&mut self, mut message: Message, bytes_max: u64) {
         let entries = message.take_entries();
         let follows = |first: &Entry| first.index == message.index + 1;
@@ -282,7 +297,8 @@ impl RaftOutputs {
     }
 
     pub(super) fn send(&mut self, message: &Message) {
-        // Encoding fails only for a message without required fields; raft's have none.
+        // Encoding fails only if a required field is missing, and Raft messages have no required
+        // fields.
         if let Ok(bytes) = message.write_to_bytes() {
             let names_snapshot = message.has_snapshot();
             let brings_entries = message.get_msg_type() == MessageType::MsgAppend;
@@ -296,38 +312,38 @@ fn last_term(message: &Message) -> u64 {
     message.entries.last().map_or(message.log_term, |entry| entry.term)
 }
 
-/// A peer's part in its group.
+/// A peer's role in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RaftRole {
-    /// It proposes.
+    /// Accepts proposals and replicates the log.
     Leader,
-    /// It follows, or waits for a leader.
+    /// Follows a leader or waits for one.
     Follower,
-    /// It stands for election.
+    /// Is campaigning for election.
     Candidate,
 }
 
-/// Where a core stands.
+/// The current status of a Raft core.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreStatus {
-    /// Its part.
+    /// This peer's role.
     pub role: RaftRole,
-    /// Raft's term.
+    /// The current Raft term.
     pub term: u64,
-    /// The highest term that is durable here. Whoever is told a later one may hear of an earlier one after a power cut.
+    /// The highest locally durable term. A later term may be rolled back by a power failure.
     pub durable_term: u64,
-    /// Who leads, if known.
+    /// The current leader, if known.
     pub leader: Option<PeerId>,
     /// The highest index known to be committed.
     pub commit: u64,
-    /// The highest index known to be applied here.
+    /// The highest index known to be applied locally.
     pub applied: u64,
-    /// The end of the log.
+    /// Index of the last log entry.
     pub last_index: u64,
-    /// The end of what is durable here.
+    /// Index of the last locally durable entry.
     pub last_durable: u64,
-    /// Proposals without an answer.
+    /// Number of pending proposals.
     pub proposals: usize,
-    /// Who belongs to the group, as far as is known to be committed here.
+    /// The latest membership that this peer knows to be committed.
     pub members: Arc<Members>,
 }

@@ -1,4 +1,4 @@
-//! raft-rs logs through slog; we log through tracing.
+//! Forwards the `slog` output of raft-rs to `tracing`.
 
 use slog::{Drain, Level, Never, OwnedKVList, Record};
 
@@ -9,7 +9,8 @@ impl Drain for TracingDrain {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> Result<(), Never> {
-        // Raft's infos are one per election and message oddity: debugging, for an operator.
+        // raft-rs logs every election and unexpected message at info level, which is debug detail
+        // for an operator.
         match record.level() {
             Level::Critical | Level::Error => tracing::error!(target: "raft", "{}", record.msg()),
             Level::Warning => tracing::warn!(target: "raft", "{}", record.msg()),

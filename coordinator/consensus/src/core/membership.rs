@@ -1,7 +1,8 @@
-//! Who joins, votes and leaves: one change at a time, each decided by the leader.
+//! Membership changes: adding, promoting and removing peers. The leader makes one change at a time.
 //!
-//! Two that vote can't do without either, so a group passes from one to three and back in a single change, for which both
-//! majorities are needed until it is complete.
+//! A cluster of two voters tolerates no failure, so a cluster goes from one voter to three, and
+//! back, in a single change. That change uses joint consensus, which requires both majorities until
+//! it completes.
 
 use std::collections::BTreeMap;
 
@@ -13,42 +14,45 @@ use raft::{
 use super::{proposals::ProposalTracker, tail::LogTail};
 use crate::{error::ProposeError, ids::PeerId, members::Members};
 
-/// A step of the group's membership.
+/// A change to the cluster's membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// A new peer follows. Once it has kept up for long enough, the leader lets it vote; a second one, together with a third.
+    /// Adds a peer as a learner. The leader promotes it to voter once it has kept up for long
+    /// enough. A second voter is promoted only together with a third.
     Add(PeerId),
-    /// A peer leaves for ever. Of two others, the one that does not lead only follows from then on.
+    /// Removes a peer permanently. If two voters would remain, the follower is demoted to learner.
     Remove(PeerId),
 }
 
-/// A part of a change: what becomes of a peer.
+/// One step of a membership change: the operation and the peer's ID.
 type ConfChangeStep = (ConfChangeType, u64);
 
-/// Ticks between two changes. Whoever starts again knows by then, from its own disk, the change before:
-/// two peers whose memberships are two changes apart could each find a majority.
+/// Minimum ticks between membership changes. By then, a peer that restarts finds the previous
+/// change on its own disk. Two peers whose memberships are two changes apart could each find a
+/// majority.
 const CHANGE_INTERVAL_TICKS: u64 = 20;
-/// Ticks within which a learner must have all that was there at the beginning of them.
+/// Length of a catch-up round. Within it, a learner must receive all entries that existed when the
+/// round began.
 const ROUND_TICKS: u64 = 20;
 
-/// The leader's view of changes under way.
+/// The leader's state for membership changes in progress.
 #[derive(Debug)]
 pub(super) struct MembershipTracker {
     now: u64,
-    /// The index of the last change, and the tick at which it was committed.
+    /// Index of the last change, and the tick at which it was committed.
     last: (u64, u64),
     promote_ticks: u64,
     learners: BTreeMap<u64, CatchUpRound>,
-    /// Two may vote, though neither can be lost then.
+    /// Whether two voters are allowed, although such a cluster tolerates no failure.
     allows_two: bool,
 }
 
-/// A learner's race: it has to reach `goal` soon, then the next one.
+/// A learner's catch-up progress. It must reach `goal` within the round, and then gets a new goal.
 #[derive(Debug, Clone, Copy)]
 struct CatchUpRound {
     goal: u64,
     begun: u64,
-    /// Since when it has reached each goal in time.
+    /// The tick since which the learner has reached every goal in time.
     kept_up_since: u64,
 }
 
@@ -58,17 +62,17 @@ impl MembershipTracker {
         Self { now: 0, last: (0, 0), promote_ticks, learners, allows_two: false }
     }
 
-    /// Whether two may vote, from now on.
+    /// Sets whether a cluster of two voters is allowed.
     pub(super) fn allow_two(&mut self, allows: bool) {
         self.allows_two = allows;
     }
 
-    /// A change is committed; the next one has to wait.
+    /// Records a committed change, which delays the next one.
     pub(super) fn changed(&mut self, index: u64) {
         self.last = (index, self.now);
     }
 
-    /// Proposes a change in the name of `id`.
+    /// Validates `change` and proposes it under the proposal ID `id`.
     pub(super) fn propose(
         &self,
         raw: &mut RawNode<LogTail>,
@@ -103,7 +107,8 @@ impl MembershipTracker {
         Ok(())
     }
 
-    /// A peer leaves a group that `own` leads. Where two that vote would be left, `own` alone does.
+    /// Returns the steps that remove `peer` from a cluster led by `own`. If two voters would remain
+    /// and that is not allowed, only `own` stays a voter.
     fn removal(&self, members: &Members, own: u64, peer: u64) -> Vec<ConfChangeStep> {
         let mut steps = vec![(ConfChangeType::RemoveNode, peer)];
         if members.voters.len() == 3 && members.voters.contains(&peer) && !self.allows_two {
@@ -113,7 +118,8 @@ impl MembershipTracker {
         steps
     }
 
-    /// Proposes a change. One of several steps is completed by another one that has none.
+    /// Proposes a membership change. Several steps enter joint consensus, and a later call with no
+    /// steps leaves it.
     fn change(
         &self,
         raw: &mut RawNode<LogTail>,
@@ -123,7 +129,7 @@ impl MembershipTracker {
         if raw.raft.state != StateRole::Leader {
             return Err(ProposeError::not_leader(raw.raft.leader_id));
         }
-        // Raft would put an empty entry in place of a change that it does not take.
+        // Check first, because raft-rs replaces a change that it rejects with an empty entry.
         let is_next = members.are_joint() == steps.is_empty();
         if raw.raft.has_pending_conf() || !is_next || !self.is_settled(raw, members) {
             return Err(ProposeError::Busy);
@@ -146,7 +152,8 @@ impl MembershipTracker {
         proposed.map_err(|_| ProposeError::Busy)
     }
 
-    /// Whether a majority knows of the last change, and has for a while.
+    /// Returns whether a majority knows that the last change is committed and the minimum interval
+    /// has passed.
     fn is_settled(&self, raw: &RawNode<LogTail>, members: &Members) -> bool {
         let (index, at) = self.last;
         if index == 0 || (members.voters.len() < 2 && !members.are_joint()) {
@@ -164,7 +171,8 @@ impl MembershipTracker {
             && most_know(&members.voters_outgoing)
     }
 
-    /// A tick passed: completes a change of several steps, and lets learners vote that have kept up for long enough.
+    /// Advances one tick. Leaves joint consensus when possible, and promotes learners that have
+    /// kept up for long enough.
     pub(super) fn tick(&mut self, raw: &mut RawNode<LogTail>, members: &Members) {
         self.now += 1;
         if raw.raft.state != StateRole::Leader {
@@ -172,7 +180,7 @@ impl MembershipTracker {
             return;
         }
         if members.are_joint() {
-            // It is tried at each tick until it may be.
+            // Retried at every tick until it succeeds.
             let _ = self.change(raw, members, &[]);
         }
         self.learners.retain(|id, _| members.learners.contains(id));
@@ -187,7 +195,8 @@ impl MembershipTracker {
             } else if now > round.begun + ROUND_TICKS {
                 *round = new;
             }
-            // Also on its way to the next goal: two seldom reach theirs at the same tick.
+            // A learner also qualifies in mid-round, because two learners rarely reach their goals
+            // at the same tick.
             if now >= round.kept_up_since + self.promote_ticks {
                 due.push(*id);
             }
@@ -201,7 +210,7 @@ impl MembershipTracker {
         }
     }
 
-    /// Those that are to vote next, of the learners that are `due`.
+    /// Selects which of the `due` learners to promote next.
     fn promoted<'a>(&self, members: &Members, due: &'a [u64]) -> &'a [u64] {
         match (members.voters.len(), due) {
             (1, [_, _, ..]) => &due[..2],

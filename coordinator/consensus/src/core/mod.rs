@@ -1,4 +1,5 @@
-//! The sync core around raft-rs: inputs in, outputs out; no thread, clock, disk or random source.
+//! The synchronous, deterministic Raft core around raft-rs. It turns inputs into outputs and uses
+//! no threads, clock, disk or randomness.
 
 mod commit_notify;
 mod elections;
@@ -36,7 +37,7 @@ use crate::{
     error::FatalError, ids::PeerId, log::WalItem, members::Members, snapshot::SnapshotMeta,
 };
 
-/// One peer's consensus. See [`RaftInput`] and [`RaftOutputs`] for its contract.
+/// The consensus state of one peer. See [`RaftInput`] and [`RaftOutputs`] for its contract.
 pub struct RaftCore {
     raw: RawNode<LogTail>,
     config: CoreConfig,
@@ -47,60 +48,65 @@ pub struct RaftCore {
     reads: ReadIndexQueue,
     members: Arc<Members>,
     membership: MembershipTracker,
-    /// The number of the last write handed out.
+    /// Sequence number of the last write issued.
     written: u64,
-    /// The number of the last write that is durable.
+    /// Sequence number of the last durable write.
     synced: u64,
-    /// Readies whose writes are not durable yet, with what may be said only then.
+    /// `Ready` batches whose writes are not yet durable, with the messages that must wait for them.
     unsynced: VecDeque<UnsyncedWrite>,
-    /// What they hold in memory.
+    /// Bytes held by `unsynced`.
     unsynced_bytes: u64,
-    /// The highest term that is durable.
+    /// The highest durable term.
     durable_term: u64,
-    /// A commit index that is not in any write yet. It goes with the next one.
+    /// Whether the commit index has advanced since the last write. It is included in the next
+    /// write.
     commit_unwritten: bool,
-    /// Raft's vote as it was last handed out to be written.
+    /// The (term, vote) last issued to the WAL.
     vote_written: (u64, u64),
-    /// A snapshot that a leader offers and whose file is being fetched.
+    /// A snapshot offered by a leader and currently being downloaded.
     offered: Option<(SnapshotMeta, Message)>,
-    /// Messages that no member would send.
+    /// Number of messages rejected as protocol violations.
     refused: u64,
-    /// Ticks since the start.
+    /// Ticks since startup.
     ticks: u64,
-    /// The term in which this peer last had another one take over, and the tick.
+    /// Term and tick of this peer's last leadership transfer.
     handed_over: (u64, u64),
-    /// Who was to take over then: the next time another one is asked, for that one may not want to.
+    /// Target of the last leadership transfer. The next attempt prefers another peer, because this
+    /// one may be abstaining.
     handed_over_to: u64,
-    /// Up to this tick another peer is to take over, as soon as one is heard.
+    /// Deadline, in ticks, for finding an active peer to transfer leadership to.
     hand_over_until: u64,
-    /// Who it is to be, if not anybody.
+    /// The requested target of the leadership transfer, if any.
     successor: Option<u64>,
-    /// This peer is not to lead, if another one can.
+    /// Whether this peer leaves leadership to other voters when there are any.
     abstains: bool,
-    /// The index of a received snapshot that is not applied yet. Raft knows no entry before it, and would
-    /// look for those that it takes for unapplied if it stood for election meanwhile.
+    /// Index of a received snapshot that has not been applied yet. The peer must not campaign
+    /// meanwhile: raft-rs would look for the unapplied entries before the snapshot, which it does
+    /// not have.
     restoring: Option<u64>,
     applied: u64,
-    /// Every member had the entries up to this one on its disk when a leader last said so.
+    /// Index up to which every member had the log on disk, as last reported by a leader.
     shared: u64,
     handed_to_apply: u64,
     backlog_bytes: u64,
-    /// Sizes of what was handed to apply: (index, bytes).
+    /// Sizes of the batches passed to the state machine, as (index, bytes).
     backlog: VecDeque<(u64, u64)>,
 }
 
-/// What another peer gets to take over before it is asked again, and how long one is looked for.
+/// Time that a transfer target gets to take over before another request, and time spent looking for
+/// a target.
 const HAND_OVER_TICKS: u64 = 20;
 
-/// Of so many ticks, those that count for a leader which waits for most others: it steps down after 0.75 to 1.5 s.
+/// Fraction of ticks, as (counted, total), that advance the leader's quorum check. A leader without
+/// a quorum steps down after 0.75 to 1.5 s.
 const QUORUM_TICKS: (u64, u64) = (2, 5);
 
 struct UnsyncedWrite {
     write: u64,
     ready: u64,
-    /// Raft's term as of that write.
+    /// The Raft term as of this write.
     term: u64,
-    /// Of entries and messages.
+    /// Total size of the entries and messages.
     bytes: u64,
     messages: Vec<Message>,
     restore: Option<SnapshotMeta>,
@@ -113,7 +119,8 @@ impl std::fmt::Debug for RaftCore {
 }
 
 impl RaftCore {
-    /// A peer that begins where `boot` says. A group of one is led at once.
+    /// Creates a core that starts from `boot`. In a single-node cluster, the peer becomes leader
+    /// immediately.
     pub(crate) fn new(config: CoreConfig, boot: InitialState) -> Result<Self, FatalError> {
         let raft = raft::Config {
             id: config.peer.0,
@@ -175,13 +182,13 @@ impl RaftCore {
         Ok(core)
     }
 
-    /// Takes the inputs in order, then says what is to be done. Many inputs in one call become
-    /// one write and one message per peer: group commit.
+    /// Processes `inputs` in order and returns the resulting work. The inputs of one call are
+    /// batched into one write and one message per peer (group commit).
     pub fn step(&mut self, inputs: impl IntoIterator<Item = RaftInput>) -> RaftOutputs {
         let mut out = RaftOutputs::default();
         for input in inputs {
             self.take(input, &mut out);
-            // Raft draws election timeouts from a random source of its own; ours replay.
+            // Replace any random election timeout drawn by raft-rs with a deterministic one.
             self.settle();
             let (term, leads) = (self.raw.raft.term, self.leads());
             self.proposals.fail_if_deposed(term, leads, &mut out.answers);
@@ -190,7 +197,8 @@ impl RaftCore {
         while self.raw.has_ready() {
             self.ready(&mut out);
         }
-        // Whoever is left alone gets no ticks that would lead to an election.
+        // The last remaining member receives no ticks, so it would never start an election
+        // otherwise.
         if let Err(error) = self.lead_alone() {
             tracing::error!(%error, "a group of one has no leader");
         }
@@ -205,22 +213,23 @@ impl RaftCore {
         out
     }
 
-    /// Whether this peer must be told of passing time. A group of one needs no ticks.
+    /// Returns whether this peer needs ticks. A single-node cluster does not.
     pub fn needs_ticks(&self) -> bool {
         !self.alone()
     }
 
-    /// Whether others are to hear what is committed: by [`RaftInput::Tell`], unless entries go to them before.
+    /// Returns whether a follower may not know the commit index. If so, the caller should send
+    /// [`RaftInput::Tell`] unless new entries go out first.
     pub fn has_to_tell(&self) -> bool {
         self.told.lack(&self.raw.raft).next().is_some()
     }
 
-    /// The term of an entry that is still in memory.
+    /// Returns the term of the entry at `index`, if it is still in memory.
     pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
         self.raw.raft.raft_log.term(index).ok().filter(|term| *term > 0)
     }
 
-    /// This peer's part.
+    /// Returns this peer's role.
     pub fn role(&self) -> RaftRole {
         match self.raw.raft.state {
             StateRole::Leader => RaftRole::Leader,
@@ -229,7 +238,7 @@ impl RaftCore {
         }
     }
 
-    /// Where this peer stands.
+    /// Returns this peer's current status.
     pub fn status(&self) -> CoreStatus {
         let raft = &self.raw.raft;
         CoreStatus {
@@ -246,8 +255,9 @@ impl RaftCore {
         }
     }
 
-    /// Raft's leader steps down when most others said nothing for as long as an election waits. A packet that is lost on a slow
-    /// link is here later than that, and so is all that was said after it: the leader's clock goes slower.
+    /// Slows down the leader's quorum check. raft-rs steps down after one election timeout without
+    /// hearing from a majority. On a slow link, retransmitting a lost packet takes longer than that
+    /// and delays all messages behind it.
     fn forbear(&mut self) {
         let (steps, of) = QUORUM_TICKS;
         if self.leads() && self.ticks % of >= steps {
@@ -256,7 +266,7 @@ impl RaftCore {
         }
     }
 
-    /// Tells those who may not know it what is committed.
+    /// Sends the commit index to the followers that may not know it.
     fn tell(&mut self) {
         let lack: Vec<u64> = self.told.lack(&self.raw.raft).collect();
         for peer in lack {
@@ -277,7 +287,8 @@ impl RaftCore {
         self.members.is_only(self.config.peer)
     }
 
-    /// Nobody else can; whoever has changes of membership to apply yet may not be alone.
+    /// Campaigns if this peer is the only member. A peer with unapplied membership changes may not
+    /// actually be alone.
     fn lead_alone(&mut self) -> raft::Result<()> {
         if self.alone() && !self.leads() && self.may_stand() {
             self.raw.campaign()?;
@@ -290,8 +301,9 @@ impl RaftCore {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Whether this peer may stand for election now. Not while it restores a snapshot, or is to leave that to others; and
-    /// the only voter, who has won as soon as it stands, not before all that it has is durable.
+    /// Returns whether this peer may campaign now. It may not while restoring a snapshot or
+    /// abstaining. A sole voter ignores abstention, but wins immediately and so must wait until its
+    /// whole log is durable.
     fn may_stand(&self) -> bool {
         let is_restoring = self.restoring.is_some() || self.raw.snap().is_some();
         let tracked = self.raw.raft.prs().conf();
@@ -299,7 +311,7 @@ impl RaftCore {
         !is_restoring && if is_only { self.is_durable() } else { !self.abstains }
     }
 
-    /// Whether all of the log is durable, as raft takes for granted of whoever wins an election.
+    /// Returns whether the whole log is durable, which raft-rs assumes of an election winner.
     fn is_durable(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         log.persisted == log.last_index()
@@ -313,7 +325,8 @@ impl RaftCore {
                     self.raw.tick();
                     self.forbear();
                 } else {
-                    // It has not heard its leader for as long as anybody else, and may vote for another one.
+                    // Keep counting the leader's silence, so that this peer can still vote for
+                    // another candidate.
                     self.raw.raft.election_elapsed += 1;
                 }
                 self.elections.tick(&self.raw.raft);
@@ -347,7 +360,8 @@ impl RaftCore {
             RaftInput::Applied { index } => self.applied(index),
             RaftInput::SnapshotSaved(mark) => {
                 self.raw.mut_store().snapshot_saved(&mark);
-                // What is committed and not yet in a write must not be named before it is.
+                // Write the commit index first: the WAL must not record a snapshot beyond its
+                // recorded commit index.
                 let log = &self.raw.raft.raft_log;
                 let commit = WalItem::Commit(log.committed.min(log.persisted));
                 let mut items = vec![commit, WalItem::Snapshot(mark)];
@@ -390,7 +404,8 @@ impl RaftCore {
     }
 }
 
-/// Reads are confirmed only by a leader that has committed an entry of its own term.
+/// Returns whether this peer is a leader that has committed an entry in its own term. Only such a
+/// leader can confirm reads.
 fn leads_new_term(raw: &RawNode<LogTail>) -> bool {
     raw.raft.state == StateRole::Leader && raw.raft.commit_to_current_term()
 }

@@ -1,31 +1,32 @@
-//! What a peer was sent to find out how far it is.
+//! Throttles the probes that the leader sends to find a follower's log position.
 //!
-//! Raft says it again with each answer to a heartbeat, ten times a second. A large one would fill a slow link with copies of
-//! itself, and never be answered.
+//! raft-rs resends a probe on every heartbeat response, ten times a second. Copies of a large probe
+//! would saturate a slow link, and it would never get a response.
 
 use std::collections::BTreeMap;
 
 use raft::eraftpb::Message;
 
-/// What has fewer bytes of entries may be said again at any time.
+/// Probes with at most this many bytes of entries are not throttled.
 const SMALL_BYTES: usize = 16 << 10;
-/// Of a link that is reckoned with: half a megabit a second, and ticks of 50 ms.
+/// Assumed link speed: 0.5 Mbit/s with 50 ms ticks.
 const BYTES_PER_TICK: u64 = 3_200;
 
-/// The last large message to each peer.
+/// The last large probe sent to each peer.
 #[derive(Debug, Default)]
 pub(super) struct ProbeThrottle(BTreeMap<u64, SentProbe>);
 
 #[derive(Debug)]
 struct SentProbe {
-    /// The term in which it was sent, and the index that its entries follow.
+    /// The term in which the probe was sent, and the index preceding its entries.
     place: (u64, u64),
-    /// Up to this tick it may be on its way.
+    /// The tick until which the probe may still be in flight.
     until: u64,
 }
 
 impl ProbeThrottle {
-    /// Whether a message would only repeat one that is on its way still; if not, it is now.
+    /// Returns whether `message` duplicates a probe that is still in flight. If not, records a
+    /// large message as in flight.
     pub(super) fn is_under_way(&mut self, message: &Message, tick: u64) -> bool {
         let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
         let place = (message.term, message.index);
@@ -40,7 +41,7 @@ impl ProbeThrottle {
         false
     }
 
-    /// What was on its way to a peer is lost.
+    /// Forgets the in-flight probe to `peer` after a delivery failure.
     pub(super) fn lost(&mut self, peer: u64) {
         self.0.remove(&peer);
     }

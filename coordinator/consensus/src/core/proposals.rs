@@ -1,4 +1,4 @@
-//! Which entry is whose proposal.
+//! Maps log entries to the local proposals that created them.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,11 @@ use raft::{RawNode, StateRole};
 use super::{io::RaftResponse, tail::LogTail};
 use crate::error::ProposeError;
 
-/// Raft gives proposals no id; but a leader's entry is known by its index and term.
+/// Tracks pending proposals. raft-rs has no proposal IDs, but index and term identify a leader's
+/// entry.
 #[derive(Debug, Default)]
 pub(super) struct ProposalTracker {
-    /// By index: term and proposal.
+    /// Maps a log index to (term, proposal ID).
     pending: BTreeMap<u64, (u64, u64)>,
     term: u64,
 }
@@ -23,33 +24,35 @@ impl ProposalTracker {
         data: Vec<u8>,
         limit: usize,
     ) -> Result<(), ProposeError> {
-        // A follower's raft would forward it silently.
+        // On a follower, raft-rs would silently forward the proposal.
         if raw.raft.state != StateRole::Leader {
             return Err(ProposeError::not_leader(raw.raft.leader_id));
         }
-        // An empty entry is a new leader's; nobody else may make one.
+        // Empty entries are reserved for a new leader's no-op.
         if data.is_empty() || data.len() > limit {
             return Err(ProposeError::TooLarge { bytes: data.len(), limit });
         }
-        // The one reason left is the bound on what is uncommitted, or a hand-over under way.
+        // The only remaining causes of failure are the limit on uncommitted bytes and a leadership
+        // transfer in progress.
         raw.propose(Vec::new(), data).map_err(|_| ProposeError::Busy)?;
         self.proposed(raw, id);
         Ok(())
     }
 
-    /// The newest entry is the proposal `id`.
+    /// Records that the last log entry belongs to proposal `id`.
     pub(super) fn proposed(&mut self, raw: &RawNode<LogTail>, id: u64) {
         self.term = raw.raft.term;
         self.pending.insert(raw.raft.raft_log.last_index(), (self.term, id));
     }
 
-    /// The proposal that this committed entry is.
+    /// Removes and returns the ID of the local proposal that created this committed entry, if any.
     pub(super) fn committed(&mut self, index: u64, term: u64) -> Option<u64> {
         let (proposed_in, id) = self.pending.remove(&index)?;
         (proposed_in == term).then_some(id)
     }
 
-    /// A leader that is none any more, or leads anew, cannot know what became of its entries.
+    /// Fails all pending proposals with `Unknown` if this peer has lost leadership or leads in a
+    /// new term, because it cannot know their outcome.
     pub(super) fn fail_if_deposed(
         &mut self,
         term: u64,

@@ -1,4 +1,4 @@
-//! Linearizable reads by ReadIndex: many reads, one question to the majority.
+//! Linearizable reads using ReadIndex. Many reads are batched into one request to the majority.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,13 +7,13 @@ use raft::{RawNode, ReadState, StateRole};
 use super::{io::RaftResponse, leads_new_term, tail::LogTail};
 use crate::error::ReadError;
 
-/// Reads that may wait for a leader or a majority at once.
+/// Maximum number of reads waiting for a leader or a majority.
 const READS_MAX: usize = 10_000;
 
-/// Ticks that a read may wait for a leader.
+/// Ticks after which a waiting read times out.
 const READ_TIMEOUT_TICKS: u64 = 60;
 
-/// The reads that wait.
+/// Reads waiting for a read index.
 #[derive(Debug)]
 pub(super) struct ReadIndexQueue {
     peer: u64,
@@ -21,11 +21,12 @@ pub(super) struct ReadIndexQueue {
     election_ticks: u64,
     counter: u64,
     now: u64,
-    /// Not asked yet: (read, tick).
+    /// Reads not yet covered by a request, as (read ID, arrival tick).
     waiting: VecDeque<(u64, u64)>,
-    /// Asked, by counter. An answer is one to all questions up to its own, too.
+    /// Outstanding requests by counter. A response also confirms all earlier requests.
     asked: BTreeMap<u64, ReadIndexRequest>,
-    /// A question had no answer for as long as an election waits: one of the messages may be lost, or the link is long.
+    /// Whether a request has had no response for an election timeout and should be retried. A
+    /// message may have been lost, or the link has high latency.
     is_late: bool,
     count: usize,
     term: u64,
@@ -62,10 +63,11 @@ impl ReadIndexQueue {
         self.waiting.push_back((id, self.now));
     }
 
-    /// Asks for all reads that wait, if there is somebody to ask. Raft drops a question silently
-    /// when the leader is new or unknown, so it is asked only when it can be heard, and again
-    /// when the term changed or no answer came. The first answer that comes counts, whichever it is:
-    /// over a long link it comes later than the next question.
+    /// Sends one ReadIndex request for all waiting reads, if a leader can serve it.
+    ///
+    /// raft-rs silently drops the request while the leader is new or unknown, so it is held back
+    /// until then. It is retried when the term changes or no response arrives. A response to an
+    /// earlier attempt still counts, because on a high-latency link it arrives after the retry.
     pub(super) fn ask(&mut self, raw: &mut RawNode<LogTail>) {
         let raft = &raw.raft;
         if raft.term != self.term {
@@ -123,7 +125,8 @@ impl ReadIndexQueue {
         self.is_late &= !self.asked.is_empty();
     }
 
-    /// Unique over all peers and starts, so that no late answer is taken for another question's.
+    /// Builds a request context that is unique across peers and restarts, so that a late response
+    /// is never matched to another request.
     fn context(&self, counter: u64) -> Vec<u8> {
         [self.peer, self.incarnation, counter].iter().flat_map(|n| n.to_le_bytes()).collect()
     }

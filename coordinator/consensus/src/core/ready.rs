@@ -1,4 +1,5 @@
-//! What raft has ready: writes in order, messages before or after them, entries to apply.
+//! Processes the `Ready` batches of raft-rs: ordered WAL writes, messages to send before or after
+//! them, and entries to apply.
 
 use std::sync::Arc;
 
@@ -27,14 +28,15 @@ impl RaftCore {
         let mut restore = None;
         if let Some(state) = ready.hs() {
             if self.vote_written != (state.term, state.vote) {
-                // The term goes first: no entry may be of a later term than the one on disk.
+                // Write the term first: no entry on disk may have a later term than the recorded
+                // one.
                 items.push(WalItem::Vote { term: state.term, vote: state.vote });
                 self.vote_written = (state.term, state.vote);
             }
             self.commit_unwritten = true;
         }
         if !ready.snapshot().is_empty() {
-            // Checked when it was offered, and made by `mark_of`'s counterpart.
+            // The metadata was encoded by `tail::name` and validated when the snapshot was offered.
             if let Some(mut mark) = tail::mark_of(ready.snapshot()) {
                 mark.received = true;
                 self.raw.mut_store().restore(&mark);
@@ -49,7 +51,8 @@ impl RaftCore {
         let mut bytes: u64 = entries.iter().map(size).sum();
         self.raw.mut_store().append(&entries);
         items.extend(entries.into_iter().map(WalItem::Entry));
-        // A commit index alone is not worth a write: a restart finds it again.
+        // A new commit index alone does not justify a write, because it is relearned after a
+        // restart.
         if !items.is_empty() && std::mem::take(&mut self.commit_unwritten) {
             items.push(WalItem::Commit(self.raw.raft.raft_log.committed));
         }
@@ -77,14 +80,15 @@ impl RaftCore {
         self.release(out);
     }
 
-    /// Whether a peer that raft has yet to hear of was sent the same before, and may be about to answer.
+    /// Returns whether `message` duplicates a probe whose response may still be on its way.
     fn repeats(&mut self, message: &Message) -> bool {
         let progress = self.raw.raft.prs().get(message.to);
         let is_probe = progress.is_some_and(|progress| progress.state == ProgressState::Probe);
         is_probe && self.probes.is_under_way(message, self.ticks)
     }
 
-    /// Keeps what has to wait for a write. Where a disk stands still, heartbeats go on: they must make no queue.
+    /// Queues work that must wait for a write. Items for the same write are merged, so that
+    /// heartbeats do not grow the queue while the disk is stalled.
     fn hold(&mut self, next: UnsyncedWrite) {
         self.unsynced_bytes += next.bytes;
         match self.unsynced.back_mut() {
@@ -97,10 +101,13 @@ impl RaftCore {
         }
     }
 
-    /// What promises nothing waits for no disk: a leader whose followers are busy writing must hear that they live.
+    /// Sends `message` without waiting for the disk if it promises nothing about durable state, and
+    /// returns whether it did. The leader must hear from its followers even while they are busy
+    /// writing.
     fn say_at_once(&self, message: &mut Message, out: &mut RaftOutputs) -> bool {
         match message.get_msg_type() {
-            // How far it has committed counts for changes of membership, and there only if a restart finds it again.
+            // The reported commit index gates membership changes, so it must not be reported before
+            // it would survive a restart.
             MessageType::MsgHeartbeatResponse => message.commit = 0,
             MessageType::MsgRequestPreVote
             | MessageType::MsgRequestPreVoteResponse
@@ -121,7 +128,8 @@ impl RaftCore {
         self.release(out);
     }
 
-    /// Tells raft, and others, what is durable by now.
+    /// Notifies raft-rs of the writes that are now durable, and sends the messages that waited for
+    /// them.
     fn release(&mut self, out: &mut RaftOutputs) {
         let mut restore = None;
         while self.unsynced.front().is_some_and(|first| first.write <= self.synced) {
@@ -135,8 +143,10 @@ impl RaftCore {
                 }
             }
         }
-        // The memory is swapped only once the log says so. What is committed behind the snapshot comes after it: that is
-        // persisted later. Of several that came while the disk stood still the last has all, and the files of others may be gone.
+        // Replace the in-memory state only once the WAL records the snapshot. Entries committed
+        // after the snapshot are persisted later, so they are applied after it. If several
+        // snapshots arrived while the disk was stalled, restore only the last: it covers the
+        // others, whose files may already be gone.
         out.apply.extend(restore.map(ApplyItem::Restore));
     }
 
@@ -152,7 +162,8 @@ impl RaftCore {
                 EntryType::EntryNormal => EntryPayload::Command(entry.data),
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                     self.change_members(&entry);
-                    // Whoever starts again must not take itself for a member of an older group.
+                    // Persist the commit index, so that a restarted peer does not revert to an
+                    // older membership.
                     self.write(vec![WalItem::Commit(entry.index)], out);
                     EntryPayload::Members(Members::clone(&self.members))
                 }
@@ -179,19 +190,20 @@ impl RaftCore {
             Ok(state) => {
                 self.members = Arc::new(Members::from_raft(&state));
                 self.membership.changed(entry.index);
-                // One that came to lead with its own removal in the log, or with the end of its vote. Raft would look for itself among
-                // the members.
+                // This peer was elected with its own removal or demotion already in the log. Step
+                // down, because raft-rs expects to find the leader among the members.
                 if self.leads() && !self.members.has_vote(self.config.peer) {
                     let term = self.raw.raft.term;
                     self.raw.raft.become_follower(term, raft::INVALID_ID);
                 }
             }
-            // Every peer refuses it alike, so the group stays of one mind.
+            // Every peer rejects the change in the same way, so the cluster stays consistent.
             Err(error) => tracing::error!(index = entry.index, %error, "membership change refused"),
         }
     }
 
-    /// Whether no more entries are taken: what waits for the disk, or to be applied, must not fill the memory.
+    /// Returns whether to stop accepting entries (backpressure), so that those waiting to be synced
+    /// or applied do not exhaust memory.
     pub(super) fn is_full(&self) -> bool {
         self.backlog_bytes + self.unsynced_bytes > self.config.max_backlog_bytes
     }
@@ -212,7 +224,7 @@ impl RaftCore {
     }
 }
 
-/// What an entry takes in memory.
+/// Returns the memory used by an entry, in bytes.
 fn size(entry: &Entry) -> u64 {
     (size_of::<Entry>() + entry.data.len() + entry.context.len()) as u64
 }
@@ -231,7 +243,7 @@ mod tests {
 
     const BEHIND: u64 = 500;
 
-    /// Peer 1 of a group, with entries behind the first one.
+    /// Creates peer 1 of a cluster of `voters`, with `entries` after index 1.
     fn one_of(voters: Vec<u64>, entries: Vec<Entry>) -> RaftCore {
         let boot = InitialState {
             term: 1,
@@ -251,7 +263,7 @@ mod tests {
         one_of(vec![1, 2, 3], Vec::new())
     }
 
-    /// An entry of term 1 by which a peer leaves.
+    /// Builds a term-1 entry that removes `peer`.
     fn removal(index: u64, peer: u64) -> Entry {
         let mut change = ConfChange { node_id: peer, ..ConfChange::default() };
         change.set_change_type(raft::eraftpb::ConfChangeType::RemoveNode);
@@ -269,7 +281,7 @@ mod tests {
         RaftInput::Synced { write: out.writes.last().expect("something is written").number }
     }
 
-    /// What a leader of term 2 says after the entry with index 1.
+    /// Builds a message from the leader of term 2. Its entries, if any, follow index 1.
     fn from_leader(kind: MessageType, entries: Vec<Entry>) -> RaftInput {
         let mut message = Message { from: 2, to: 1, term: 2, ..Message::default() };
         message.set_msg_type(kind);
@@ -357,7 +369,7 @@ mod tests {
         };
         for _ in 0..1_000 {
             taken += append(&mut core).writes.len();
-            // Without these answers its leader would have given up by now.
+            // Without these heartbeat responses, the leader would have stepped down by now.
             let out = core.step([from_leader(MessageType::MsgHeartbeat, Vec::new())]);
             assert_eq!(out.messages.len(), 1);
         }
@@ -386,7 +398,7 @@ mod tests {
     fn one_that_comes_to_lead_with_its_own_removal_in_the_log_leads_no_longer_than_that() {
         let mut core = one_of(vec![1, 2, 3], vec![removal(2, 1)]);
         let mut answer = Message { from: 2, to: 1, ..Message::default() };
-        // Until it asks whether it would be elected.
+        // Tick until the peer starts a pre-vote.
         while core.step([RaftInput::Tick]).messages.is_empty() {}
         answer.term = 2;
         for kind in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {
@@ -408,7 +420,7 @@ mod tests {
 
     #[test]
     fn f16_a_read_is_answered_over_a_link_that_is_longer_than_an_election_waits() {
-        /// There and back.
+        /// Round-trip time.
         const TICKS: usize = 9;
         let mut core = one_of(vec![1, 2], Vec::new());
         let mut answer = Message { from: 2, to: 1, ..Message::default() };
@@ -444,14 +456,14 @@ mod tests {
         assert_eq!(core.status().role, RaftRole::Leader);
     }
 
-    /// A follower to which a leader has sent a snapshot that is far ahead, with the file here.
+    /// Returns a follower that has just downloaded a snapshot far ahead of its log.
     fn receiving() -> (RaftCore, RaftOutputs) {
         let mut core = follower();
         let out = receive(&mut core, BEHIND);
         (core, out)
     }
 
-    /// The same of one at that index.
+    /// Offers `core` a snapshot at `index` and reports it as downloaded.
     fn receive(core: &mut RaftCore, index: u64) -> RaftOutputs {
         let mark = SnapshotMeta::of(index, 2, Members::of_voters(vec![1, 2, 3]), b"state");
         let mut message = Message { from: 2, to: 1, term: 2, ..Message::default() };
@@ -496,14 +508,15 @@ mod tests {
     #[test]
     fn a_follower_outlives_its_leader_at_every_step_of_a_snapshot() {
         let (mut core, out) = receiving();
-        // The leader is silent from here on. While the state is swapped nobody stands for election…
+        // The leader is silent from here on. The follower must not campaign while it restores the
+        // snapshot.
         long(&mut core);
         let out =
             core.step([RaftInput::Synced { write: out.writes.last().expect("written").number }]);
         assert_eq!(out.apply.len(), 1);
         long(&mut core);
         assert_eq!((core.status().role, core.status().applied), (RaftRole::Follower, 1));
-        // …and then it does, though no entry has come since.
+        // It campaigns once the restore is complete, although no entry has arrived since.
         core.step([RaftInput::Applied { index: BEHIND }]);
         assert_eq!(core.status().applied, BEHIND);
         long(&mut core);

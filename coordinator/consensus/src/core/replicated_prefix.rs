@@ -1,14 +1,16 @@
-//! Entries that every member has on its disk: nobody will ask for them, so they need not be in memory either.
+//! Evicts entries from memory once every member has them on disk, because no peer will request
+//! them.
 //!
-//! The leader knows, and tells the others with its heartbeats, in a field that raft leaves empty there. A member that says
-//! nothing of it, as older programs do, keeps what lies between two snapshots. Whoever joins later begins with a snapshot.
+//! The leader knows this index and sends it in a heartbeat field that raft-rs leaves empty. If the
+//! leader does not send it, as with older versions, a peer keeps the entries between two snapshots.
+//! A peer that joins later starts from a snapshot.
 
 use raft::eraftpb::Message;
 
 use super::RaftCore;
 
 impl RaftCore {
-    /// The newest entry that all have.
+    /// Returns the highest index that every member has.
     fn shared(&self) -> u64 {
         match self.leads() {
             true => self.raw.raft.prs().iter().map(|(_, known)| known.matched).min().unwrap_or(0),
@@ -16,7 +18,7 @@ impl RaftCore {
         }
     }
 
-    /// A leader's heartbeat, with what it knows of this.
+    /// Adds the fully replicated index to a leader's heartbeat.
     pub(super) fn tell_shared(&mut self, heartbeat: Message) -> Message {
         self.forget_shared();
         Message { index: self.shared(), ..heartbeat }
@@ -24,7 +26,7 @@ impl RaftCore {
 
     pub(super) fn hear_shared(&mut self, mut heartbeat: Message) {
         let shared = std::mem::take(&mut heartbeat.index);
-        // What all have, this one has.
+        // Sanity check: an index that all members have must be in this peer's log too.
         let is_true =
             heartbeat.term >= self.raw.raft.term && shared <= self.raw.raft.raft_log.last_index();
         self.step_raft(heartbeat);
@@ -34,7 +36,8 @@ impl RaftCore {
         }
     }
 
-    /// What is not applied yet is still read here.
+    /// Evicts fully replicated entries from memory. Unapplied entries are kept, because they have
+    /// yet to be read.
     pub(super) fn forget_shared(&mut self) {
         let shared = self.shared().min(self.applied);
         self.raw.mut_store().forget_until(shared);
@@ -49,7 +52,7 @@ mod tests {
     use super::*;
     use crate::{ids::PeerId, members::Members};
 
-    /// Three whose disks take no time.
+    /// Three peers whose disk writes complete instantly.
     struct TestCluster(Vec<RaftCore>);
 
     impl TestCluster {
@@ -70,7 +73,8 @@ mod tests {
             Self((1..=3).map(core).collect())
         }
 
-        /// Gives one of them something to do, and all what follows from it; but one hears and says nothing.
+        /// Feeds `input` to peer `at` and runs the cluster until it is idle. Messages to and from
+        /// the `silent` peer are dropped.
         fn step(&mut self, at: usize, input: RaftInput, silent: Option<usize>) {
             let mut inputs = vec![(at, input)];
             while let Some((at, input)) = inputs.pop() {
@@ -109,7 +113,7 @@ mod tests {
             }
         }
 
-        /// How many entries each has in memory.
+        /// Returns the number of entries that each peer holds in memory.
         fn kept(&self) -> Vec<u64> {
             let store =
                 |core: &RaftCore| (core.raw.store().last_index(), core.raw.store().first_index());

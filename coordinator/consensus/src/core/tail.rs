@@ -1,4 +1,4 @@
-//! The end of the log in memory, as raft reads it: durable or not.
+//! The in-memory tail of the log, durable or not, which serves as the `Storage` for raft-rs.
 
 use std::{cell::Cell, collections::VecDeque};
 
@@ -11,17 +11,17 @@ use raft::{
 use super::io::InitialState;
 use crate::{ids::PeerId, log::codec::FieldReader, members::Members, snapshot::SnapshotMeta};
 
-/// The entries behind a certain one. Bounded by what lies between two snapshots; a peer that is
-/// further behind gets a snapshot.
+/// The most recent log entries, bounded by the span between two snapshots. A peer that is further
+/// behind is sent a snapshot.
 #[derive(Debug)]
 pub(super) struct LogTail {
     start: HardState,
     start_members: Members,
-    /// The entry before the first.
+    /// Index and term of the entry before the first one in `entries`.
     before: (u64, u64),
     entries: VecDeque<Entry>,
     snapshot: Option<SnapshotMeta>,
-    /// Somebody asked for a snapshot that is not there yet.
+    /// Whether raft-rs has requested a snapshot that does not exist yet.
     snapshot_wanted: Cell<bool>,
 }
 
@@ -43,7 +43,7 @@ impl LogTail {
         }
     }
 
-    /// Whether a snapshot was asked for in vain since the last time.
+    /// Returns whether an unavailable snapshot was requested since the last call.
     pub(super) fn take_snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.take()
     }
@@ -52,19 +52,19 @@ impl LogTail {
         self.before.0 + self.entries.len() as u64
     }
 
-    /// Where `index` is in `entries`; the caller knows that it is behind `before`.
+    /// Returns the position of `index` in `entries`. `index` must be after `before`.
     fn at(&self, index: u64) -> usize {
         usize::try_from(index - self.before.0 - 1).unwrap_or(usize::MAX)
     }
 
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        // Raft never replaces what it has applied, so `first` is never before ours.
+        // Raft never overwrites applied entries, so `first` never precedes this tail.
         self.entries.truncate(self.at(first.index.max(self.before.0 + 1)));
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Forgets the entries up to `index`, but not that one's term.
+    /// Drops the entries up to and including `index`, but remembers the last one's term.
     pub(super) fn forget_until(&mut self, index: u64) {
         while self.entries.front().is_some_and(|first| first.index <= index) {
             if let Some(first) = self.entries.pop_front() {
@@ -73,9 +73,10 @@ impl LogTail {
         }
     }
 
-    /// Entries up to the snapshot before this one go: whoever needs them gets this one.
+    /// Records a new snapshot and drops the entries up to the previous one. A peer that needs them
+    /// is sent the new snapshot.
     pub(super) fn snapshot_saved(&mut self, mark: &SnapshotMeta) {
-        // One that was received meanwhile may be newer.
+        // A newer snapshot may have been received in the meantime.
         if self.snapshot.as_ref().is_some_and(|known| known.index >= mark.index) {
             return;
         }
@@ -84,13 +85,13 @@ impl LogTail {
         }
     }
 
-    /// A snapshot can't be read any more; whether it is the one that others are told of. They are told of none until
-    /// there is another.
+    /// Marks the snapshot at `index` as unreadable. Returns whether it was the one offered to other
+    /// peers. If so, none is offered until there is a new one.
     pub(super) fn snapshot_damaged(&mut self, index: u64) -> bool {
         self.snapshot.take_if(|known| known.index == index).is_some()
     }
 
-    /// The log begins anew behind a received snapshot.
+    /// Resets the log to start after a received snapshot.
     pub(super) fn restore(&mut self, mark: &SnapshotMeta) {
         self.entries.clear();
         self.before = (mark.index, mark.term);
@@ -150,7 +151,8 @@ impl Storage for LogTail {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        // It must know its addressee, and the entries behind it must be here.
+        // The snapshot must list the recipient as a member, and the entries after it must still be
+        // in memory.
         let serves = |mark: &&SnapshotMeta| {
             mark.index >= request_index.max(self.before.0) && mark.members.has(PeerId(to))
         };
@@ -164,7 +166,7 @@ impl Storage for LogTail {
     }
 }
 
-/// Raft's message about a snapshot: the mark, not the bytes.
+/// Builds a raft-rs `Snapshot` that carries only the snapshot's metadata, not its contents.
 pub(super) fn name(mark: &SnapshotMeta) -> Snapshot {
     let mut bytes = Vec::new();
     mark.encode(&mut bytes);
@@ -176,7 +178,8 @@ pub(super) fn name(mark: &SnapshotMeta) -> Snapshot {
     snapshot
 }
 
-/// The mark in such a message; `None` if it is garbled or contradicts itself.
+/// Extracts the metadata from a raft-rs `Snapshot`. Returns `None` if it is malformed or
+/// inconsistent.
 pub(super) fn mark_of(snapshot: &Snapshot) -> Option<SnapshotMeta> {
     let mut mark = SnapshotMeta::decode(&mut FieldReader::new(&snapshot.data)).ok()?;
     let metadata = snapshot.get_metadata();

@@ -1,5 +1,8 @@
-//! What a message must be before raft sees it. Raft trusts its members: it stops the process over what none of them
-//! would say. But one may run on a damaged disk, or be another program than it was; that ends no other peer.
+//! Validates messages before they reach raft-rs.
+//!
+//! raft-rs trusts cluster members and panics on messages that a correct member would never send. A
+//! member may have a corrupt disk or run a different binary than before, and that must not crash
+//! other peers.
 
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
@@ -7,13 +10,16 @@ use raft::eraftpb::{Message, MessageType};
 use super::RaftCore;
 use crate::snapshot::SnapshotMeta;
 
-/// No group has that many elections or entries, and sums with such numbers stay far from overflowing.
+/// Upper bound on terms and indexes. No real cluster reaches it, and sums of such numbers cannot
+/// overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
 impl RaftCore {
+    /// Checks that a correct member of this cluster could have sent `message`.
+    ///
     /// # Errors
     ///
-    /// Why no member of this group would say so.
+    /// Returns the reason that the message is invalid.
     pub(super) fn check(&self, message: &Message) -> Result<(), &'static str> {
         let (raft, kind) = (&self.raw.raft, message.get_msg_type());
         let numbers = [
@@ -26,7 +32,7 @@ impl RaftCore {
         ];
         require(numbers.iter().all(|number| *number < NUMBER_MAX), "a number in it is impossible")?;
         require(message.from != 0, "it has no sender")?;
-        // Questions about reads are the one thing that raft says outside of terms.
+        // ReadIndex requests are the only messages that raft-rs sends without a term.
         let is_timeless = kind == MessageType::MsgReadIndex;
         require((message.term == 0) == is_timeless, "its term is impossible")?;
         match kind {
@@ -35,7 +41,7 @@ impl RaftCore {
                 let term = message.get_snapshot().get_metadata().term;
                 require((1..=message.term).contains(&term), "its snapshot is of a later term")
             }
-            // A leader names only what this peer has once said to have.
+            // A heartbeat's commit index never exceeds what this peer has acknowledged.
             MessageType::MsgHeartbeat => require(
                 message.commit <= raft.raft_log.last_index(),
                 "entries are committed that this peer has lost: its disk was put back to an older state, or is damaged; \
@@ -47,7 +53,7 @@ impl RaftCore {
                 let is_answer = self.leads() && message.term == raft.term && !message.reject;
                 require(!(is_beyond && is_answer), "it has entries that the leader has not")
             }
-            // This peer asks for votes only once all that it has is durable.
+            // This peer requests votes only once its whole log is durable.
             MessageType::MsgRequestVoteResponse => {
                 let asks = raft.state == StateRole::Candidate;
                 require(message.reject || !asks || self.is_durable(), "nobody asked for its vote")
@@ -60,7 +66,7 @@ impl RaftCore {
             | MessageType::MsgRequestPreVoteResponse
             | MessageType::MsgHeartbeatResponse
             | MessageType::MsgTimeoutNow => Ok(()),
-            // Proposals are forwarded by the server, which knows who asks.
+            // Proposals are forwarded by the server, which knows the caller's identity.
             MessageType::MsgPropose
             | MessageType::MsgHup
             | MessageType::MsgBeat
@@ -71,14 +77,16 @@ impl RaftCore {
         }
     }
 
-    /// Whether a snapshot goes on from, or lies within, what is committed here.
+    /// Returns whether a snapshot is consistent with the local committed log: at the commit index
+    /// itself, the terms must match.
     pub(super) fn can_follow(&self, mark: &SnapshotMeta) -> bool {
         let log = &self.raw.raft.raft_log;
         mark.index != log.committed || log.match_term(mark.index, mark.term)
     }
 }
 
-/// Entries follow upon each other and upon the one before them, and none is of a later term than its leader.
+/// Checks that the entries are contiguous, follow the message's previous index, and have no term
+/// later than the leader's.
 fn check_entries(message: &Message) -> Result<(), &'static str> {
     let mut before = (message.index, message.log_term);
     require(before.0 > 0 && before.1 > 0, "its entries follow upon nothing")?;

@@ -1,5 +1,5 @@
-//! What the log and the snapshots ask of a disk. [`OsDisk`] is the product's; the faulty
-//! [`SimDisk`](crate::sim::SimDisk) is the tests'.
+//! The file system abstraction used by the WAL and snapshots. Production uses [`OsDisk`], and tests
+//! use the fault-injecting [`SimDisk`](crate::sim::SimDisk).
 
 mod os;
 
@@ -7,60 +7,62 @@ use std::{fmt, io, path::Path};
 
 pub use os::OsDisk;
 
-/// A file system, as far as consensus needs one.
+/// The file system operations that consensus needs.
 ///
-/// Durability is as strict as POSIX makes it: the bytes of a file are durable after
-/// [`DiskFile::sync`], its name after [`Disk::sync_dir`] of its directory, and neither implies
-/// the other.
+/// Durability follows strict POSIX rules: a file's contents are durable after [`DiskFile::sync`],
+/// its name is durable after [`Disk::sync_dir`] on its directory, and neither implies the other.
 pub trait Disk: fmt::Debug + Send + Sync + 'static {
-    /// Makes `dir` and its parents, readable by their owner alone. No error if it is there.
+    /// Creates `dir` and its parents, accessible only to their owner. Succeeds if it already
+    /// exists.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Takes the directory for this process until the guard is dropped. The guard also goes when
-    /// the process dies, however it dies.
+    /// Locks the directory until the guard is dropped. The lock is also released if the process
+    /// dies for any reason.
     fn lock(&self, dir: &Path) -> Result<Box<dyn DirLock>, LockError>;
-    /// Makes an empty file; an existing one of this name is emptied.
+    /// Creates an empty file, truncating any existing file at `path`.
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
-    /// Gives a file another name in the same directory, replacing what had that name.
+    /// Renames a file within its directory, replacing any existing file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// The names of a directory's files, sorted. A directory that does not exist is `NotFound`.
+    /// Returns the sorted names of the files in `dir`. Fails with `NotFound` if the directory does
+    /// not exist.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Makes creations, renames and removals in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// An open file. Dropping it closes it and makes nothing durable.
+/// An open file. Dropping it closes the file without syncing.
 pub trait DiskFile: fmt::Debug + Send + Sync {
-    /// The file's size in bytes.
+    /// Returns the file's size in bytes.
     fn size(&self) -> io::Result<u64>;
-    /// Fills `buffer` from `offset`; `UnexpectedEof` if the file ends before.
+    /// Fills `buffer` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Makes the file's bytes durable. After an error nothing may be assumed of what was written
-    /// since the last success, and asking again proves nothing: the caller must stop.
+    /// Makes the file's contents durable (fsync). After an error, the state of everything written
+    /// since the last successful sync is unknown. A successful retry proves nothing, so the caller
+    /// must stop.
     fn sync(&self) -> io::Result<()>;
-    /// Fills the file with `bytes` zeros, so that later writes change no metadata. `StorageFull`
-    /// if there is no room.
+    /// Fills the file with `bytes` zeros, so that later writes change no metadata. Fails with
+    /// `StorageFull` if there is not enough free space.
     fn preallocate(&self, bytes: u64) -> io::Result<()>;
 }
 
-/// Held while a directory is ours.
+/// A guard that holds the lock on a directory.
 pub trait DirLock: fmt::Debug + Send + Sync {}
 
-/// Why a directory could not be taken.
+/// An error from locking a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// A living process has it.
+    /// A running process holds the lock.
     #[error("it is in use by process {pid}", pid = pid.map_or("(unknown)".into(), |p| p.to_string()))]
     Held {
-        /// What that process wrote into the lock file, if it could be read.
+        /// The PID in the lock file, if it could be read.
         pid: Option<u32>,
     },
-    /// The lock file could not be made or locked.
+    /// The lock file could not be created or locked.
     #[error("its lock file cannot be used")]
     Io(#[source] io::Error),
 }

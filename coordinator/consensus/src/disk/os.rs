@@ -1,4 +1,4 @@
-//! The product's disk: the operating system's files.
+//! The production `Disk`, backed by the operating system's file system.
 
 use std::{
     fs::{File, TryLockError},
@@ -13,19 +13,19 @@ use fs_err as fs;
 
 use super::{DirLock, Disk, DiskFile, LockError};
 
-/// Zeros are written in blocks of this many bytes.
+/// Block of zeros used for preallocation.
 static ZEROS: [u8; 1 << 18] = [0; 1 << 18];
 
-/// The name of the file whose `flock` says that a directory is in use.
+/// Name of the file whose `flock` marks a directory as in use.
 const LOCK_FILE: &str = "lock";
 
-/// How long the log waits for a descriptor when the process has none left. Then it is given up, like a disk that
-/// fails: a start anew frees them all.
+/// How long to wait for a file descriptor when none is available. After that the error is treated
+/// like a disk failure, and the restart frees all descriptors.
 const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(60);
 const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Opens something, when there is a descriptor for it: that others hold too many says nothing of the disk. It must fail
-/// with the system's own errors: fs-err's have no number.
+/// Calls `open`, retrying for up to `within` while file descriptors are exhausted, which is not a
+/// disk failure. `open` must return raw OS errors: those from `fs-err` carry no errno.
 fn open_soon<T>(within: Duration, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let begun = Instant::now();
     loop {
@@ -38,9 +38,9 @@ fn open_soon<T>(within: Duration, open: impl Fn() -> io::Result<T>) -> io::Resul
     }
 }
 
-/// Nobody has more: `ENFILE`, of the whole system.
+/// The system-wide limit on open files has been reached.
 const ENFILE: i32 = 23;
-/// `EMFILE`, of this process.
+/// This process's limit on open files has been reached.
 const EMFILE: i32 = 24;
 
 fn lacks_descriptor(error: &io::Error) -> bool {
@@ -55,7 +55,7 @@ impl Disk for OsDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let missing: Vec<&Path> = dir.ancestors().take_while(|path| !path.exists()).collect();
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        // A directory is as durable as its name in the one above it.
+        // A new directory is durable only once its entry in the parent is synced.
         for made in missing {
             match made.parent() {
                 Some(above) if above.as_os_str().is_empty() => self.sync_dir(Path::new("."))?,
@@ -80,15 +80,15 @@ impl Disk for OsDisk {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 let mut text = String::new();
-                // Whatever is in it: a pid is short.
+                // Limit the read, because the file may contain anything and a PID is short.
                 let read = file.take(32).read_to_string(&mut text);
                 let pid = read.ok().and_then(|_| text.trim().parse().ok());
                 return Err(LockError::Held { pid });
             }
             Err(TryLockError::Error(e)) => return Err(LockError::Io(e)),
         }
-        // The pid is only for the error message of a second server; the flock is what counts, also on a
-        // full disk.
+        // The PID only improves a second server's error message. The `flock` provides the
+        // exclusion, even on a full disk.
         if let Err(error) = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id())) {
             tracing::warn!(path = %path.display(), %error, "the pid could not be noted in the lock");
         }
@@ -162,7 +162,8 @@ impl DiskFile for OsFile {
     }
 }
 
-/// The kernel frees the `flock` when the last descriptor goes, so also after kill -9.
+/// An `flock` guard. The kernel releases the lock when the last descriptor is closed, including
+/// after `kill -9`.
 #[derive(Debug)]
 struct OsLock {
     file: File,
@@ -172,7 +173,8 @@ impl DirLock for OsLock {}
 
 impl Drop for OsLock {
     fn drop(&mut self) {
-        // Closing is not enough: a child that another thread has just forked holds a copy of the descriptor until exec.
+        // Closing is not enough: a child just forked by another thread holds a copy of the
+        // descriptor until it calls exec.
         let _ = self.file.unlock();
     }
 }

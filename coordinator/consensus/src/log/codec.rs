@@ -1,6 +1,6 @@
-//! Little-endian fields, written and read with every length checked.
+//! Encodes and decodes little-endian fields, with bounds checks on every length.
 
-/// Why bytes with a right checksum could not be understood.
+/// The reason that data with a valid checksum could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct MalformedRecord(pub(crate) &'static str);
@@ -13,13 +13,14 @@ pub(crate) fn put_u64(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-/// Panics only for a slice over 4 GiB, which no bounded entry or mark can be.
+/// Appends a length-prefixed slice. Panics if it exceeds 4 GiB, which the limits on entries and
+/// snapshot metadata rule out.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_u32(out, u32::try_from(bytes.len()).expect("entries are bounded far below 4 GiB"));
     out.extend_from_slice(bytes);
 }
 
-/// Takes fields off the front of a slice.
+/// Reads fields from the front of a slice.
 #[derive(Debug)]
 pub(crate) struct FieldReader<'a> {
     rest: &'a [u8],

@@ -1,16 +1,16 @@
-//! The durable log: what it promises, and how it recovers.
+//! The write-ahead log (WAL): its guarantees and its crash recovery.
 //!
-//! * A log is a chain of zero-filled, preallocated segment files. A segment begins with a header
-//!   (format, group, peer, sequence, previous checksum); each later record's CRC32C rolls on from
-//!   the one before, so no record and no segment can be dropped, swapped or taken from elsewhere
-//!   unnoticed.
-//! * A record starts on a sector of its own, and every sector ends in a marker byte that is never
-//!   zero once written. A synced sector is never written again.
-//! * One record is one write and one fdatasync, and nothing is written before the sync of the
-//!   record before has returned. So a power cut can tear only the last record. It was torn if a
-//!   sector of it still has the marker zero: it was never acknowledged, and is cut. Any other
-//!   damage is rot, and refused.
-//! * One preallocated segment is kept in reserve, see [`ReserveState`].
+//! * The WAL is a chain of preallocated, zero-filled segment files. Each segment starts with a
+//!   header (format, cluster, peer, sequence number, previous checksum). Each record's CRC32C is
+//!   chained from the previous one, so a record or segment that was dropped, reordered or copied
+//!   from elsewhere is detected.
+//! * Every record starts on a new sector, and every written sector ends in a non-zero marker byte.
+//!   A synced sector is never rewritten.
+//! * Each record takes one write and one fdatasync, and nothing is written until the previous
+//!   record's sync has returned. A power failure can therefore tear only the last record. A record
+//!   is torn if one of its sectors still has a zero marker. It was never acknowledged, and recovery
+//!   truncates it. Any other damage is corruption, and the WAL refuses to open.
+//! * One preallocated segment is kept in reserve. See [`ReserveState`].
 
 pub(crate) mod codec;
 pub(crate) mod open;

@@ -1,4 +1,4 @@
-//! Makes a log, and opens one that is there.
+//! Creates a new WAL, or opens and recovers an existing one.
 
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
@@ -17,17 +17,17 @@ use crate::{
 
 const FIRST_TEMP: &str = "first.tmp";
 
-/// A log that was read and can be written.
+/// A recovered WAL, ready for writing.
 #[derive(Debug)]
 pub(crate) struct OpenedLog {
     pub(crate) writer: WalWriter,
     pub(crate) recovered: RecoveredWal,
-    /// What was found odd and put right.
+    /// Anomalies repaired during recovery.
     pub(crate) notes: Vec<String>,
 }
 
-/// Makes a log whose first record is `items`. It is there when this returns, or not at all: its
-/// one segment gets its name last.
+/// Creates a WAL whose first record is `items`. Creation is atomic, because the only segment is
+/// renamed into place last.
 pub(crate) fn create(
     disk: &dyn Disk,
     dir: &Path,
@@ -61,7 +61,8 @@ pub(crate) fn create(
     disk.sync_dir(dir).map_err(io("syncing", dir))
 }
 
-/// The sequences of the segments in `dir`, ascending. Empty: there is no log.
+/// Returns the sequence numbers of the segments in `dir`, in ascending order. Empty if there is no
+/// WAL.
 pub(crate) fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StartError> {
     let names = match disk.list(dir) {
         Ok(names) => names,
@@ -75,7 +76,7 @@ pub(crate) fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StartEr
     Ok(found)
 }
 
-/// Reads the whole log, puts a torn end right, and makes durable all that it found.
+/// Reads the whole WAL, truncates a torn final record, and makes the recovered contents durable.
 pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -151,7 +152,7 @@ pub(crate) fn open(
     Ok(OpenedLog { writer, recovered, notes })
 }
 
-/// A segment in memory.
+/// A segment file read into memory.
 struct LoadedSegment {
     file: Box<dyn DiskFile>,
     bytes: Vec<u8>,
@@ -209,9 +210,10 @@ fn zero(file: &dyn DiskFile, from: usize, until: usize) -> std::io::Result<()> {
     file.sync()
 }
 
-/// What was read may still be in memory only: after a kill it was never synced, after a failed
-/// sync it even counts as clean. So the last record, the only one that can be so, is written once
-/// more before anything is built on it.
+/// Rewrites and syncs the last record before anything is appended after it.
+///
+/// That record, and only that one, may exist just in the page cache. After a kill it was never
+/// synced, and after a failed fsync its pages are even marked clean.
 fn settle(
     disk: &dyn Disk,
     dir: &Path,
@@ -225,7 +227,7 @@ fn settle(
     disk.sync_dir(dir)
 }
 
-/// A segment's header and items, without mending anything.
+/// Reads a segment's header and items without repairing anything.
 pub(crate) fn peek(
     disk: &dyn Disk,
     path: &Path,

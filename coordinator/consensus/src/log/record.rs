@@ -1,4 +1,4 @@
-//! Records: a batch of items under one checksum.
+//! Encoding of WAL records. A record is a batch of items under one checksum.
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
@@ -9,22 +9,22 @@ use super::{
 };
 use crate::{members::Members, snapshot::SnapshotMeta};
 
-/// One fact in the log. Later items overrule earlier ones.
+/// One item in the WAL. Later items override earlier ones.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum WalItem {
-    /// The group begins: its founding members, as if by an entry at index 1 of term 1.
+    /// The cluster's initial members, treated as an entry at index 1 of term 1.
     Genesis(Members),
-    /// This peer was started for the so-many-th time.
+    /// The peer has started for the `incarnation`-th time.
     Started { incarnation: u64 },
-    /// The group's generation.
+    /// The cluster's generation.
     Generation(u64),
-    /// Raft's term, and who was voted for in it (0: nobody).
+    /// The Raft term and the peer voted for in it (0 for none).
     Vote { term: u64, vote: u64 },
-    /// An entry; it replaces all entries from its index on.
+    /// A log entry. It replaces all entries at and after its index.
     Entry(Entry),
-    /// All entries up to here are committed.
+    /// All entries up to this index are committed.
     Commit(u64),
-    /// A snapshot is durable in a file of its own.
+    /// Records a snapshot whose file is durable.
     Snapshot(SnapshotMeta),
 }
 
@@ -36,7 +36,7 @@ const ENTRY: u8 = 5;
 const COMMIT: u8 = 6;
 const SNAPSHOT: u8 = 7;
 
-/// Bytes an entry takes beyond its data and context.
+/// Encoded size of an entry, excluding its data and context.
 pub(crate) const ENTRY_OVERHEAD: usize = 1 + 1 + 8 + 8 + 4 + 4;
 
 impl WalItem {
@@ -82,7 +82,7 @@ impl WalItem {
         }
     }
 
-    /// An upper bound of the bytes that [`encode`](Self::encode) adds.
+    /// Returns an upper bound on the bytes that [`encode`](Self::encode) appends.
     pub(crate) fn size_max(&self) -> usize {
         match self {
             Self::Entry(entry) => ENTRY_OVERHEAD + entry.data.len() + entry.context.len(),
@@ -126,10 +126,10 @@ impl WalItem {
     }
 }
 
-/// Length, sequence, checksum of all, checksum of these.
+/// Size of a record header: length, sequence number, record checksum and header checksum.
 pub(crate) const RECORD_HEADER: usize = 4 + 8 + 4 + 4;
 
-/// What the first bytes of a record say of it.
+/// The decoded header of a record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecordHeader {
     pub(crate) length: usize,
@@ -138,7 +138,8 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// `None` if the header's own checksum is wrong, so that a rotten length is never believed.
+    /// Decodes a header. Returns `None` if its own checksum is wrong, so that a corrupt length is
+    /// never trusted.
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
         let mut from = FieldReader::new(payload);
         let length = from.u32().ok()? as usize;
@@ -154,12 +155,12 @@ impl RecordHeader {
     }
 }
 
-/// The record's checksum, rolling on from that of the record before it.
+/// Computes a record's checksum, chained from the previous record's.
 pub(crate) fn rolling_crc(previous: u32, sequence: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(previous, &sequence.to_le_bytes()), body)
 }
 
-/// Packs items into the sectors of one record; returns them with the record's checksum.
+/// Encodes `items` as one record. Returns its sectors and its checksum.
 pub(crate) fn pack(items: &[WalItem], sequence: u64, previous_crc: u32) -> (Vec<u8>, u32) {
     let mut payload = vec![0; RECORD_HEADER];
     for item in items {
@@ -177,7 +178,7 @@ pub(crate) fn pack(items: &[WalItem], sequence: u64, previous_crc: u32) -> (Vec<
     (sector::pack_record(&payload), crc)
 }
 
-/// The items of a record whose checksum is right.
+/// Decodes the items of a record whose checksum has been verified.
 pub(crate) fn items(body: &[u8]) -> Result<Vec<WalItem>, MalformedRecord> {
     let mut from = FieldReader::new(body);
     let mut items = Vec::new();

@@ -1,4 +1,4 @@
-//! What the log says, folded from its items.
+//! Rebuilds the log's state by replaying WAL items.
 
 use raft::eraftpb::Entry;
 use runyard_planted::{Bug, planted};
@@ -6,13 +6,13 @@ use runyard_planted::{Bug, planted};
 use super::WalItem;
 use crate::{members::Members, snapshot::SnapshotMeta};
 
-/// The entry that stands for the founding of the group: no log begins before it.
+/// Index of the implicit entry that represents the cluster's bootstrap. No log starts earlier.
 pub(crate) const GENESIS_INDEX: u64 = 1;
-/// The term of the founding.
+/// Term of the bootstrap entry.
 pub(crate) const GENESIS_TERM: u64 = 1;
 
-/// All that the log says except its entries. It is repeated at the beginning of each segment, so
-/// that older segments can go.
+/// All WAL state other than the entries. It is repeated at the start of each segment, so that older
+/// segments can be deleted.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct WalMetadata {
     pub(crate) genesis: Option<Members>,
@@ -21,11 +21,11 @@ pub(crate) struct WalMetadata {
     pub(crate) term: u64,
     pub(crate) vote: u64,
     pub(crate) commit: u64,
-    /// The last two snapshots, the newer one last.
+    /// The last two snapshots, oldest first.
     pub(crate) snapshots: Vec<SnapshotMeta>,
 }
 
-/// How many snapshots are kept.
+/// Number of snapshots to retain.
 const SNAPSHOTS: usize = 2;
 
 impl WalMetadata {
@@ -44,7 +44,7 @@ impl WalMetadata {
             WalItem::Snapshot(mark) => {
                 let same = self.snapshots.iter_mut().find(|known| known.index == mark.index);
                 if let Some(known) = same {
-                    // The file was damaged, and saved anew.
+                    // The snapshot was saved again because its file was corrupt.
                     known.clone_from(mark);
                 } else if self.snapshots.iter().all(|known| known.index < mark.index) {
                     self.snapshots.push(mark.clone());
@@ -55,7 +55,7 @@ impl WalMetadata {
         }
     }
 
-    /// Items that say the same.
+    /// Returns the WAL items that reproduce this metadata.
     pub(crate) fn items(&self) -> Vec<WalItem> {
         let mut items: Vec<WalItem> = self.genesis.iter().cloned().map(WalItem::Genesis).collect();
         items.push(WalItem::Started { incarnation: self.incarnation });
@@ -66,7 +66,8 @@ impl WalMetadata {
         items
     }
 
-    /// Up to which index entries may go: the snapshot before the newest has them.
+    /// Returns the index up to which the WAL may be compacted: that of the second-newest snapshot,
+    /// or 0 if there is none.
     pub(crate) fn cut(&self) -> u64 {
         match self.snapshots.as_slice() {
             [older, _newer] => older.index,
@@ -75,21 +76,22 @@ impl WalMetadata {
     }
 }
 
-/// The whole log.
+/// The metadata and entries recovered from the WAL.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredWal {
     pub(crate) head: WalMetadata,
-    /// Contiguous; may begin before the snapshots.
+    /// Contiguous entries, which may start before the snapshots.
     pub(crate) entries: Vec<Entry>,
-    /// The index of a received snapshot that all entries are behind, else 0.
+    /// Index of a received snapshot that all entries come after, or 0.
     floor: u64,
 }
 
 impl RecoveredWal {
-    /// Adds an item; the error says what is impossible about it.
+    /// Replays one item. The error describes why the item is inconsistent with the log.
     pub(crate) fn add(&mut self, item: WalItem) -> Result<(), &'static str> {
-        // Each segment repeats the marks of the one before. Only the first time that a received one is
-        // met, the log began anew behind it: also where entries of another term went further.
+        // Each segment repeats the previous one's snapshot metadata. A received snapshot resets the
+        // log only at its first occurrence. The reset also discards entries from another term that
+        // went beyond the snapshot.
         let received = match &item {
             WalItem::Snapshot(mark) if mark.received && !self.head.snapshots.contains(mark) => {
                 Some(mark.index)
@@ -115,7 +117,8 @@ impl RecoveredWal {
             if entry.index > self.last_index() + 1 {
                 return Err("entries are missing between two others");
             }
-            // What it replaces may begin in a segment that was cut off since, and go on in this one.
+            // The entries being replaced may start in a segment that has since been deleted, and
+            // continue in this one.
             let at = usize::try_from(entry.index.saturating_sub(first)).map_err(|_| "too many")?;
             if planted(Bug::SuffixKept) && at < self.entries.len() {
                 self.entries[at] = entry;
@@ -123,8 +126,8 @@ impl RecoveredWal {
             }
             self.entries.truncate(at);
         }
-        // Behind the floor entries may be missing: where the mark is a repeated one they were cut off
-        // since. Whether the log continues the snapshot that is chosen is asked at the start.
+        // A gap after `floor` is allowed: if the snapshot item was a repeat, those entries have
+        // since been compacted. Startup checks that the log continues the selected snapshot.
         let before = self.entries.last().map_or(0, |last| last.term);
         if entry.term < before {
             return Err("an entry is of an older term than the one before it");
@@ -133,7 +136,7 @@ impl RecoveredWal {
         Ok(())
     }
 
-    /// The last index in the log.
+    /// Returns the last index in the log.
     pub(crate) fn last_index(&self) -> u64 {
         match self.entries.last() {
             Some(last) => last.index,
@@ -141,7 +144,7 @@ impl RecoveredWal {
         }
     }
 
-    /// Whether all entries from the one behind `index` to the last are there.
+    /// Returns whether the log holds every entry from `index + 1` to its end.
     pub(crate) fn continues(&self, index: u64) -> bool {
         match self.entries.first() {
             Some(first) => first.index <= index + 1 && index <= self.last_index(),
@@ -222,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_received_snapshot_that_a_later_head_repeats_is_no_beginning() {
-        // The first segment that is kept begins long after the entry behind the snapshot.
+        // The oldest retained segment starts long after the entry that follows the snapshot.
         let mut log = RecoveredWal::default();
         for item in [received(100, 2), entry(600, 2), received(100, 2), entry(601, 2)] {
             log.add(item).expect("possible");

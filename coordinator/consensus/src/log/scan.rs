@@ -1,26 +1,25 @@
-//! Reads one segment's records and tells a torn end from rot.
+//! Reads the records of one segment, and distinguishes a torn write at its end from corruption.
 
 use super::{
     record::{self, RECORD_HEADER, RecordHeader, WalItem},
     sector::{self, PAYLOAD, SECTOR, SectorMarker},
 };
 
-/// Where a segment's records end.
+/// What follows the last complete record in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SegmentEnd {
-    /// Behind the last record there is nothing.
+    /// Nothing was written after the last record.
     Clean,
-    /// Behind the last record lie pieces of one that was never completely written; the last of
-    /// them ends before this offset.
+    /// Fragments of an incompletely written record follow, up to the offset `until`.
     Torn { until: usize },
 }
 
-/// The records of one segment.
+/// The result of scanning one segment.
 #[derive(Debug)]
 pub(crate) struct ScannedSegment {
-    /// Each with the offset of its record.
+    /// The items, each with the offset of its record.
     pub(crate) items: Vec<(usize, WalItem)>,
-    /// The offset behind the last record.
+    /// The offset just past the last record.
     pub(crate) end: usize,
     /// The offset of the last record, if there is one.
     pub(crate) last: Option<usize>,
@@ -29,14 +28,14 @@ pub(crate) struct ScannedSegment {
     pub(crate) next_record: u64,
 }
 
-/// Damage that no power cut explains.
+/// Damage that a power failure cannot explain.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Corruption {
     pub(crate) offset: usize,
     pub(crate) what: &'static str,
 }
 
-/// Reads the records of `segment`, whose header says that they go on from `crc` and `next_record`.
+/// Reads the records of `segment`. `crc` and `next_record` are the starting values from its header.
 pub(crate) fn scan(
     segment: &[u8],
     crc: u32,
@@ -60,8 +59,8 @@ pub(crate) fn scan(
             }
             SectorMarker::Unknown => return rot("a sector's marker is damaged"),
         }
-        // The first sector is there, so its header must be right: a wrong one is rot, and its
-        // length must not decide which sectors belong to the record.
+        // The first sector was fully written, so a bad header is corruption. Its length must not be
+        // used to decide which sectors belong to the record.
         let Some(header) = RecordHeader::decode(&first[..PAYLOAD]) else {
             return rot("a record's header has a wrong checksum");
         };
@@ -96,7 +95,7 @@ pub(crate) fn scan(
     Ok(at)
 }
 
-/// Whether all sectors of a record were written.
+/// Returns whether all sectors of a record were written.
 fn complete(sectors: &[u8], offset: usize) -> Result<bool, Corruption> {
     let mut complete = true;
     for (number, sector) in sectors.chunks_exact(SECTOR).enumerate().skip(1) {
@@ -112,8 +111,8 @@ fn complete(sectors: &[u8], offset: usize) -> Result<bool, Corruption> {
     Ok(complete)
 }
 
-/// Looks at what lies from `end` on. A record begins only after the one before was synced, so
-/// the beginning of another one back there means that a synced sector is gone.
+/// Classifies the bytes from `end` on. A record is started only after the previous one was synced,
+/// so the start of a later record here means that a synced sector was lost.
 fn tail(segment: &[u8], end: usize) -> Result<SegmentEnd, Corruption> {
     let mut until = None;
     for (number, sector) in segment[end..].chunks(SECTOR).enumerate() {
@@ -169,7 +168,8 @@ mod tests {
             let mut torn = whole.clone();
             torn[cut..].fill(0);
             let found = scan(&torn, 7, 5).unwrap_or_else(|rot| panic!("cut at {cut}: {rot:?}"));
-            // The very last marker is the last byte; padding zeros before it make no difference.
+            // The final marker is the record's last byte, so every cut removes it, even one within
+            // the zero padding.
             assert_eq!(found.items.len(), 103, "cut at {cut}");
             assert_eq!(found.end, starts[2]);
         }

@@ -1,9 +1,9 @@
-//! Sectors: 511 bytes of payload and a marker.
+//! The WAL's sector format: 511 bytes of payload and a marker byte.
 //!
-//! The marker is the sector's last byte, so that a write cut at any byte leaves it zero. The
-//! three values differ from each other and from zero in at least four bits.
+//! The marker comes last, so a write interrupted at any byte leaves it zero. The three marker
+//! values differ from each other and from zero in at least four bits.
 
-/// The unit that a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 pub(crate) const SECTOR: usize = 512;
 /// Payload bytes per sector.
 pub(crate) const PAYLOAD: usize = SECTOR - 1;
@@ -12,10 +12,10 @@ const HEADER: u8 = 0xc3;
 const FIRST: u8 = 0xa5;
 const CONTINUED: u8 = 0x5a;
 
-/// What a sector's last byte says of it.
+/// The kind of a sector, according to its last byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SectorMarker {
-    /// Never written, or not to its end.
+    /// Not written, or only partially written.
     Unwritten,
     /// A segment's header.
     Header,
@@ -23,7 +23,7 @@ pub(crate) enum SectorMarker {
     First,
     /// A later sector of a record.
     Continued,
-    /// None of these: rot.
+    /// An invalid marker, which indicates corruption.
     Unknown,
 }
 
@@ -39,17 +39,17 @@ impl SectorMarker {
     }
 }
 
-/// How many sectors `payload` bytes take.
+/// Returns the number of sectors needed for `payload` bytes.
 pub(crate) fn sectors_for(payload: usize) -> usize {
     payload.div_ceil(PAYLOAD)
 }
 
-/// The one sector of a segment's header. `payload` must fit.
+/// Encodes a segment header as one sector. `payload` must fit.
 pub(crate) fn pack_header(payload: &[u8]) -> Vec<u8> {
     pack(payload, HEADER)
 }
 
-/// The sectors of a record.
+/// Splits a record's payload into marked sectors.
 pub(crate) fn pack_record(payload: &[u8]) -> Vec<u8> {
     pack(payload, FIRST)
 }
@@ -64,13 +64,13 @@ fn pack(payload: &[u8], first: u8) -> Vec<u8> {
     sectors
 }
 
-/// Whether nothing was ever written there. Most of a log is such, and all of it is looked at at each start: in blocks, which
-/// take a twentieth of the time of single bytes.
+/// Returns whether `bytes` is all zeros. Most of a WAL is unwritten and all of it is checked at
+/// every start, so this works in blocks, which is 20 times faster than checking byte by byte.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(SECTOR).all(|block| block.iter().fold(0, |any, byte| any | byte) == 0)
 }
 
-/// The payload bytes of `sectors`, padding included.
+/// Returns the payload of `sectors`, including padding.
 pub(crate) fn unpack(sectors: &[u8]) -> Vec<u8> {
     let mut payload = Vec::with_capacity(sectors.len());
     for sector in sectors.chunks_exact(SECTOR) {

@@ -1,4 +1,4 @@
-//! Segment files: their names, their header, and the reserve.
+//! WAL segment files: naming, header format and the reserve segment.
 
 use std::{
     io,
@@ -14,28 +14,28 @@ use crate::{
     ids::{ClusterId, PeerId},
 };
 
-/// Raised when older binaries could not read what this one writes.
+/// Segment format version. Increment it when older binaries cannot read what this one writes.
 pub(crate) const FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"RUNYDLOG";
 const RESERVE: &str = "reserve.log";
 const RESERVE_TEMP: &str = "reserve.tmp";
 
-/// The first sector of a segment.
+/// The header in the first sector of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) group: ClusterId,
     pub(crate) peer: PeerId,
-    /// 1 for the first segment of the log, then one more each time.
+    /// The segment's sequence number, starting at 1.
     pub(crate) sequence: u64,
-    /// The file's size.
+    /// The file's size in bytes.
     pub(crate) bytes: u64,
     /// The checksum of the last record before this segment.
     pub(crate) previous_crc: u32,
-    /// The sequence of the first record in it.
+    /// Sequence number of the segment's first record.
     pub(crate) first_record: u64,
 }
 
-/// Why a segment's first sector is not a header to go by.
+/// The reason that a segment header cannot be used.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SegmentHeaderError {
     Damaged(&'static str),
@@ -67,8 +67,9 @@ impl SegmentHeader {
             return Err(damaged("it does not begin as a segment does"));
         }
         let format = from.u32().map_err(|e| damaged(e.0))?;
-        // The checksum comes first: a rotten format number must not pass for a newer format.
-        // Newer formats keep the header's layout up to here and its checksum's place.
+        // Verify the checksum first, so that a corrupt format number is not mistaken for a newer
+        // format. Newer formats must keep the header layout up to here and the position of the
+        // checksum.
         let parse = |from: &mut FieldReader<'_>| {
             let header = Self {
                 group: ClusterId(from.u128()?),
@@ -94,12 +95,12 @@ impl SegmentHeader {
 
 const HEADER_BYTES: usize = 8 + 4 + 16 + 8 + 8 + 8 + 4 + 8;
 
-/// The name of a segment.
+/// Returns the file name of a segment.
 pub(crate) fn file_name(sequence: u64) -> String {
     format!("{sequence:016}.log")
 }
 
-/// The sequence in a segment's name, if it is one.
+/// Parses the sequence number from a segment's file name. Returns `None` for other names.
 pub(crate) fn sequence_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
     (digits.len() == 16 && digits.bytes().all(|b| b.is_ascii_digit()))
@@ -110,14 +111,14 @@ pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
     dir.join(RESERVE)
 }
 
-/// Makes the zero-filled segment that the log will go on in. On an error nothing is left behind,
-/// and a `StorageFull` may be asked again when there is room.
+/// Preallocates the zero-filled segment that the WAL uses next. If preallocation fails, nothing is
+/// left behind. `StorageFull` can be retried once space is free.
 pub(crate) fn make_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<()> {
     let temp = dir.join(RESERVE_TEMP);
     let file = disk.create(&temp)?;
     if let Err(error) = file.preallocate(bytes) {
         drop(file);
-        // The room it took is needed more than its error.
+        // Free the space on a best-effort basis. A failure to remove the file is ignored.
         let _ = disk.remove(&temp);
         return Err(error);
     }
@@ -126,7 +127,7 @@ pub(crate) fn make_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Resul
     disk.sync_dir(dir)
 }
 
-/// Whether there is a reserve of `bytes` zeros. Anything else of that name is no reserve.
+/// Returns whether a valid reserve segment exists: exactly `bytes` long and all zeros.
 pub(crate) fn has_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> bool {
     disk.open(&reserve_path(dir))
         .and_then(|file| crate::disk::read_all(file.as_ref()))

@@ -1,4 +1,4 @@
-//! Appends records, goes on to the next segment, and cuts old ones off.
+//! Appends WAL records, rotates segments and deletes old ones.
 
 use std::{collections::VecDeque, io, path::PathBuf, sync::Arc};
 
@@ -16,62 +16,62 @@ use crate::{
     ids::{ClusterId, PeerId},
 };
 
-/// How much the log can still take.
+/// The remaining capacity of the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WalCapacity {
-    /// What is behind the segment in use.
+    /// State of the next segment.
     pub(crate) reserve: ReserveState,
-    /// Bytes left in the segment in use.
+    /// Bytes left in the active segment.
     pub(crate) segment_left: u64,
 }
 
-/// The segment that the log goes on in.
+/// State of the preallocated segment that the WAL uses next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReserveState {
-    /// It is there.
+    /// The segment exists.
     Ready,
-    /// It is being made; whether there is room for it is not known yet.
+    /// The segment is being allocated. Whether there is enough free space is not yet known.
     Making,
-    /// There is no room for it.
+    /// There is not enough free space for the segment.
     Refused,
 }
 
-/// Why items were not written.
+/// An error from appending to the WAL.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AppendError {
-    /// The segment is full and there is no other; nothing of the items from this one on was
-    /// written. May be asked again when there is a reserve.
+    /// The active segment is full and there is no reserve. The items from index `written` on were
+    /// not written, and can be retried once there is a reserve.
     #[error("the log is full and has no reserve segment")]
     NoRoom {
-        /// How many of the items are durable.
+        /// Number of leading items that are durable.
         written: usize,
     },
     #[error(transparent)]
     Fatal(#[from] FatalError),
 }
 
-/// Records aim at this many bytes; one entry may be larger.
+/// Target size of a record, in bytes. A single entry may exceed it.
 const RECORD_TARGET: usize = 1 << 20;
 
-/// The segments of a log that are in use.
+/// A segment that is part of the WAL.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SegmentInUse {
     pub(crate) sequence: u64,
-    /// The highest index of an entry in it, 0 if it has none.
+    /// The highest entry index in the segment, or 0 if it has no entries.
     pub(crate) last_index: u64,
 }
 
-/// The end of the log.
+/// Appends to the end of the WAL.
 #[derive(Debug)]
 pub(crate) struct WalWriter {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) group: ClusterId,
     pub(crate) peer: PeerId,
-    /// The size of segments made from now on.
+    /// Size of newly allocated segments.
     pub(crate) segment_bytes: u64,
     pub(crate) head: WalMetadata,
-    /// Oldest first, never empty; the last is the one being written.
+    /// Segments from oldest to newest. Never empty; the last is the active one.
     pub(crate) segments: VecDeque<SegmentInUse>,
     pub(crate) file: Box<dyn DiskFile>,
     pub(crate) file_bytes: u64,
@@ -82,8 +82,8 @@ pub(crate) struct WalWriter {
 }
 
 impl WalWriter {
-    /// Makes the items durable, in order, in one record if they fit. `NoRoom` is the only error
-    /// after which the writer may be used again.
+    /// Appends `items` durably and in order, in one record if they fit. The writer must not be used
+    /// after any error other than `NoRoom`.
     pub(crate) fn append(&mut self, items: &[WalItem]) -> Result<(), AppendError> {
         let mut written = 0;
         while written < items.len() {
@@ -101,7 +101,7 @@ impl WalWriter {
     fn append_record(&mut self, items: &[WalItem]) -> Result<(), AppendError> {
         let size: usize = items.iter().map(WalItem::size_max).sum();
         let sectors = (sectors_for(RECORD_HEADER + size) * SECTOR) as u64;
-        // The power may have gone between a segment and its first record.
+        // The segment may be empty if power failed between its creation and its first record.
         let is_empty = self.at == SECTOR as u64;
         let mut with_head = Vec::new();
         let items = if !is_empty && self.at + sectors <= self.file_bytes {
@@ -137,8 +137,8 @@ impl WalWriter {
         Ok(())
     }
 
-    /// Goes on in the reserve segment: header, sync, name, sync of the name. Only then is the
-    /// segment the log's end.
+    /// Rotates to the reserve segment: writes its header, syncs it, renames it and syncs the
+    /// directory. Only then does it become the active segment.
     fn next_segment(&mut self) -> Result<(), AppendError> {
         if !self.reserve {
             return Err(AppendError::NoRoom { written: 0 });
@@ -170,7 +170,7 @@ impl WalWriter {
     }
 
     fn record_target(&self) -> usize {
-        // Half of a segment leaves room for the repeated head.
+        // Limit records to half a segment, to leave space for the repeated metadata.
         RECORD_TARGET.min(usize::try_from(self.segment_bytes / 2).unwrap_or(RECORD_TARGET))
     }
 
@@ -178,12 +178,13 @@ impl WalWriter {
         self.segments.back().expect("a log has a segment").sequence
     }
 
-    /// Removes segments that hold nothing but entries the kept snapshots have. Returns whether
-    /// any went.
+    /// Compacts the WAL by deleting segments whose entries are all covered by the retained
+    /// snapshots. Returns whether any were deleted.
     pub(crate) fn cut(&mut self) -> Result<bool, FatalError> {
         let upto = self.head.cut();
         let mut cut = false;
-        // From the oldest on and never past one that stays: what is left has no gap.
+        // Delete from the oldest and stop at the first segment that must stay, so that no gap
+        // arises.
         while self.segments.len() > 1 && self.segments[0].last_index <= upto {
             let path = self.dir.join(segment::file_name(self.segments[0].sequence));
             self.disk.remove(&path).map_err(|e| FatalError::new("removing", &path, e))?;
@@ -196,7 +197,8 @@ impl WalWriter {
         Ok(cut)
     }
 
-    /// Makes the reserve segment now, if there is none. `false`: there is no room for it.
+    /// Allocates the reserve segment if there is none. Returns `false` if there is not enough free
+    /// space.
     pub(crate) fn ensure_reserve(&mut self) -> Result<bool, FatalError> {
         if !self.reserve {
             match segment::make_reserve(self.disk.as_ref(), &self.dir, self.segment_bytes) {
@@ -218,7 +220,7 @@ impl WalWriter {
     }
 }
 
-/// How many of the items go into one record.
+/// Returns how many of the leading `items` go into one record, at least one.
 fn batch(items: &[WalItem], target: usize) -> usize {
     let mut size = 0;
     let fit = items.iter().take_while(|item| {
@@ -228,16 +230,16 @@ fn batch(items: &[WalItem], target: usize) -> usize {
     fit.count().max(1)
 }
 
-/// Bytes of log that an entry of `data` bytes can take, alone in its record.
+/// Returns the WAL space that an entry of `data` bytes takes in a record of its own.
 pub(crate) fn entry_cost(data: usize) -> u64 {
     (sectors_for(RECORD_HEADER + record::ENTRY_OVERHEAD + data) * SECTOR) as u64
 }
 
-/// The largest entry that surely fits into a fresh segment of this size, behind its head.
+/// Returns the largest entry size guaranteed to fit in a new segment after the repeated metadata.
 pub(crate) fn entry_max(segment_bytes: u64) -> u64 {
     let sectors = segment_bytes / SECTOR as u64;
     (sectors.saturating_sub(1) * PAYLOAD as u64).saturating_sub(HEAD_MAX)
 }
 
-/// More than a segment's repeated head, and a record's and an entry's own fields, ever take.
+/// Upper bound on a segment's repeated metadata plus the overhead of one record and one entry.
 const HEAD_MAX: u64 = 8 << 10;

@@ -1,4 +1,5 @@
-//! Owns the state machine.
+//! The apply thread, which owns the state machine, completes proposals and reads, and triggers
+//! snapshots.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,17 +30,18 @@ pub(super) enum ApplyMessage<R> {
         index: u64,
         pending: PendingRead,
     },
-    /// `anew`: the last one is damaged.
+    /// Takes a snapshot now. `anew` forces one even without new entries, because the last is
+    /// corrupt.
     SnapshotNow {
         anew: bool,
     },
     SnapshotSaved(Result<Option<SnapshotMeta>, FatalError>),
 }
 
-/// Entries are applied for this long before others see them and replies go out.
+/// How long entries are applied before the state is published and replies are sent.
 const SLICE: Duration = Duration::from_millis(5);
 
-/// How often a full disk is asked for room for a snapshot: writing one takes time and bandwidth.
+/// Interval between snapshot attempts on a full disk. Each attempt costs time and disk bandwidth.
 const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct ApplyThread<S: StateMachine> {
@@ -49,21 +51,22 @@ pub(super) struct ApplyThread<S: StateMachine> {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) config: RaftConfig,
     pub(super) reads: BTreeMap<u64, PendingRead>,
-    /// The applied index from which on the peer is ready.
+    /// The applied index at which the peer becomes ready.
     pub(super) ready_at: u64,
     pub(super) saving: Option<HelperThread>,
-    /// When a snapshot that found no room is tried again.
+    /// When to retry a snapshot that could not be saved.
     pub(super) save_again_at: Option<Instant>,
 }
 
 type ApplyQueue<R> = VecDeque<(ApplyItem, Option<PendingProposal<R>>)>;
 
 impl<S: StateMachine> ApplyThread<S> {
-    /// Until the inbox is closed and all in it is applied.
+    /// Runs until the inbox is closed and drained.
     pub(super) fn run(mut self) -> Result<(), FatalError> {
         let mut waiting: ApplyQueue<S::Reply> = VecDeque::new();
         loop {
-            // With work at hand, only look what else came; reads must not wait for a long batch.
+            // With entries pending, poll the inbox without blocking, so that reads do not wait for
+            // a long batch.
             if waiting.is_empty() || self.inbox.has_items() {
                 let until = self.save_again_at.filter(|_| waiting.is_empty());
                 let Some(work) = self.inbox.take(until) else { break };
@@ -126,7 +129,8 @@ impl<S: StateMachine> ApplyThread<S> {
             if let (Some(pending), Some((_, reply))) = (pending, reply) {
                 replies.push((pending, reply));
             }
-            // Before the peer is ready nobody looks, and what others have seen must be copied before it changes.
+            // Do not publish before the peer is ready: there are no readers yet, and published
+            // state must be copied before it is modified.
             if Instant::now() >= until && self.applier.applied() >= self.ready_at {
                 break;
             }
@@ -140,7 +144,7 @@ impl<S: StateMachine> ApplyThread<S> {
         for (pending, reply) in replies {
             pending.answer(Ok(reply));
         }
-        // What came before it is done, and its callers know.
+        // Fail only now, after the earlier entries are applied and their replies sent.
         if let Some(fatal) = stopped {
             return Err(fatal);
         }
@@ -157,7 +161,8 @@ impl<S: StateMachine> ApplyThread<S> {
         Ok(())
     }
 
-    /// Captures the state here and saves it elsewhere; one at a time.
+    /// Captures the state and saves it on a helper thread. Does nothing if a save is already
+    /// running.
     fn save_snapshot(&mut self) {
         if self.saving.is_some() {
             return;

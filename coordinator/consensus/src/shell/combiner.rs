@@ -1,8 +1,10 @@
-//! Work that is done by whoever brings it, one at a time: flat combining (Hendler, Incze, Shavit and Tzafrir, SPAA 2010).
+//! Flat combining (Hendler, Incze, Shavit and Tzafrir, SPAA 2010): the threads that submit work
+//! also run it, one at a time.
 //!
-//! A step of the core takes less time than waking a thread for it, and a lone change needs five steps one after the other.
-//! So who finds the worker free takes a turn with it at once. Who does not, leaves his item for the one who has it, and
-//! goes on: nobody waits. A thread of its own is there for what is due by the clock, and for what is left over.
+//! A step of the core takes less time than waking a thread, and a single proposal needs five
+//! consecutive steps. A caller that finds the worker idle therefore runs it directly. Otherwise the
+//! caller queues its item for the thread that holds the worker and returns without blocking. A
+//! dedicated serving thread handles timers and leftover items.
 
 use std::{
     collections::VecDeque,
@@ -12,39 +14,41 @@ use std::{
     time::Instant,
 };
 
-/// Rounds that a caller does at most: he has work of his own.
+/// Maximum number of rounds that a caller runs before returning to its own work.
 const ROUNDS_MAX: usize = 2;
 
-/// What takes the items. It never blocks, for it runs on the threads of others.
+/// Processes the items of a `Combiner`. Must never block, because it runs on the callers' threads.
 pub(super) trait CombinerWorker {
     type Item;
 
-    /// Takes all that has come, in order; that may be nothing. Answers when it needs a round though nothing comes.
+    /// Processes all queued items in order, possibly none. Returns when the worker next needs a
+    /// round even if no items arrive.
     fn round(&mut self, items: VecDeque<Self::Item>) -> Option<Instant>;
 }
 
-/// A round has panicked, and the worker is gone.
+/// A round panicked and the worker was dropped.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct WorkerPanicked;
 
-/// The way to a [`CombinerWorker`]. Its queue has no bound, as that of an [`Inbox`](super::inbox::Inbox).
+/// A handle for submitting items to a [`CombinerWorker`]. Like an [`Inbox`](super::inbox::Inbox),
+/// its queue is unbounded.
 pub(super) struct Combiner<W: CombinerWorker>(Arc<CombinerShared<W>>);
 
 struct CombinerShared<W: CombinerWorker> {
     state: Mutex<CombinerState<W>>,
-    /// What [`Combiner::serve`] waits for.
+    /// Wakes the thread in [`Combiner::serve`].
     needed: Condvar,
 }
 
 struct CombinerState<W: CombinerWorker> {
     items: VecDeque<W::Item>,
-    /// The worker, between two rounds.
+    /// The worker, while no round is running.
     free: Option<Box<W>>,
-    /// Who does a round.
+    /// The thread running the current round.
     taken_by: Option<ThreadId>,
-    /// When the worker needs a round.
+    /// When the worker next needs a round.
     due: Option<Instant>,
-    /// When the serving thread wakes up by itself.
+    /// When the serving thread's sleep times out.
     alarm: Option<Instant>,
     closed: bool,
     is_broken: bool,
@@ -65,7 +69,7 @@ impl<W: CombinerWorker> Clone for Combiner<W> {
 }
 
 impl<W: CombinerWorker> Combiner<W> {
-    /// Keeps what comes until a worker is [served](Self::serve).
+    /// Creates a combiner that queues items until `serve` supplies a worker.
     pub(super) fn new() -> Self {
         let state = Mutex::new(CombinerState {
             items: VecDeque::new(),
@@ -79,15 +83,18 @@ impl<W: CombinerWorker> Combiner<W> {
         Self(Arc::new(CombinerShared { state, needed: Condvar::new() }))
     }
 
-    /// Has the items worked on, by this thread if the worker is free: the caller holds no lock that a round may need.
-    /// Once closed, they are dropped, which answers whoever waits for them.
+    /// Submits `items` and processes them on the calling thread if the worker is idle. The caller
+    /// must not hold any lock that a round may need.
+    ///
+    /// After the combiner is closed, items are dropped, which completes any requests waiting on
+    /// them.
     pub(super) fn bring<const N: usize>(&self, items: [W::Item; N]) {
         let Some(mut state) = self.put(items) else { return };
         for _ in 0..ROUNDS_MAX {
             if state.items.is_empty() {
                 break;
             }
-            // Else somebody has it, who looks at the queue when he gives it back.
+            // If another thread holds the worker, it checks the queue when it releases the worker.
             let Some(worker) = state.free.take() else { return };
             state = self.round(state, worker);
         }
@@ -99,15 +106,16 @@ impl<W: CombinerWorker> Combiner<W> {
         }
     }
 
-    /// The same, but never by this thread. What is left at about the same time is taken together.
+    /// Queues `item` without running the worker on the calling thread. Items queued at about the
+    /// same time are batched.
     pub(super) fn leave(&self, item: W::Item) {
         if self.put([item]).is_some() {
             self.0.needed.notify_one();
         }
     }
 
-    /// Does the rounds that nobody else does, the first of all too, until this is closed and all is taken. Then the worker is
-    /// dropped.
+    /// Runs the first round and every round that no caller runs, until the combiner is closed and
+    /// drained. Then drops the worker.
     pub(super) fn serve(&self, worker: W) -> Result<(), WorkerPanicked> {
         let mut state = self.state();
         (state.free, state.due) = (Some(Box::new(worker)), Some(Instant::now()));
@@ -117,7 +125,8 @@ impl<W: CombinerWorker> Combiner<W> {
                 None => self.sleep(state, None),
                 Some(worker) if is_due || !state.items.is_empty() => self.round(state, worker),
                 Some(worker) if state.closed => {
-                    // Those whom it answers may bring more.
+                    // Unlock first: dropping the worker runs callbacks, which may submit more
+                    // items.
                     drop(state);
                     drop(worker);
                     return Ok(());
@@ -132,18 +141,19 @@ impl<W: CombinerWorker> Combiner<W> {
         Err(WorkerPanicked)
     }
 
-    /// Lets nothing in any more; what is in is still worked on.
+    /// Stops accepting items. Those already queued are still processed.
     pub(super) fn close(&self) {
         self.state().closed = true;
         self.0.needed.notify_one();
     }
 
-    /// Whether the caller is within a round. [`serve`](Self::serve) does not return before that is over.
+    /// Returns whether the calling thread is inside a round. [`serve`](Self::serve) does not return
+    /// until that round ends.
     pub(super) fn is_here(&self) -> bool {
         self.state().taken_by == Some(thread::current().id())
     }
 
-    /// `None` if it is closed.
+    /// Queues `items` and returns the lock guard, or `None` if the combiner is closed.
     fn put<const N: usize>(&self, items: [W::Item; N]) -> Option<CombinerGuard<'_, W>> {
         let mut state = self.state();
         if state.closed {
@@ -154,7 +164,7 @@ impl<W: CombinerWorker> Combiner<W> {
         Some(state)
     }
 
-    /// One round, without the lock.
+    /// Runs one round with the lock released.
     fn round<'a>(
         &'a self,
         mut state: CombinerGuard<'a, W>,
@@ -163,7 +173,7 @@ impl<W: CombinerWorker> Combiner<W> {
         state.taken_by = Some(thread::current().id());
         let items = std::mem::take(&mut state.items);
         drop(state);
-        // A panic is the end of the worker, and not of whoever happened to bring something.
+        // A panic must end the worker, not the thread that happened to submit an item.
         let done = catch_unwind(AssertUnwindSafe(move || (worker.round(items), worker)));
         let mut state = self.state();
         state.taken_by = None;
@@ -193,7 +203,8 @@ impl<W: CombinerWorker> Combiner<W> {
         }
     }
 
-    /// Nobody runs foreign code while holding the lock, so a poisoned state is still whole.
+    /// Locks the state. Poisoning is ignored, because no external code runs under the lock and the
+    /// state stays consistent.
     fn state(&self) -> CombinerGuard<'_, W> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -211,10 +222,10 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// Does something, and may want a round at a time.
+    /// A test item, which may return a deadline for another round.
     type Job = Box<dyn FnOnce() -> Option<Instant> + Send>;
 
-    /// Tells of rounds in which nothing came.
+    /// A worker that runs jobs and reports each empty round.
     struct TestWorker(Sender<()>);
 
     impl CombinerWorker for TestWorker {
@@ -235,7 +246,7 @@ mod tests {
     }
 
     impl CombinerFixture {
-        /// With a worker that is free.
+        /// Starts a combiner and waits until its worker is idle.
         fn new() -> Self {
             let (combiner, (tell, empty_rounds)) = (Combiner::new(), channel());
             let served = combiner.clone();
@@ -266,7 +277,7 @@ mod tests {
         })
     }
 
-    /// Tells who does it.
+    /// Returns a job that reports which thread runs it.
     fn telling(tell: &Sender<ThreadId>) -> Job {
         let tell = tell.clone();
         job(move || tell.send(thread::current().id()).expect("it is waited for"))
@@ -321,7 +332,7 @@ mod tests {
         let combiner = served.combiner.clone();
         served.combiner.bring([job(move || {
             combiner.close();
-            // The serving thread has looked, and sleeps again.
+            // Wait until the serving thread has woken up and gone back to sleep.
             until(&combiner, |state| state.alarm.is_none());
         })]);
         until(&served.combiner, |_| served.thread.is_finished());
@@ -348,7 +359,8 @@ mod tests {
                 });
             }
         });
-        // Before it is closed, which would wake a thread that somebody had forgotten.
+        // Check before closing, because closing wakes the serving thread and would hide a lost
+        // wakeup.
         let mut next = [0; 4];
         for _ in 0..4 * EACH {
             let (caller, number) = told.recv_timeout(PATIENCE).expect("nothing lies about");

@@ -1,4 +1,5 @@
-//! Drives the core, on the thread of whoever has something for it. Never blocks: what takes time is another thread's.
+//! Drives the Raft core on whichever thread submits an input. Never blocks: slow work is passed to
+//! other threads.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -41,25 +42,25 @@ pub(super) enum DriverMessage<R> {
     Read {
         pending: PendingRead,
     },
-    /// Said by the log before each `Synced`.
+    /// The WAL's capacity, sent by the WAL thread before each `Synced`.
     Room {
         room: WalCapacity,
         stuck: bool,
     },
-    /// The log names a snapshot of this index.
+    /// The WAL has recorded a snapshot at this index.
     Named {
         index: u64,
     },
 }
 
-/// After a change others are told that it is committed, unless a further one has told them. Whoever makes one change after the
-/// other is back sooner.
+/// Delay before followers are notified of a commit, unless a later entry has carried the commit
+/// index. A client making consecutive changes sends its next one sooner than this.
 const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(5);
 
-/// Ticks that may be taken together, where nothing is to be done in between.
+/// Maximum number of ticks batched into one step, when there is nothing to do in between.
 const TICKS_AT_ONCE: u32 = 3;
 
-/// The way to the core.
+/// A handle for submitting messages to the core.
 pub(super) type DriverHandle<R> = Combiner<RaftDriver<R>>;
 
 pub(super) struct RaftDriver<R: Send + 'static> {
@@ -71,32 +72,32 @@ pub(super) struct RaftDriver<R: Send + 'static> {
     pub(super) config: RaftConfig,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) room: WalCapacity,
-    /// The applied index from which on the peer is ready.
+    /// The applied index at which the peer becomes ready.
     pub(super) ready_at: u64,
     pub(super) state: PendingRequests<R>,
 }
 
-/// What is under way.
+/// The driver's in-flight requests, pending writes and timers.
 pub(super) struct PendingRequests<R> {
     next_id: u64,
     proposals: BTreeMap<u64, PendingProposal<R>>,
     changes: BTreeMap<u64, PendingChange>,
     reads: BTreeMap<u64, PendingRead>,
-    /// Writes that are not durable: number, bytes of log at most, when handed over.
+    /// Writes that are not yet durable, as (number, maximum WAL bytes, submission time).
     unsynced: VecDeque<(u64, u64, Instant)>,
     queued: u64,
-    /// Proposals to be made, in order; they wait only while the next segment is being made.
-    /// Bounded like all proposals.
+    /// Proposals not yet passed to the core, in order. They wait only while the next segment is
+    /// being allocated, and count towards the usual proposal limits.
     deferred: VecDeque<(Vec<u8>, PendingProposal<R>)>,
-    /// Bytes of log of the proposals taken in this round.
+    /// WAL bytes of the proposals admitted in this round.
     admitted: u64,
     stuck: bool,
     next_tick: Option<Instant>,
-    /// When others are told what is committed, if they have to be.
+    /// When to send followers the commit index, if they need it.
     tell_at: Option<Instant>,
-    /// When another peer was last heard.
+    /// When a message from another peer last arrived.
     heard: Option<Instant>,
-    /// The term and its leader, as the hook was told.
+    /// The term and leader last passed to the `on_leader` hook.
     told: Option<(u64, Option<PeerId>)>,
 }
 
@@ -123,14 +124,17 @@ impl<R> PendingRequests<R> {
 impl<R: Send + 'static> CombinerWorker for RaftDriver<R> {
     type Item = DriverMessage<R>;
 
-    /// One step of the core, and all that it asks for. Of itself it needs one for its next tick, or to tell what is committed.
+    /// Steps the core once and dispatches its outputs. Returns the time of the next tick or commit
+    /// notification.
     fn round(&mut self, work: VecDeque<DriverMessage<R>>) -> Option<Instant> {
         let mut inputs = Vec::with_capacity(work.len() + 1);
         for item in work {
             self.take(item, &mut inputs);
         }
         let ticks = self.ticks(&inputs);
-        // Of time that passed before a heartbeat came, nothing counts after it. A leader first hears who still follows.
+        // A follower processes ticks first, so that time that passed before a heartbeat is not
+        // counted after it. A leader processes messages first, to learn which followers are still
+        // active.
         let at = if self.core.role() == RaftRole::Follower { 0 } else { inputs.len() };
         inputs.splice(at..at, ticks);
         if self.state.tell_at.take_if(|at| Instant::now() >= *at).is_some() {
@@ -149,8 +153,9 @@ impl<R: Send + 'static> CombinerWorker for RaftDriver<R> {
 }
 
 impl<R: Send + 'static> RaftDriver<R> {
-    /// When the core needs a tick. A group of one sleeps until somebody wants something; a leader, until its next
-    /// heartbeat is due; who follows, until that should have come.
+    /// Returns when to wake up for the next tick. A single-node cluster sleeps until a request
+    /// arrives. A leader sleeps until its next heartbeat is due, and a follower until that
+    /// heartbeat should have arrived.
     fn next_tick(&mut self) -> Option<Instant> {
         if !self.core.needs_ticks() {
             self.state.next_tick = None;
@@ -166,7 +171,7 @@ impl<R: Send + 'static> RaftDriver<R> {
         })
     }
 
-    /// The ticks that are due, as inputs beside these.
+    /// Returns the ticks that are due alongside `inputs`, plus `HandOver` if the disk is slow.
     fn ticks(&mut self, inputs: &[RaftInput]) -> Vec<RaftInput> {
         let (now, tick) = (Instant::now(), self.config.tick);
         let mut due = Vec::new();
@@ -180,7 +185,8 @@ impl<R: Send + 'static> RaftDriver<R> {
                     at += tick;
                 }
             }
-            // After a pause no more than these: the group did not tick either, as far as we heard.
+            // Skip any further ticks missed during a pause: as far as this peer knows, the cluster
+            // did not tick either.
             self.state.next_tick = Some(if now >= at { now + tick } else { at });
             let oldest = self.state.unsynced.front();
             if oldest.is_some_and(|(_, _, since)| now.duration_since(*since) > SLOW_DISK) {
@@ -222,10 +228,11 @@ impl<R: Send + 'static> RaftDriver<R> {
         }
     }
 
-    /// Proposes what waits, in order: a small one never overtakes a large one that has to wait.
+    /// Admits deferred proposals in order, so that a small one never overtakes a large one that has
+    /// to wait.
     fn propose(&mut self, inputs: &mut Vec<RaftInput>) {
         while let Some((data, pending)) = self.state.deferred.pop_front() {
-            // Those admitted in the same round are in no write yet, and count as well.
+            // Also count the proposals admitted in this round, which are not in a write yet.
             let queued = self.state.queued + self.state.admitted;
             match disk_admission::admits(self.room, queued, self.config.segment_bytes, data.len()) {
                 _ if self.state.stuck => pending.answer(Err(ProposeError::DiskFull)),
@@ -266,9 +273,10 @@ impl<R: Send + 'static> RaftDriver<R> {
 
     fn carry_out(&mut self, outputs: RaftOutputs) {
         self.state.admitted = 0;
-        // Each thread that is woken may take this one's place for a while. So whoever waits for an answer comes first, then the other
-        // peers, who have the longest way; what they are told stands on no write that is not durable yet. At a follower the log
-        // comes before what is applied: the leader waits for it.
+        // Each thread woken here may preempt this one, so the order matters. Callers waiting for a
+        // reply come first, then the other peers, which have the longest latency. These messages
+        // depend on no pending write. On a follower, WAL writes come before applying, because the
+        // leader is waiting for them.
         let mut apply = outputs.apply;
         if self.core.role() == RaftRole::Leader {
             self.hand_to_apply(std::mem::take(&mut apply));
@@ -310,7 +318,8 @@ impl<R: Send + 'static> RaftDriver<R> {
             let own = self.own.clone();
             let tell = Box::new(move |input| own.leave(DriverMessage::Input(input)));
             let (disk, dir) = (self.disk.clone(), self.config.dir.clone());
-            // Without a transport nobody could have offered one; dropped, it counts as lost.
+            // Without a transport, no peer could have offered a snapshot. A dropped download is
+            // reported as lost.
             let download = SnapshotDownload::new(mark, disk, dir, tell);
             if let Some(transport) = &self.config.transport {
                 transport.fetch(from, download);
@@ -321,7 +330,8 @@ impl<R: Send + 'static> RaftDriver<R> {
         }
     }
 
-    /// Puts what is committed and who waits for it together. A change of membership is done by now.
+    /// Pairs a committed item with the proposal waiting for it. A membership change is already
+    /// complete at this point, so its caller is notified here.
     fn with_pending(&mut self, what: ApplyItem) -> (ApplyItem, Option<PendingProposal<R>>) {
         let pending = match &what {
             ApplyItem::Entry {
@@ -358,7 +368,7 @@ impl<R: Send + 'static> RaftDriver<R> {
     }
 }
 
-/// Bytes of log that an item takes at most.
+/// Returns the maximum WAL space that an item takes, in bytes.
 fn cost(item: &WalItem) -> u64 {
     match item {
         WalItem::Entry(entry) => entry_cost(entry.data.len() + entry.context.len()),

@@ -1,4 +1,4 @@
-//! A running peer, as others hold it.
+//! Starts a peer's threads and provides the public handle to the running peer.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +36,7 @@ use crate::{
     snapshot_transfer::SnapshotFile,
 };
 
-/// A running peer. Dropping it is a [`shutdown`](Self::shutdown).
+/// A handle to a running peer. Dropping it calls [`shutdown`](Self::shutdown).
 #[derive(Debug)]
 pub struct RaftHandle<R: Send + 'static> {
     raft: DriverHandle<R>,
@@ -48,17 +48,17 @@ pub struct RaftHandle<R: Send + 'static> {
     max_entry_bytes: usize,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Until it is stopped.
+    /// The peer's threads. `None` after shutdown.
     work: Mutex<Option<PeerThreads>>,
 }
 
 #[derive(Debug)]
 struct PeerThreads {
-    /// Keeps raft's clock, and ends only between two steps.
+    /// The thread that runs the Raft clock. It exits only between two steps.
     raft: Option<JoinHandle<()>>,
-    /// Those that write to the directory.
+    /// The threads that write to the data directory.
     writers: Vec<JoinHandle<()>>,
-    /// Each of these holds it as well, until it is gone.
+    /// The directory lock. Each writer thread also holds it until it exits.
     lock: Arc<dyn DirLock>,
 }
 
@@ -93,15 +93,16 @@ impl PeerThreads {
     }
 }
 
-/// Starts the peer whose data is in the configured directory; `machine` is in its initial state.
+/// Starts the peer whose data is in the configured directory. `machine` must be in its initial
+/// state.
 ///
-/// When this returns, the newest snapshot is restored and the peer runs. The entries behind the
-/// snapshot are applied at once; [`RaftHandle::wait_ready`] tells when.
+/// On return, the newest snapshot is restored and the peer is running. The entries after the
+/// snapshot are replayed in the background. Use [`RaftHandle::wait_ready`] to wait for that.
 ///
 /// # Errors
 ///
-/// If the directory is empty, in use, somebody else's or damaged, or the disk refuses. Each error
-/// names the file and the remedy. No damaged file is changed.
+/// Fails if the directory is empty, locked, corrupt or owned by another peer, or on an I/O error.
+/// Each error names the file and the remedy. Corrupt files are never modified.
 pub fn start<S: StateMachine>(
     config: RaftConfig,
     disk: Arc<dyn Disk>,
@@ -121,7 +122,7 @@ pub fn start<S: StateMachine>(
     let applier = Applier::new(machine, &boot);
     let core = RaftCore::new(config.core(identity.incarnation), boot)?;
     let status = core.status();
-    // Alone, all that is in the log is committed with the first entry of the new term.
+    // In a single-node cluster, the first entry of the new term commits the whole log.
     let ready_at = if core.needs_ticks() { commit } else { status.last_index };
     let board = SharedStatus::new(RaftStatus {
         identity,
@@ -182,7 +183,8 @@ pub fn start<S: StateMachine>(
     let end = handle.end(&config.on_fatal);
     let mut work = PeerThreads { raft: None, writers: Vec::new(), lock: lock.into() };
     let spawned = work.begin(&end, (raft, driver), log, apply);
-    // Those that did begin end with the handle.
+    // Store the threads even if a spawn failed, so that dropping the handle stops those that
+    // started.
     *handle.work.lock().unwrap_or_else(PoisonError::into_inner) = Some(work);
     spawned.map_err(|source| StartError::Io {
         what: "starting threads for",
@@ -193,9 +195,11 @@ pub fn start<S: StateMachine>(
 }
 
 impl<R: Send + 'static> RaftHandle<R> {
-    /// Puts `data` into the group's log. `done` gets the state machine's reply once the entry is
-    /// durable, committed and applied, or why there is none. Never blocks, but may
-    /// step the core: the caller holds no lock that anybody's answer, a hook or the transport needs.
+    /// Proposes appending `data` to the replicated log. `done` receives the state machine's reply
+    /// once the entry is durable, committed and applied, or else an error.
+    ///
+    /// Never blocks, but may step the core on the calling thread. The caller must not hold any lock
+    /// needed by a completion callback, a hook or the transport.
     pub fn propose(&self, data: Vec<u8>, done: ProposeCallback<R>) {
         if data.is_empty() || data.len() > self.max_entry_bytes {
             let (bytes, limit) = (data.len(), self.max_entry_bytes);
@@ -207,43 +211,46 @@ impl<R: Send + 'static> RaftHandle<R> {
         }
     }
 
-    /// Calls `done` with the applied index once a read of the state machine sees every write that
-    /// was acknowledged before this call.
+    /// Starts a linearizable read. Calls `done` with the applied index once the state machine
+    /// reflects every write acknowledged before this call.
     pub fn read_index(&self, done: ReadCallback) {
-        // Those that come together share one question to the group.
+        // Queue the read, so that concurrent reads share one ReadIndex request.
         self.raft.leave(DriverMessage::Read { pending: PendingRead::new(done) });
     }
 
-    /// Changes the group's members by one peer. `done` gets the members since, once the change is committed.
-    /// Only the leader can, and one change at a time: [`ProposeError::Busy`] means that another one is under
-    /// way or so new that some peers may not know of it.
+    /// Adds or removes one peer. `done` receives the new membership once the change is committed.
+    ///
+    /// Only the leader can change the membership, one change at a time. [`ProposeError::Busy`]
+    /// means that another change is in progress, or so recent that some peers may not know of it.
     pub fn change_members(&self, change: MembershipChange, done: ChangeCallback) {
         self.raft.leave(DriverMessage::Change { change, pending: PendingChange::new(done) });
     }
 
-    /// Lets another peer lead, if this one does and another can.
+    /// Transfers leadership, if this peer is the leader and another can take over.
     pub fn hand_over(&self) {
         self.raft.leave(DriverMessage::Input(RaftInput::HandOver));
     }
 
-    /// Lets that peer lead, if this one does and that one can: it votes, is heard, and catches up within a second.
+    /// Transfers leadership to `peer`, if this peer is the leader. `peer` must be an active voter
+    /// and catch up within a second.
     pub fn hand_over_to(&self, peer: PeerId) {
         self.raft.leave(DriverMessage::Input(RaftInput::HandOverTo(peer)));
     }
 
-    /// Leaves leading to others, until it is told otherwise: this peer neither stands for election nor takes over. One
-    /// that leads goes on until it [hands over](Self::hand_over).
+    /// Sets whether this peer abstains from leadership. An abstaining peer neither campaigns nor
+    /// accepts a transfer. A current leader remains leader until it calls `hand_over`.
     pub fn abstain(&self, abstains: bool) {
         self.raft.leave(DriverMessage::Input(RaftInput::Abstain(abstains)));
     }
 
-    /// Whether two may vote while this peer leads, until it is told otherwise. Neither can be lost then; else a second one waits
-    /// for a third, and of three of which one leaves only the leader votes.
+    /// Sets whether this peer, as leader, allows a cluster of two voters, which tolerates no
+    /// failure. Otherwise a second voter is promoted only together with a third, and removing one
+    /// of three voters leaves only the leader voting.
     pub fn allow_two(&self, allows: bool) {
         self.raft.leave(DriverMessage::Input(RaftInput::AllowTwo(allows)));
     }
 
-    /// Where what comes from other peers goes in.
+    /// Returns the sender through which the transport delivers messages from other peers.
     pub fn inlet(&self) -> RaftInputSender {
         let raft = self.raft.clone();
         RaftInputSender(Arc::new(move |input| match input {
@@ -252,11 +259,11 @@ impl<R: Send + 'static> RaftHandle<R> {
         }))
     }
 
-    /// The snapshot of this peer that another one was told of. Reads all of it, to verify it.
+    /// Opens a local snapshot that was offered to another peer. Reads the whole file to verify it.
     ///
     /// # Errors
     ///
-    /// If it is no longer here, or damaged: the other peer will be told of another one.
+    /// Fails if the snapshot is missing or corrupt. The other peer will be offered another one.
     pub fn snapshot_file(&self, mark: &SnapshotMeta) -> io::Result<SnapshotFile> {
         SnapshotFile::open(self.disk.as_ref(), &self.dir, mark).inspect_err(|error| {
             tracing::warn!(dir = %self.dir.display(), %error, "a snapshot cannot be handed on");
@@ -264,47 +271,51 @@ impl<R: Send + 'static> RaftHandle<R> {
         })
     }
 
-    /// Where this peer stands.
+    /// Returns this peer's current status.
     pub fn status(&self) -> RaftStatus {
         self.board.get()
     }
 
-    /// Where its log and snapshots are.
+    /// Returns the directory that holds the WAL and snapshots.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Waits until all that was in the log at the start is applied; `false` after the timeout or
-    /// if the peer stopped.
+    /// Waits until the log found at startup has been replayed. Returns `false` on timeout or if the
+    /// peer has stopped.
     pub fn wait_ready(&self, timeout: Duration) -> bool {
         self.board.wait_ready(timeout)
     }
 
-    /// Takes a snapshot soon, unless nothing happened since the last.
+    /// Requests a snapshot. None is taken if nothing was applied since the last one.
     pub fn snapshot_now(&self) {
         self.apply.push(ApplyMessage::SnapshotNow { anew: false });
     }
 
-    /// Stops in order: what was handed to the log is written. Whoever still waits is answered
-    /// `Stopped`. The directory is free when this returns, unless one of this peer's answers was the
-    /// last to hold on to it: then, once that is done.
+    /// Shuts down gracefully. Writes already passed to the WAL are completed, and pending requests
+    /// fail with `Stopped`.
+    ///
+    /// The directory is unlocked when this returns. If one of this peer's own callbacks drops the
+    /// last reference to it, the directory is unlocked only after that callback finishes.
     pub fn shutdown(&self) {
         self.raft.close();
         self.log.close();
         self.apply.close();
         let mut work = self.work.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(PeerThreads { raft, writers, lock }) = work.take() else { return };
-        // An answer that was the last to hold on to this peer runs on one of them, or within a step.
+        // Never join the current thread: a callback that drops the last reference runs on one of
+        // these threads or inside a step.
         let (own, raft) = (thread::current().id(), raft.filter(|_| !self.raft.is_here()));
         for thread in raft.into_iter().chain(writers).filter(|thread| thread.thread().id() != own) {
-            // A panic was reported by the thread's own end.
+            // The thread has already reported any panic through the fatal-error callback.
             let _ = thread.join();
         }
         self.board.update(|status| status.stopped = true);
         drop(lock);
     }
 
-    /// What a thread does with its error: stop all of this peer, then call the hook, once.
+    /// Returns the fatal-error callback for this peer's threads. It calls `hook` on the first error
+    /// only, then stops the whole peer.
     fn end(&self, hook: &FatalHook) -> FatalCallback {
         let (raft, log, apply) = (self.raft.clone(), self.log.clone(), self.apply.clone());
         let (board, hook) = (self.board.clone(), hook.clone());
@@ -328,8 +339,8 @@ impl<R: Send + 'static> Drop for RaftHandle<R> {
     }
 }
 
-/// The way into a peer for whoever carries messages. It does not keep the peer running; once that has stopped,
-/// what is put in is dropped.
+/// Delivers messages and transport events to a peer. It does not keep the peer running, and inputs
+/// are dropped once the peer has stopped.
 #[derive(Clone)]
 pub struct RaftInputSender(Arc<dyn Fn(RaftInput) + Send + Sync>);
 
@@ -340,23 +351,26 @@ impl fmt::Debug for RaftInputSender {
 }
 
 impl RaftInputSender {
-    /// Takes in another peer's message. Garbled ones are dropped. It may step the core: the caller holds no lock that anybody's
-    /// answer, a hook or the transport needs.
+    /// Delivers a message from another peer. Malformed messages are dropped.
+    ///
+    /// May step the core on the calling thread. The caller must not hold any lock needed by a
+    /// completion callback, a hook or the transport.
     pub fn receive(&self, message: Vec<u8>) {
         (self.0)(RaftInput::Message(message));
     }
 
-    /// The last message to this peer could not be delivered.
+    /// Reports that the last message to `peer` could not be delivered.
     pub fn unreachable(&self, peer: PeerId) {
         (self.0)(RaftInput::Unreachable(peer));
     }
 
-    /// The process of this peer has ended: nobody listens any more where it did. If it led, it is not waited for.
+    /// Reports that `peer`'s process has exited: nothing listens at its address any more. If it was
+    /// the leader, this peer stops waiting for it.
     pub fn gone(&self, peer: PeerId) {
         (self.0)(RaftInput::Gone(peer));
     }
 
-    /// Says what became of the snapshot that a message to this peer named; said again, it changes nothing.
+    /// Reports whether the snapshot offered to `to` arrived. Idempotent.
     pub fn snapshot_sent(&self, to: PeerId, arrived: bool) {
         (self.0)(RaftInput::SnapshotSent { to, arrived });
     }
@@ -374,7 +388,7 @@ fn spawn(
     body: impl FnOnce() -> Result<(), FatalError> + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
     thread::Builder::new().name(name.into()).spawn(move || {
-        // A panic on one thread must not leave the others waiting for ever.
+        // A panic on one thread must not leave the others waiting forever.
         let result = catch_unwind(AssertUnwindSafe(body))
             .unwrap_or_else(|_| Err(panicked(&format!("the thread {name}"))));
         if let Err(fatal) = result {

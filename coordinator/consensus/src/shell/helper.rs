@@ -1,4 +1,4 @@
-//! Threads that do one thing and end.
+//! Short-lived helper threads that each run one job.
 
 use std::{
     io,
@@ -6,18 +6,19 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// A helper panicked; its owner must not wait for it for ever.
+/// A helper thread panicked. Reported so that its owner does not wait forever.
 #[derive(Debug, thiserror::Error)]
 #[error("the thread {0} panicked; see the message above")]
 pub(super) struct HelperPanicked(&'static str);
 
-/// A thread that writes to the peer's directory beside its owner. Dropping this waits for it:
-/// nobody may write there once the directory's lock is given up.
+/// A background thread that writes to the peer's directory. Dropping this joins the thread, because
+/// nothing may write there once the directory lock is released.
 #[derive(Debug)]
 pub(super) struct HelperThread(Option<JoinHandle<()>>);
 
 impl HelperThread {
-    /// Does `work` on a thread of that name, then says on the same one what came of it.
+    /// Runs `work` on a new thread called `name`, then calls `done` with the result on the same
+    /// thread.
     pub(super) fn spawn<T: 'static>(
         name: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
@@ -33,7 +34,7 @@ impl HelperThread {
 impl Drop for HelperThread {
     fn drop(&mut self) {
         if let Some(thread) = self.0.take() {
-            // Its work cannot unwind past it.
+            // A panic in the work was already caught on the thread.
             let _ = thread.join();
         }
     }

@@ -1,4 +1,4 @@
-//! A thread's inbox: anybody puts in, one thread takes all at once.
+//! A multi-producer queue whose single consumer takes all items at once.
 
 use std::{
     collections::VecDeque,
@@ -6,8 +6,8 @@ use std::{
     time::Instant,
 };
 
-/// An unbounded queue whose senders are bounded elsewhere: proposals by
-/// [`Inflight`](super::pending::InflightLimiter), all else by what the core has under way.
+/// An unbounded queue. Backpressure is applied elsewhere: to proposals by `InflightLimiter`, and to
+/// everything else by the core's limits on in-flight work.
 pub(super) struct Inbox<T>(Arc<InboxShared<T>>);
 
 struct InboxShared<T> {
@@ -38,7 +38,7 @@ impl<T> Inbox<T> {
         Self(Arc::new(InboxShared { queue, filled: Condvar::new() }))
     }
 
-    /// Puts an item in. A closed inbox drops it, which answers whoever waits for it.
+    /// Enqueues an item. A closed inbox drops it, which completes any request waiting on it.
     pub(super) fn push(&self, item: T) {
         let mut queue = self.queue();
         if queue.closed {
@@ -50,7 +50,8 @@ impl<T> Inbox<T> {
         self.0.filled.notify_one();
     }
 
-    /// Waits for items until the deadline and takes all. `None` once closed and empty.
+    /// Waits for items and takes them all. Returns an empty queue at the deadline, and `None` once
+    /// closed and drained.
     pub(super) fn take(&self, deadline: Option<Instant>) -> Option<VecDeque<T>> {
         let mut queue = self.queue();
         loop {
@@ -74,18 +75,18 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Whether something waits.
     pub(super) fn has_items(&self) -> bool {
         !self.queue().items.is_empty()
     }
 
-    /// Lets nothing in any more; what is in can still be taken.
+    /// Stops accepting items. Those already queued can still be taken.
     pub(super) fn close(&self) {
         self.queue().closed = true;
         self.0.filled.notify_all();
     }
 
-    /// Nobody runs foreign code while holding the lock, so a poisoned queue is still whole.
+    /// Locks the queue. Poisoning is ignored, because no external code runs under the lock and the
+    /// queue stays consistent.
     fn queue(&self) -> MutexGuard<'_, InboxQueue<T>> {
         self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,4 @@
-//! Writes the log: all that waits becomes one record and one sync.
+//! The WAL thread. It batches all pending writes into one record and one fsync (group commit).
 
 use std::{
     collections::VecDeque,
@@ -24,7 +24,7 @@ pub(super) enum LogThreadMessage {
     ReserveMade(io::Result<()>),
 }
 
-/// How often a full disk is asked for room again.
+/// Interval between attempts to allocate a segment on a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct LogThread<R: Send + 'static> {
@@ -32,10 +32,10 @@ pub(super) struct LogThread<R: Send + 'static> {
     pub(super) inbox: Inbox<LogThreadMessage>,
     pub(super) raft: DriverHandle<R>,
     pub(super) held: VecDeque<WalItem>,
-    /// The last write whose items are in `held`.
+    /// Number of the last write whose items are in `held`.
     pub(super) held_to: u64,
     pub(super) making_reserve: Option<HelperThread>,
-    /// Whether the last attempt at a reserve found no room.
+    /// Whether the last attempt to allocate the reserve segment found the disk full.
     pub(super) refused: bool,
     pub(super) retry_at: Option<Instant>,
     pub(super) on_write: Option<WriteHook>,
@@ -62,7 +62,7 @@ impl<R: Send + 'static> LogThread<R> {
         }
     }
 
-    /// Until the inbox is closed and all that fits is written.
+    /// Runs until the inbox is closed and everything that fits on disk is written.
     pub(super) fn run(mut self) -> Result<(), FatalError> {
         self.make_reserve();
         while let Some(work) = self.inbox.take(self.retry_at) {
@@ -111,7 +111,8 @@ impl<R: Send + 'static> LogThread<R> {
         Ok(())
     }
 
-    /// A snapshot is named: what is behind the one before it goes.
+    /// After a snapshot is recorded, deletes the segments and snapshot files that precede the
+    /// previous snapshot.
     fn tidy(&mut self) -> Result<(), FatalError> {
         if self.log.cut()? {
             self.retry_at = None;
@@ -130,7 +131,7 @@ impl<R: Send + 'static> LogThread<R> {
         Ok(())
     }
 
-    /// Filling a segment with zeros takes long enough to be somebody else's work.
+    /// Allocates the reserve segment on a helper thread, because zero-filling it is slow.
     fn make_reserve(&mut self) {
         if self.log.reserve || self.making_reserve.is_some() || self.retry_at.is_some() {
             return;
@@ -175,7 +176,7 @@ impl<R: Send + 'static> LogThread<R> {
         if room.reserve == ReserveState::Refused && !self.refused {
             room.reserve = ReserveState::Making;
         }
-        // What is held and cannot be written now leaves no room for anything else.
+        // While pending items cannot be written, no new proposals may be admitted.
         let stuck = self.refused && !self.held.is_empty();
         DriverMessage::Room { room, stuck }
     }

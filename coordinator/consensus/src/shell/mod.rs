@@ -1,5 +1,6 @@
-//! Threads around the core: one for the log, one for the state machine, one for raft's clock. The core itself never blocks,
-//! and is stepped by whoever has something for it. They talk through queues and share nothing else.
+//! The threads around the core: one for the WAL, one for the state machine and one for the Raft
+//! clock. They communicate through queues and share nothing else. The core never blocks and is
+//! stepped by whichever thread has input for it.
 
 mod apply_thread;
 mod combiner;

@@ -1,4 +1,4 @@
-//! Callers that wait, each answered exactly once whatever happens.
+//! Pending requests, whose callbacks are always called exactly once.
 
 use std::sync::{
     Arc,
@@ -10,24 +10,26 @@ use crate::{
     members::Members,
 };
 
-/// Called with the reply of a proposal, on one of consensus's threads or on one that steps the core: it must be quick and not
-/// block.
+/// Receives the result of a proposal. Runs on a consensus thread or on a thread that steps the
+/// core, so it must be quick and must not block.
 pub type ProposeCallback<R> = Box<dyn FnOnce(Result<R, ProposeError>) + Send>;
 
-/// Called when a change of membership is committed, with the members since. Like [`ProposeCallback`].
+/// Receives the new membership once a change is committed. Has the same constraints as
+/// [`ProposeCallback`].
 pub type ChangeCallback = Box<dyn FnOnce(Result<Members, ProposeError>) + Send>;
 
-/// Called when a read may be served, with the index applied by then. Like [`ProposeCallback`].
+/// Receives the applied index once a read may be served. Has the same constraints as
+/// [`ProposeCallback`].
 pub type ReadCallback = Box<dyn FnOnce(Result<u64, ReadError>) + Send>;
 
-/// Bounds what proposers have under way.
+/// Limits the number and total size of in-flight proposals (backpressure).
 #[derive(Debug, Default)]
 pub(super) struct InflightLimiter {
     count: AtomicUsize,
     bytes: AtomicUsize,
 }
 
-/// A proposer that waits. Dropped unanswered, it is told that this peer stops.
+/// A proposal waiting for its result. If dropped, it completes with `Stopped`.
 pub(super) struct PendingProposal<R> {
     done: Option<ProposeCallback<R>>,
     inflight: Arc<InflightLimiter>,
@@ -35,7 +37,8 @@ pub(super) struct PendingProposal<R> {
 }
 
 impl<R> PendingProposal<R> {
-    /// Counts the proposal, or gives `done` back if there are too many.
+    /// Counts the proposal against the limits. Returns `done` as the error if they would be
+    /// exceeded.
     pub(super) fn admit(
         inflight: &Arc<InflightLimiter>,
         bytes: usize,
@@ -44,7 +47,7 @@ impl<R> PendingProposal<R> {
     ) -> Result<Self, ProposeCallback<R>> {
         let count = inflight.count.fetch_add(1, Ordering::Relaxed) + 1;
         let sum = inflight.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        // One proposal may always be under way, however large.
+        // A single proposal is always admitted, whatever its size.
         if count > count_max || (count > 1 && sum > bytes_max) {
             inflight.release(bytes);
             return Err(done);
@@ -58,7 +61,7 @@ impl<R> PendingProposal<R> {
 
     fn finish(&mut self, result: Result<R, ProposeError>) {
         if let Some(done) = self.done.take() {
-            // Before the caller hears of it: its next proposal finds the place free.
+            // Release before the callback, so that the caller's next proposal finds the slot free.
             self.inflight.release(self.bytes);
             done(result);
         }
@@ -80,15 +83,14 @@ impl InflightLimiter {
 
 type ResultCallback<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
-/// Somebody who waits. Dropped unanswered, he is told that this peer stops.
+/// A request waiting for its result. If dropped, it completes with `Stopped`.
 pub(super) struct PendingResponse<T, E: StoppedError>(Option<ResultCallback<T, E>>);
 
-/// Waits for a read.
 pub(super) type PendingRead = PendingResponse<u64, ReadError>;
-/// Waits for a change of membership.
+/// A pending membership change.
 pub(super) type PendingChange = PendingResponse<Members, ProposeError>;
 
-/// The answer of a peer that stops.
+/// An error type with a value for a peer that is shutting down.
 pub(super) trait StoppedError {
     const STOPPED: Self;
 }

@@ -1,4 +1,4 @@
-//! What a peer says of itself.
+//! The status that a running peer reports.
 
 use std::{
     sync::{Arc, Condvar, Mutex, PoisonError},
@@ -12,38 +12,38 @@ use crate::{
     members::Members,
 };
 
-/// A peer's state at one moment.
+/// A peer's status at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// Who it is.
+    /// The peer's identity.
     pub identity: PeerIdentity,
-    /// Its part in the group.
+    /// The peer's role in the cluster.
     pub role: RaftRole,
-    /// Raft's term.
+    /// The current Raft term.
     pub term: u64,
-    /// The highest term that is durable here: what others may be told.
+    /// The highest locally durable term, which is safe to report to others.
     pub durable_term: u64,
-    /// Who leads, if known.
+    /// The current leader, if known.
     pub leader: Option<PeerId>,
     /// The highest index known to be committed.
     pub commit: u64,
-    /// The highest index applied here.
+    /// The highest index applied locally.
     pub applied: u64,
-    /// The end of the log.
+    /// Index of the last log entry.
     pub last_index: u64,
-    /// The end of what is durable here.
+    /// Index of the last locally durable entry.
     pub last_durable: u64,
-    /// The index of the newest snapshot, 0 before the first.
+    /// Index of the newest snapshot, or 0 if there is none.
     pub snapshot_index: u64,
-    /// Who belongs to the group, as far as is known to be committed here.
+    /// The latest membership that this peer knows to be committed.
     pub members: Arc<Members>,
-    /// What the disk allows.
+    /// The disk's free-space state.
     pub disk: DiskState,
-    /// Whether all that was in the log at the start is applied.
+    /// Whether the log found at startup has been replayed.
     pub ready: bool,
-    /// Whether this peer has stopped, by shutdown or for good.
+    /// Whether this peer has stopped, after a shutdown or a fatal error.
     pub stopped: bool,
-    /// What was found odd at the start, and put right.
+    /// Anomalies repaired at startup.
     pub notes: Vec<String>,
 }
 
@@ -61,7 +61,7 @@ impl RaftStatus {
     }
 }
 
-/// The status as the threads keep it and others read it.
+/// The status, shared between the threads that update it and its readers.
 #[derive(Debug, Clone)]
 pub(super) struct SharedStatus(Arc<(Mutex<RaftStatus>, Condvar)>);
 
@@ -74,7 +74,7 @@ impl SharedStatus {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Changes the status; wakes who waits for `ready` or `stopped` when one of them changed.
+    /// Updates the status, and wakes waiters if `ready` or `stopped` changed.
     pub(super) fn update(&self, change: impl FnOnce(&mut RaftStatus)) {
         let mut status = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = (status.ready, status.stopped);
@@ -84,7 +84,8 @@ impl SharedStatus {
         }
     }
 
-    /// Waits until the peer is ready or stopped; whether it is ready.
+    /// Waits until the peer is ready or stopped, or the timeout expires. Returns whether it is
+    /// ready and running.
     pub(super) fn wait_ready(&self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let mut status = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);

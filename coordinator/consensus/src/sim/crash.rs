@@ -1,26 +1,27 @@
-//! What a power cut leaves of what was not synced.
+//! Simulates which unsynced data survives a power failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::file_system::{PendingWrite, SimFile, SimFileSystem, put};
 use crate::log::sector::SECTOR;
 
-/// A power cut. Unsynced writes are numbered in the order they were made, over all files.
+/// What survives a simulated power failure. Unsynced writes are ordered by when they were made,
+/// across all files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CrashMode {
-    /// Nothing unsynced survives, names neither.
+    /// No unsynced data or directory changes survive.
     KeepNothing,
-    /// All of it survives. Also what a kill -9 of the process leaves.
+    /// Everything survives, as after a `kill -9` of the process.
     KeepAll,
-    /// All names survive, and the first so many of the unsynced bytes.
+    /// All directory changes survive, and the given number of leading unsynced bytes.
     Bytes(usize),
-    /// All names survive, and of the unsynced sectors those whose bit is set (lowest first).
+    /// All directory changes survive, and the unsynced sectors whose bit is set (lowest bit first).
     Sectors(u64),
-    /// Each sector and each change of a name survives or not, by the seed.
+    /// Each sector and each directory change survives or not, at random from the seed.
     Seeded(u64),
 }
 
-/// A write as the disk carries it out: cut at the sectors' borders.
+/// Splits a write at sector boundaries, as a disk does.
 pub(super) fn pieces(write: &PendingWrite) -> impl Iterator<Item = (usize, &[u8])> {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -105,7 +106,8 @@ fn survivors(
     }
 }
 
-/// SplitMix64 (Steele, Lea, Flood 2014): enough to scatter survivors, and the same everywhere.
+/// SplitMix64 (Steele, Lea, Flood 2014). Random enough to choose what survives, and identical on
+/// all platforms.
 struct CrashRng(u64);
 
 impl CrashRng {

@@ -1,4 +1,4 @@
-//! The bytes and names behind a simulated disk.
+//! The in-memory file contents and directory entries behind a simulated disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,11 +11,11 @@ use super::DiskFault;
 #[derive(Debug, Clone, Default)]
 pub(super) struct SimFileSystem {
     pub(super) files: BTreeMap<u64, SimFile>,
-    /// What a reader sees.
+    /// The directory entries visible to readers.
     pub(super) names: BTreeMap<PathBuf, u64>,
-    /// What survives a power cut for certain.
+    /// The directory entries guaranteed to survive a power failure.
     pub(super) durable_names: BTreeMap<PathBuf, u64>,
-    /// Changes of names since their directory was synced, in order.
+    /// Directory changes not yet synced, in order.
     pub(super) name_ops: Vec<NameOp>,
     pub(super) dirs: BTreeSet<PathBuf>,
     pub(super) locks: BTreeSet<PathBuf>,
@@ -24,7 +24,7 @@ pub(super) struct SimFileSystem {
     pub(super) dead: bool,
     pub(super) capacity: Option<u64>,
     pub(super) next_file: u64,
-    /// Orders unsynced writes over all files.
+    /// Counter that orders unsynced writes across all files.
     pub(super) next_write: u64,
 }
 
@@ -83,7 +83,7 @@ pub(super) fn put(into: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 }
 
 impl SimFileSystem {
-    /// Counts an operation and says whether it may happen.
+    /// Counts an operation and returns the fault injected for it, if any.
     pub(super) fn begin(&mut self) -> io::Result<()> {
         let number = self.operations;
         self.operations += 1;
@@ -151,8 +151,8 @@ impl SimFileSystem {
         Ok(())
     }
 
-    /// A failed sync forgets what was to be saved: the pages count as clean afterwards. One that
-    /// the power cut came before leaves it to the crash's plan.
+    /// Syncs a file. A failed sync discards the pending writes, because their pages are marked
+    /// clean afterwards. After a power failure, the `CrashMode` decides what happens to them.
     pub(super) fn sync(&mut self, id: u64, succeeds: bool) {
         if self.dead {
             return;

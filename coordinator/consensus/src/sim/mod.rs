@@ -1,9 +1,9 @@
-//! A disk that forgets, tears, refuses and rots as its caller tells it to.
+//! A simulated disk with fault injection: lost writes, torn writes, I/O errors and corruption.
 //!
-//! It has no clock and no random source: the same calls and the same plan give the same bytes.
-//! What was written and not synced is kept apart from what is durable; [`SimDisk::crash`] decides
-//! what of it a power cut leaves, down to the sector, and [`SimDisk::fail`] makes one operation
-//! fail. A kill -9 without a power cut is [`CrashMode::KeepAll`].
+//! It uses no clock or randomness, so the same calls and crash mode produce the same bytes.
+//! Unsynced writes are tracked separately from durable data. [`SimDisk::crash`] decides, down to
+//! the sector, which of them survive a power failure, and [`SimDisk::fail`] makes one operation
+//! fail. A `kill -9` without a power failure corresponds to [`CrashMode::KeepAll`].
 
 mod crash;
 mod file_system;
@@ -19,30 +19,30 @@ use file_system::{NameOp, SimFileSystem};
 
 use crate::disk::{DirLock, Disk, DiskFile, LockError};
 
-/// What happens to one operation instead of its effect.
+/// A fault injected in place of one operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
-    /// The power goes: this operation and all later ones fail without effect.
+    /// The power fails: this and all later operations fail without effect.
     PowerCut,
-    /// The operation fails with an I/O error. If it is a sync, what was written before it is lost
-    /// although it can still be read, as Linux does it: the next sync succeeds and saves nothing.
+    /// The operation fails with an I/O error. For a sync, the preceding writes stay readable but
+    /// never become durable. As on Linux, the next sync succeeds without saving them.
     Io,
-    /// The operation fails for lack of room.
+    /// The operation fails with `StorageFull`.
     NoSpace,
 }
 
-/// The simulated disk. Clones share it.
+/// A simulated disk. Clones share the same contents.
 #[derive(Debug, Clone, Default)]
 pub struct SimDisk(Arc<Mutex<SimFileSystem>>);
 
 impl SimDisk {
-    /// An empty disk without faults.
+    /// Creates an empty disk without faults.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many changing operations were asked for so far (creations, writes, syncs, renames,
-    /// removals). The next one has this number.
+    /// Returns the number of mutating operations so far (creations, writes, syncs, renames and
+    /// removals), which is also the number of the next one.
     pub fn operations(&self) -> u64 {
         self.world().operations
     }
@@ -52,42 +52,42 @@ impl SimDisk {
         self.world().faults.insert(operation, fault);
     }
 
-    /// Limits the sum of all files' sizes; `None` is no limit.
+    /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.world().capacity = bytes;
     }
 
-    /// The sum of all files' sizes in bytes.
+    /// Returns the total size of all files, in bytes.
     pub fn used(&self) -> u64 {
         self.world().used()
     }
 
-    /// How many bytes, and how many sectors, are written and not synced.
+    /// Returns the number of unsynced bytes and unsynced sectors.
     pub fn unsynced(&self) -> (usize, usize) {
         self.world().unsynced()
     }
 
-    /// The disk as it is found when the power is back. This one stays as it is, so that many
-    /// plans can be tried on one history.
+    /// Returns a copy of the disk as it would be after a power failure. This disk is unchanged, so
+    /// many crash modes can be tried on one history.
     #[must_use]
     pub fn crash(&self, plan: &CrashMode) -> Self {
         Self(Arc::new(Mutex::new(crash::after(&self.world(), plan))))
     }
 
-    /// The files there are, with their sizes in bytes, sorted by name.
+    /// Returns all files with their sizes in bytes, sorted by name.
     pub fn files(&self) -> Vec<(PathBuf, usize)> {
         let world = self.world();
         world.names.iter().map(|(name, id)| (name.clone(), world.files[id].current.len())).collect()
     }
 
-    /// The bytes of a file.
+    /// Returns the contents of a file.
     pub fn bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
         let world = self.world();
         let id = world.id(path)?;
         Ok(world.files[&id].current.clone())
     }
 
-    /// Replaces the bytes of a file behind its user's back: rot, an operator's hand.
+    /// Replaces a file's contents directly, to simulate corruption or a manual edit.
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
         let mut world = self.world();
         let id = world.id(path)?;
@@ -211,7 +211,7 @@ impl DiskFile for SimFileHandle {
     }
 }
 
-/// The lock of a simulated process; it goes when the process's objects are dropped.
+/// A simulated process's directory lock, released when that process's objects are dropped.
 #[derive(Debug)]
 struct SimLock {
     disk: SimDisk,

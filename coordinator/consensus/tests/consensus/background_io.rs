@@ -1,5 +1,5 @@
-//! What helper threads do for a peer: snapshots and segments, when there is no room for them, and when they
-//! panic.
+//! Tests how a peer handles a full disk or a panic on the helper threads that save snapshots and
+//! allocate segments.
 
 use std::{
     io,
@@ -20,7 +20,8 @@ use runyard_consensus::{
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A disk that has no room for snapshots while `full`, and panics at a new segment once `broken`.
+/// A disk that has no space for snapshots while `full` is set, and panics on segment allocation
+/// once `broken` is set.
 #[derive(Debug, Clone)]
 struct Moody {
     disk: SimDisk,
@@ -74,7 +75,7 @@ fn propose<R: Send + 'static>(handle: &RaftHandle<R>, data: Vec<u8>) -> Result<R
     answered.recv_timeout(PATIENCE).expect("every proposal is answered")
 }
 
-/// The configuration, and what its hook is told.
+/// Installs a fatal-error hook. Returns the configuration and a receiver for the error messages.
 fn heard(config: RaftConfig) -> (RaftConfig, mpsc::Receiver<String>) {
     let (said, heard) = mpsc::channel();
     let said = Mutex::new(said);
@@ -104,7 +105,7 @@ fn a_snapshot_that_found_no_room_is_tried_again_without_a_new_entry() {
     handle.shutdown();
 }
 
-/// Its state cannot be written down.
+/// A state machine whose snapshot serializer panics.
 #[derive(Debug)]
 struct Unwritable;
 
@@ -126,7 +127,7 @@ fn a_panic_while_a_snapshot_is_saved_stops_the_peer() {
     let (config, heard) = heard(config(&dir(), PEER));
     let handle = start(config, Arc::new(disk), Unwritable).expect("started");
     for number in 0..20 {
-        // The last ones may come too late.
+        // The peer may stop before the last proposals complete.
         let _ = propose(&handle, entry(number));
     }
     let why = heard.recv_timeout(PATIENCE).expect("the hook is called");
@@ -154,7 +155,7 @@ fn a_lock_into_which_no_pid_can_be_written_is_a_lock() {
     let temp = tempfile::tempdir().expect("a directory");
     let dir = temp.path().join("peer");
     init(&dir, &OsDisk, &founding(PEER, &[PEER])).expect("founded");
-    // Writing there fails for want of room.
+    // Writes to `/dev/full` fail with `ENOSPC`.
     std::fs::remove_file(dir.join("lock")).expect("it is there");
     std::os::unix::fs::symlink("/dev/full", dir.join("lock")).expect("made");
     let config = || RaftConfig::new(dir.clone(), GROUP, PEER);

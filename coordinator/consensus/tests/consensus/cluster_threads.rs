@@ -1,4 +1,4 @@
-//! Three peers with their threads, and a disk that gets slow.
+//! Tests of clusters whose peers run on real threads, including slow disks and snapshot transfers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use runyard_consensus::{
 const PATIENCE: Duration = Duration::from_secs(60);
 const PEERS: [PeerId; 3] = [PeerId(1), PeerId(2), PeerId(3)];
 
-/// Syncs take so many milliseconds.
+/// A disk whose file syncs take `sync_ms` milliseconds.
 #[derive(Debug, Clone)]
 struct SlowDisk {
     inner: SimDisk,
@@ -91,7 +91,7 @@ impl DiskFile for SlowFile {
     }
 }
 
-/// Peers that run, each on its own disk.
+/// A cluster of running peers, each with its own disk.
 #[derive(Default)]
 struct Group {
     peers: Peers,
@@ -139,8 +139,8 @@ impl Group {
         })
     }
 
-    /// Proposes to whoever leads until it is done; the leader, and how many entries there are then. On a busy machine
-    /// another may lead at any moment.
+    /// Retries a proposal on the current leader until it succeeds, because leadership can change at
+    /// any time on a busy machine. Returns the leader and the resulting number of entries.
     fn done(&self, number: usize, other_than: Option<PeerId>) -> (PeerId, usize) {
         self.until("done by a leader", || {
             let leader = self.leader(other_than);
@@ -158,7 +158,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // The peers hold each other by their wires.
+        // Break the reference cycle that the peers form through their transports.
         let peers = std::mem::take(&mut *self.peers.lock().expect("no panic"));
         drop(peers);
     }
@@ -172,7 +172,7 @@ fn f9_a_leader_whose_disk_gets_slow_lets_another_lead() {
     }
     let (slow, _) = group.done(0, None);
     group.disks[&slow].sync_ms.store(2_000, Ordering::Relaxed);
-    // Its answer may come or not; it is what makes the disk's slowness seen.
+    // The result does not matter. The proposal only causes a write that exposes the slow disk.
     group.peer(slow).propose(entry(1), Box::new(|_| {}));
     group.done(2, Some(slow));
     group.disks[&slow].sync_ms.store(0, Ordering::Relaxed);
@@ -201,7 +201,7 @@ fn f9_a_group_whose_disks_are_slower_than_elections_finds_a_leader_and_keeps_it(
     let mut group = Group::default();
     for peer in PEERS {
         group.begin(peer, |dir, disk| init(dir, disk, &founding(peer, &PEERS)).expect("founded"));
-        // A vote takes two of these; the shortest timeout is 160 ms here.
+        // A vote takes two syncs, and the shortest election timeout here is 160 ms.
         group.disks[&peer].sync_ms.store(250, Ordering::Relaxed);
     }
     for number in 0..4 {
@@ -250,7 +250,8 @@ fn f19_of_two_snapshots_that_travel_at_once_one_is_cut_and_both_peers_catch_up()
     for number in 0..70 {
         entries = group.done(number, None).1;
     }
-    // Whoever has half of his waits for the other one; then the way of the last is cut, once.
+    // Each download waits at the halfway point for the other. The last peer's transfer is then
+    // interrupted once.
     let met = Arc::new((Mutex::new(BTreeSet::new()), Condvar::new()));
     let (meeting, cut) = (met.clone(), late[1]);
     group.half_way = Some(Arc::new(move |peer| {
@@ -295,7 +296,7 @@ fn a_peer_that_enters_fetches_a_snapshot_and_comes_to_vote() {
     group.until("its vote", || {
         (group.peer(second).status().members.voters == [first.0, second.0]).then_some(())
     });
-    // One that was given up in a change of leaders may be in the log all the same.
+    // A proposal that failed during a leader change may still be in the log.
     let (leader, entries) = group.done(30, None);
     assert!(entries > 30, "{entries}");
     group.until("another leader", || {

@@ -1,4 +1,5 @@
-//! Damage that no power cut explains is refused, never repaired by forgetting (F5, F6, F8).
+//! Tests that corruption is rejected and never repaired by dropping data, and that a full disk is
+//! handled (F5, F6, F8).
 
 use std::path::{Path, PathBuf};
 
@@ -114,7 +115,8 @@ fn f5_a_missing_newest_snapshot_gives_way_to_the_one_before_it() {
 fn f5_the_log_is_kept_behind_the_older_of_the_two_snapshots() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
-    // More than a segment lies between two snapshots, so that a cut behind the newer one shows.
+    // Put more than one segment between snapshots, so that compacting up to the newer one would be
+    // detected.
     let settings = || RaftConfig { snapshot_every_entries: 60, ..config(&dir(), PEER) };
     let mut peer = start_with(&disk, settings()).expect("started");
     let entries = 200;
@@ -143,7 +145,7 @@ fn f5_a_snapshot_beyond_the_logs_end_proves_a_loss() {
     assert!(error.to_string().contains("9999"), "{error}");
 }
 
-/// A history with several segments and no snapshot.
+/// Returns a disk with several WAL segments and no snapshot.
 fn long_log(peer: PeerId) -> SimDisk {
     let disk = SimDisk::new();
     init(&dir(), &disk, &founding(peer, &[peer])).expect("founded");
@@ -259,7 +261,8 @@ fn f8_the_reserve_then_read_only_then_healed() {
             other => panic!("{other:?}"),
         }
     }
-    // Whether a small entry would still have fitted decides if the state says so already.
+    // The state may or may not be `ReadOnly` yet, depending on whether a small entry would still
+    // fit.
     assert_eq!(seen[..2], [DiskState::Ready, DiskState::Reserve]);
     assert!(acked > 30, "{acked}");
     let read = peer.step([RaftInput::Read { id: 3 }]).expect("reads go on");
@@ -280,7 +283,7 @@ fn f8_a_snapshot_frees_room_by_itself() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let mut peer = start(&disk).expect("started");
-    // Room for two snapshots of some size and a few segments, not for the whole history.
+    // Enough space for two moderate snapshots and a few segments, but not for the whole history.
     disk.set_capacity(Some(disk.used() + 5 * (32 << 10)));
     let entries = 400;
     for number in 0..entries {

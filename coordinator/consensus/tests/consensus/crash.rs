@@ -1,4 +1,4 @@
-//! Power cuts and failing disks, enumerated on the simulated disk (RELIABILITY F1-F4).
+//! Exhaustive tests of power failures and I/O errors on the simulated disk (RELIABILITY F1-F4).
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use runyard_consensus::{
 
 const ENTRIES: usize = 70;
 
-/// The size of the batch that was under way with `acked` entries acknowledged, as `live` makes it.
+/// Returns the size of the batch that `live` has in flight after `acked` entries were acknowledged.
 fn batch(acked: usize) -> usize {
     (acked + 1 + acked % 3).min(ENTRIES) - acked
 }
@@ -51,7 +51,8 @@ fn f1_a_power_cut_at_every_disk_operation() {
     }
 }
 
-/// A leader, one that hears it, and one that hears nobody: what is acknowledged is with the first two.
+/// Returns a cluster with a leader, a connected follower and an isolated follower. Only the first
+/// two hold the acknowledged entries.
 fn two_of_three() -> (Net, [usize; 3]) {
     let mut net = Net::new(1, 0);
     net.rounds_until("an election", |net| net.leader().is_some());
@@ -61,7 +62,8 @@ fn two_of_three() -> (Net, [usize; 3]) {
     (net, roles)
 }
 
-/// One of the two comes back from its power cut, and then the other one is gone: all that was acknowledged is with who is left.
+/// One of the two connected peers restarts after a power failure, and then the other is killed. The
+/// survivors must still have every acknowledged entry.
 #[test]
 fn f1_a_power_cut_at_every_disk_operation_of_a_leader_and_of_who_follows() {
     const COUNT: u64 = 24;
@@ -86,7 +88,8 @@ fn f1_a_power_cut_at_every_disk_operation_of_a_leader_and_of_who_follows() {
                 net.kill(other);
                 net.cut.clear();
                 net.rounds_until("an election", |net| net.leader().is_some());
-                // With an entry of its own term a leader knows what was committed before.
+                // A leader learns what was committed earlier by committing an entry in its own
+                // term.
                 net.propose(COUNT..COUNT + 1);
                 net.rounds_until("an answer", |net| net.acked.contains(&COUNT));
                 net.settle();
@@ -97,13 +100,13 @@ fn f1_a_power_cut_at_every_disk_operation_of_a_leader_and_of_who_follows() {
     }
 }
 
-/// A disk with some entries acknowledged and one batch written but not synced.
+/// Returns a disk with some acknowledged entries and one batch that is written but not synced.
 fn unsynced_batch() -> (SimDisk, usize) {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let mut peer = start(&disk).expect("started");
     propose(&mut peer, 0..5).expect("works");
-    // The write is the next operation, the sync the one after it.
+    // The next operation is the write, and the one after it is the sync.
     disk.fail(disk.operations() + 1, DiskFault::PowerCut);
     propose(&mut peer, 5..8).expect_err("the power goes at the sync");
     (disk, 5)
@@ -168,8 +171,8 @@ fn f3_the_last_segments_name_is_durable_even_if_nothing_syncs_the_directory_afte
     found(&disk).expect("founded");
     let settings = || RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
     let mut peer = start_with(&disk, settings()).expect("started");
-    // With no room for another reserve, the log's own step to the next segment is the last
-    // change of a name: no later sync of the directory can hide that its own is missing.
+    // Without space for another reserve, the segment rotation is the last directory change. No
+    // later directory sync can then hide a missing sync in the rotation.
     disk.set_capacity(Some(disk.used()));
     let mut acked = 0;
     loop {
@@ -205,8 +208,8 @@ fn f4_an_io_error_at_any_operation_stops_the_peer_and_loses_nothing() {
         disk.fail(operation, DiskFault::Io);
         let (acked, result) = live(&disk, ENTRIES);
         assert!(result.is_err(), "operation {operation} failed and was noticed");
-        // The process is gone, the machine goes on: what the failed sync was to save can still be
-        // read, and is not on the disk. The next life must not take it for durable.
+        // The process has exited but the machine is still up, so the data of the failed sync is
+        // readable although not on disk. The next incarnation must not treat it as durable.
         let peer = start(&disk).unwrap_or_else(|error| panic!("operation {operation}: {error}"));
         let what = format!("I/O error at operation {operation}");
         let present = assert_prefix(&peer.machine().entries, &what);
@@ -233,7 +236,8 @@ fn a_retried_start_counts_up_and_repeats_nothing() {
     }
 }
 
-/// Each segment repeats what the older ones say, which go one day: also one that a power cut left without a record.
+/// Each segment must repeat the metadata of older ones, which are eventually deleted. This includes
+/// a segment that a power failure left without a record.
 #[test]
 fn a_log_needs_no_older_segment_wherever_the_power_went() {
     for operation in 0.. {

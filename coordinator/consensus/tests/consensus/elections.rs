@@ -1,9 +1,9 @@
-//! How a lost leader is replaced.
+//! Tests of leader election, failover and leadership transfer.
 
 use crate::common::net::Net;
 use runyard_consensus::RaftInput;
 
-/// A group of three that has a leader, all of whom have heard it.
+/// Returns a cluster of three in which all peers know the leader, and the leader's position.
 fn led() -> (Net, usize) {
     let mut net = Net::new(1, 0);
     net.rounds_until("an election", |net| net.leader().is_some());
@@ -15,7 +15,7 @@ fn led() -> (Net, usize) {
 #[test]
 fn f12_a_lost_leader_is_replaced_by_one_election() {
     let (mut net, _) = led();
-    // Two that stood for election at the same moment would need another one.
+    // If two peers campaigned at the same time, a second election would be needed.
     for turn in 0..40 {
         let dead = net.leader().expect("one leads");
         let term = net.peer(dead).status().term;
@@ -36,7 +36,7 @@ fn f12_a_leader_whose_process_has_ended_is_not_waited_for() {
     for who in (0..3).filter(|who| *who != dead) {
         net.step(who, RaftInput::Gone(id));
     }
-    // An election takes four rounds. The leader's silence alone would tell after eight.
+    // An election takes four rounds. The election timeout alone would take eight to expire.
     for _ in 0..7 {
         net.round();
     }
@@ -62,7 +62,8 @@ fn a_leader_that_lives_outlives_the_rumour_of_its_end() {
 fn followers_get_used_to_a_leader_that_pauses() {
     let (mut net, leader) = led();
     let term = net.peer(leader).status().term;
-    // Each silence is longer than the one before, as on a host that gets busier; none is the leader's end.
+    // Each pause is longer than the last, as on a host under growing load, but the leader always
+    // comes back.
     for silence in [5, 7, 10, 14, 18] {
         for _ in 0..3 {
             for _ in 0..silence {
@@ -80,7 +81,7 @@ fn followers_get_used_to_a_leader_that_pauses() {
 
 #[test]
 fn a_leader_that_is_to_go_finds_its_successor_at_any_moment() {
-    // In one of these moments it has just begun to count anew who is there.
+    // At one of these ticks, the leader has just reset its record of which peers are active.
     for ticks in 0..=6 {
         let (mut net, leader) = led();
         for _ in 0..ticks {
@@ -91,7 +92,7 @@ fn a_leader_that_is_to_go_finds_its_successor_at_any_moment() {
     }
 }
 
-/// Asks the leader to hand over, again and again, as the server does.
+/// Repeatedly asks the leader to transfer leadership, as the server does.
 fn hand_over(net: &mut Net, leader: usize) {
     for _ in 0..200 {
         if net.leader() != Some(leader) {
@@ -112,7 +113,7 @@ fn the_peer_that_is_named_takes_over_though_another_was_asked_just_before() {
         net.step(leader, RaftInput::HandOverTo(ids[other]));
         net.step(leader, RaftInput::HandOverTo(ids[named]));
         net.rounds_until("the named leader", |net| net.leader() == Some(named));
-        // To one that is away it is not handed over, nor to another in its place.
+        // Leadership is not transferred to a peer that is down, nor to another peer instead.
         net.settle();
         net.kill(other);
         net.step(named, RaftInput::HandOverTo(ids[other]));
@@ -123,7 +124,7 @@ fn the_peer_that_is_named_takes_over_though_another_was_asked_just_before() {
     }
 }
 
-/// Its clock is wrong, as the server finds.
+/// The server makes a peer abstain when it detects that the peer's clock is wrong.
 #[test]
 fn f21_one_that_abstains_votes_and_neither_stands_nor_takes_over() {
     let (mut net, mut leader) = led();
@@ -131,11 +132,11 @@ fn f21_one_that_abstains_votes_and_neither_stands_nor_takes_over() {
     net.step(odd, RaftInput::Abstain(true));
     for turn in 0..10 {
         if turn % 2 == 0 {
-            // It may be asked first, and is not asked for ever.
+            // The abstaining peer may be chosen first, but the leader then tries another.
             hand_over(&mut net, leader);
         } else {
             net.kill(leader);
-            // The vote of the one that abstains is needed.
+            // The abstaining peer's vote is needed for a majority.
             net.rounds_until("another leader", |net| net.leader().is_some());
             net.restart(leader);
         }
@@ -143,7 +144,7 @@ fn f21_one_that_abstains_votes_and_neither_stands_nor_takes_over() {
         leader = net.leader().expect("one leads");
         assert_ne!(leader, odd, "turn {turn}");
     }
-    // While it leads, it goes on until another one can.
+    // An abstaining leader remains leader until it transfers leadership.
     net.step(leader, RaftInput::Abstain(true));
     for _ in 0..50 {
         net.round();

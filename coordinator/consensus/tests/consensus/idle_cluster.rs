@@ -1,4 +1,5 @@
-//! A group that nobody asks anything does little. Alone in its process, so that all its threads are this group's.
+//! Tests that an idle cluster wakes up rarely. Runs in its own process, so that all Raft threads
+//! belong to this cluster.
 
 use std::{
     sync::Arc,
@@ -28,8 +29,10 @@ fn each_peer_wakes_up_once_for_a_heartbeat_and_for_no_tick_besides() {
         let handle = start(config, Arc::new(disk), Ledger::default()).expect("started");
         peers.lock().expect("no panic").insert(peer, Arc::new(handle));
     }
-    // A heartbeat in two ticks: the leader wakes up to send it, and both others to find that it has come; 1.5 times a tick. (Over a
-    // network, a thread that carries it wakes up as well.) Were there ticks besides, it would be 3. On a busy machine there are fewer, unless it comes to elections; those are over some time.
+    // There is one heartbeat every two ticks. The leader wakes up to send it and each follower
+    // wakes up to check that it arrived, which makes 1.5 wakeups per tick. Over a network, a
+    // transport thread would wake up too. Waking on every tick would make 3. A busy machine has
+    // fewer wakeups, except during elections, which eventually end.
     let tick = RaftConfig::new(dir(), crate::common::GROUP, PEERS[0]).tick;
     let quiet = (0..60).any(|_| {
         let (before, begun) = (switches(), Instant::now());
@@ -38,7 +41,7 @@ fn each_peer_wakes_up_once_for_a_heartbeat_and_for_no_tick_besides() {
         (switches() - before) as f64 / ticks < 1.9
     });
     assert!(quiet, "it has no rest");
-    // They hold each other by their wires.
+    // Break the reference cycle that the peers form through their transports.
     let peers = std::mem::take(&mut *peers.lock().expect("no panic"));
     drop(peers);
 }

@@ -1,5 +1,5 @@
-//! A group of one that nobody asks anything does nothing. Alone in its process, so that all its
-//! threads are this peer's.
+//! Tests that an idle single-node cluster never wakes up. Runs in its own process, so that all Raft
+//! threads belong to this peer.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,8 +19,8 @@ fn a_group_of_one_sleeps_until_it_is_asked() {
     let (answer, answered) = std::sync::mpsc::channel();
     handle.propose(entry(0), Box::new(move |reply| answer.send(reply).expect("waited for")));
     answered.recv().expect("answered").expect("accepted");
-    // Whatever follows from the last reply, on however slow a disk, is over some time. Then there is half a second
-    // without a wakeup; were there ticks, each would have five.
+    // Work triggered by the last reply eventually finishes, however slow the disk. After that, half
+    // a second must pass without a wakeup. With ticks, each such interval would have five.
     let quiet = (0..120).any(|_| {
         let before = switches();
         std::thread::sleep(Duration::from_millis(500));

@@ -1,4 +1,4 @@
-//! kill -9 of a real process in the middle of its writes (F1 on real files).
+//! Kills a real process with `kill -9` while it is writing (F1 on real files).
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -15,8 +15,8 @@ const DIR: &str = "RUNYARD_TEST_KILL_DIR";
 const WINDOW: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Not a test of its own: the process that is killed. It proposes, and prints what was
-/// acknowledged, until it dies.
+/// Not a test itself, but the child process to be killed. It proposes entries and prints each
+/// acknowledgement until it dies.
 #[test]
 fn child() {
     let Some(dir) = std::env::var_os(DIR).map(PathBuf::from) else { return };
@@ -68,7 +68,7 @@ fn f1_kill_9_of_a_real_process_loses_nothing_acknowledged() {
             }
         }
         child.kill().expect("kill -9");
-        // What it still said before it died counts as well.
+        // Also count the acknowledgements that the child printed just before it died.
         for line in lines.map_while(Result::ok) {
             if let Some(number) = line.strip_prefix("acked ").and_then(|n| n.parse().ok()) {
                 acked = number;

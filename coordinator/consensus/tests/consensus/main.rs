@@ -1,4 +1,4 @@
-//! Integration tests of the raft library, on simulated and real disks.
+//! Integration tests of the consensus crate, on simulated and real disks.
 
 mod background_io;
 mod cluster_threads;

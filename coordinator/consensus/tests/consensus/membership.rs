@@ -1,18 +1,19 @@
-//! Groups that grow, shrink and fall apart.
+//! Tests of membership changes and network partitions.
 
 use std::collections::BTreeSet;
 
 use crate::common::net::{Net, PEERS};
 use runyard_consensus::{MembershipChange, PeerId, ProposeError, RaftInput, RaftRole, ReadError};
 
-/// A group of one that has grown to these, with some entries from before.
+/// Returns a cluster that started with one peer and some entries, and has grown to `peers`.
 fn grown(peers: &[PeerId], seed: u64) -> Net {
     let mut net = Net::of(&peers[..1], seed, 0);
     net.propose(0..50);
     for (number, id) in peers.iter().enumerate().skip(1) {
         net.enter(*id, &peers[..1]);
         net.change(10_000 + number as u64, MembershipChange::Add(*id));
-        // Entries go on meanwhile: a learner has to keep up with them. The second one waits for the third.
+        // Keep proposing, so that the learner has to keep up. The second peer is promoted only
+        // together with the third.
         let count = if number == 1 { 1 } else { number + 1 };
         let mut next = 1_000 * number as u64;
         while voters(&net).len() < count {
@@ -37,7 +38,7 @@ fn a_group_grows_from_one_to_three_to_five_and_shrinks_again() {
     assert!(net.trace.iter().any(|line| line.contains("took snapshot")), "{:?}", net.received);
     net.settle();
     assert_eq!(voters(&net), PEERS.into());
-    // Any two of five may go.
+    // A cluster of five tolerates the loss of any two peers.
     for dead in [0, 1] {
         net.kill(dead);
     }
@@ -51,21 +52,21 @@ fn a_group_grows_from_one_to_three_to_five_and_shrinks_again() {
     for (number, id) in PEERS.iter().enumerate().take(4) {
         let leader = net.leader().expect("one leads");
         if net.members[leader].id == *id {
-            // The last one that votes needs somebody to leave that to.
+            // The last voter needs another voter to transfer leadership to.
             net.step(leader, RaftInput::AllowTwo(true));
             net.rounds_until("another one that votes", |net| voters(net).len() > 1);
             net.step(leader, RaftInput::HandOver);
             net.rounds_until("another leads", |net| net.leader().is_some_and(|who| who != leader));
         }
         net.change(30_000 + number as u64, MembershipChange::Remove(*id));
-        // Its disk is thrown away.
+        // The removed peer is shut down for good.
         let gone = net.members.iter().position(|member| member.id == *id).expect("a member");
         net.members[gone].peer = None;
     }
     assert_eq!(voters(&net), [PEERS[4]].into());
     net.propose(40_000..40_010);
     assert!((40_000..40_010).all(|id| net.acked.contains(&id)), "alone it goes on");
-    // And whoever is alone leads again at its start, without a tick.
+    // A sole member becomes leader again at startup, without a tick.
     net.kill(4);
     net.restart(4);
     net.step(4, RaftInput::Read { id: 1 });
@@ -91,7 +92,8 @@ fn f18_a_learner_votes_only_after_it_has_kept_up() {
     net.rounds_until("its promotion", |net| voters(net).len() == 2);
 }
 
-/// Goes on for so many rounds, in each of which something is acknowledged, and never has two that vote.
+/// Proposes one entry per round, and asserts that all are acknowledged and that the cluster does
+/// not have exactly two voters.
 fn go_on(net: &mut Net, from: u64, rounds: u64) {
     net.propose(from..from + rounds);
     for _ in 0..5 {
@@ -106,7 +108,7 @@ fn f18_on_its_way_to_three_and_back_a_group_can_lose_whoever_does_not_lead() {
     let mut net = Net::of(&PEERS[..1], 2, 0);
     net.enter(PEERS[1], &PEERS[..1]);
     net.change(1, MembershipChange::Add(PEERS[1]));
-    // It has kept up for long enough, and is lost before there is a third.
+    // The learner keeps up for long enough, then dies before a third peer joins.
     go_on(&mut net, 1_000, 300);
     net.kill(1);
     go_on(&mut net, 2_000, 50);
@@ -138,7 +140,7 @@ fn f18_on_its_way_to_three_and_back_a_group_can_lose_whoever_does_not_lead() {
 fn f18_changes_go_one_at_a_time_and_impossible_ones_are_refused() {
     let mut net = grown(&PEERS[..3], 5);
     net.settle();
-    // The votes of both came by two changes.
+    // Promoting the two learners took two changes (joint consensus), so let them settle.
     for _ in 0..60 {
         net.round();
     }
@@ -180,14 +182,14 @@ fn f18_whoever_starts_again_knows_the_members_from_its_own_disk() {
     net.propose(0..10);
     net.enter(PEERS[3], &PEERS[..3]);
     net.change(100, MembershipChange::Add(PEERS[3]));
-    // Nothing is written any more that would carry the news along.
+    // No further entry is written that would persist the commit index as a side effect.
     for _ in 0..5 {
         net.round();
     }
     for who in 0..3 {
         net.kill(who);
         net.restart(who);
-        // It hears nobody yet.
+        // The peer has not received any message yet.
         net.step(who, RaftInput::Tick);
         let members = net.peer(who).status().members;
         assert!(members.has(PEERS[3]), "peer {who} takes the group for an older one: {members:?}");
@@ -260,7 +262,8 @@ fn f18_membership_changes_while_peers_crash_and_messages_are_lost() {
             net.enter(*id, &PEERS[..1]);
             net.change(10_000 + number as u64, MembershipChange::Add(*id));
             for turn in 0..12 {
-                // Whoever leads falls in the middle of it; alone, it is the only one who can come back.
+                // Kill the leader in the middle of the change. If it is the only voter, no other
+                // peer can take over.
                 let dead = net.leader().unwrap_or(0);
                 net.kill(dead);
                 for _ in 0..net.numbers.below(40) {
@@ -272,7 +275,7 @@ fn f18_membership_changes_while_peers_crash_and_messages_are_lost() {
                 net.propose(first..first + 10);
                 assert_one_leader_a_term(&net);
             }
-            // The second one waits for the third.
+            // The second peer is promoted only together with the third.
             if number > 1 {
                 net.rounds_until("its vote", |net| voters(net).contains(id));
             }

@@ -1,4 +1,5 @@
-//! Groups that begin anew: from a saved state, or from what one peer has when all others are lost.
+//! Tests of disaster recovery: bootstrapping a cluster from a saved state, or from one peer's data
+//! when all others are lost.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ fn remains(disk: &SimDisk, who: usize) -> Result<RecoveredPeer<Ledger>, StartErr
     salvage(config(&dir(), PEERS[who]), Arc::new(disk.clone()), Ledger::default())
 }
 
-/// A group of three, all of which is lost but the last one's disk; and what was acknowledged.
+/// Returns a cluster of three whose peers are all down, the follower to recover from, and the
+/// number of acknowledged entries.
 fn lost(seed: u64) -> (Net, usize, usize) {
     let mut net = Net::new(seed, 0);
     net.propose(0..70);
@@ -107,7 +109,7 @@ fn f1_what_a_power_cut_broke_off_can_be_begun_again() {
         for plan in [CrashMode::KeepNothing, CrashMode::KeepAll, CrashMode::Seeded(operation)] {
             let what = format!("cut at operation {operation}, {plan:?}");
             let left = cut.crash(&plan);
-            // Its log may be whole, and whoever wanted it not know that.
+            // The WAL may be complete although the caller saw an error.
             made += usize::from(matches!(begin(&left), Err(StartError::NotEmpty { .. })));
             discard_unstarted(&dir(), &left).unwrap_or_else(|error| panic!("{what}: {error}"));
             begin(&left).unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -141,7 +143,7 @@ fn a_saved_state_is_the_beginning_of_a_group_of_one() {
     assert!(matches!(again, Err(StartError::NotEmpty { .. })), "{again:?}");
     let after = start(&disk.crash(&CrashMode::KeepNothing)).expect("all of it is durable");
     assert_eq!((after.identity().group, after.machine().entries.len()), (GROUP, 30));
-    // Through snapshots and segments of its own.
+    // Write enough for the peer to take its own snapshots and rotate segments.
     for next in (30..150).step_by(10) {
         let mut peer = start(&disk).expect("started");
         propose(&mut peer, next..next + 10).expect("works");

@@ -1,4 +1,4 @@
-//! Three peers on one thread, with a network that loses messages.
+//! Replication tests with three peers on one thread and a lossy network.
 
 use crate::common::{dir, net::Net};
 use runyard_consensus::{ProposeError, RaftInput, RaftRole, sim::CrashMode};
@@ -32,13 +32,14 @@ fn f12_leaders_die_and_come_back_and_nothing_acknowledged_is_lost() {
     }
 }
 
-/// A peer that is back, and whom the others can help by a snapshot only.
+/// Returns a cluster and a restarted peer that can catch up only from a snapshot.
 fn one_behind() -> (Net, usize) {
     let mut net = Net::new(3, 0);
     net.rounds_until("an election", |net| net.leader().is_some());
     let away = (0..3).find(|who| Some(*who) != net.leader()).expect("three");
     net.kill(away);
-    // More than two snapshots' worth: the leader has forgotten the entries in between.
+    // Propose more than two snapshot intervals, so that the leader compacts the entries that the
+    // peer needs.
     net.propose(0..100);
     net.restart(away);
     (net, away)
@@ -52,7 +53,7 @@ fn a_peer_that_was_away_for_long_gets_a_snapshot() {
     net.propose(100..110);
     net.settle();
     assert_eq!(net.acked.len(), 110);
-    // And it can start from what it received.
+    // The peer can also restart from the received snapshot.
     net.kill(away);
     net.restart(away);
     net.settle();
@@ -91,10 +92,10 @@ fn f5_a_snapshot_that_has_rotted_is_taken_anew_for_whoever_needs_it() {
         net.rot_snapshot(who);
     }
     net.restart(away);
-    // Nothing more is proposed, so no other snapshot is due.
+    // Nothing more is proposed, so no regular snapshot is due.
     net.settle();
     assert!(net.trace.iter().any(|line| line.contains("took snapshot")));
-    // What was saved anew is good to start from.
+    // The leader can restart from the snapshot that it saved again.
     let leader = net.leader().expect("one leads");
     net.kill(leader);
     net.restart(leader);
@@ -105,7 +106,8 @@ fn f5_a_snapshot_that_has_rotted_is_taken_anew_for_whoever_needs_it() {
 #[test]
 fn a_peer_that_once_received_a_snapshot_starts_after_many_of_its_own() {
     let mut met = 0;
-    // So many entries before it is away: the segment ends so much sooner after the snapshot.
+    // Vary the number of entries before the peer goes down, which shifts where the segment ends
+    // relative to the snapshot.
     for before in [10, 20, 30, 40, 50] {
         let mut net = Net::new(5, 0);
         net.rounds_until("an election", |net| net.leader().is_some());
@@ -117,15 +119,15 @@ fn a_peer_that_once_received_a_snapshot_starts_after_many_of_its_own() {
         net.settle();
         let received = net.received.expect("it took a snapshot");
         let (_, last) = net.segments(away);
-        // Segments repeat the mark of what was received. At some time the first one that is left does,
-        // and its entries begin long behind it.
+        // Each segment repeats the received snapshot's metadata. Eventually the oldest remaining
+        // segment holds such a repeat, and its entries start long after the snapshot.
         let mut is_repeated = false;
         for round in 2_000..2_030 {
             net.propose(round * 10..round * 10 + 4);
             net.settle();
             let (first, _) = net.segments(away);
             let bytes = net.members[away].disk.bytes(&dir().join(&first)).expect("it is there");
-            // Of each sector the first byte is no payload.
+            // Drop the first byte of each sector before searching for the digest.
             let bytes: Vec<u8> = bytes.chunks(512).flat_map(|s| s[1..].to_vec()).collect();
             is_repeated |= first > last && bytes.windows(32).any(|found| found == received);
             net.kill(away);
@@ -147,7 +149,7 @@ fn a_peer_stands_for_election_right_after_it_received_a_snapshot() {
     net.restart(away);
     let took = |net: &Net| net.trace.iter().any(|line| line.contains("took snapshot"));
     net.rounds_until("a snapshot", took);
-    // The leader dies at that moment: before one more entry.
+    // Kill the leader now, before it sends another entry.
     let dead = net.leader().expect("it sent it");
     net.kill(dead);
     net.in_flight.clear();
@@ -163,7 +165,7 @@ fn a_peer_stands_for_election_right_after_it_received_a_snapshot() {
 
 #[test]
 fn others_hear_of_a_change_by_the_next_one_or_when_the_leader_is_to_tell() {
-    /// Lets all that is said arrive, but no time pass.
+    /// Delivers all messages without advancing time.
     fn talk(net: &mut Net) {
         while !net.in_flight.is_empty() {
             for (_, envelope) in std::mem::take(&mut net.in_flight) {
@@ -253,7 +255,7 @@ fn a37_garbled_large_and_foreign_messages_are_dropped() {
     let peer = net.peer(0);
     let before = peer.status();
     let mut nested = Vec::new();
-    // A message field nested in itself far deeper than any real message.
+    // A message field nested in itself, far deeper than in any real message.
     for _ in 0..2_000 {
         let mut outer = vec![0x4a];
         let mut length = nested.len();
@@ -265,7 +267,7 @@ fn a37_garbled_large_and_foreign_messages_are_dropped() {
         outer.extend_from_slice(&nested);
         nested = outer;
     }
-    // Groups (wire types 3 and 4), nested.
+    // Deeply nested protobuf groups (wire types 3 and 4).
     let groups = vec![0x0b; 100_000];
     for bytes in [vec![], vec![0xff; 100], vec![0; 5 << 20], nested, groups] {
         let effects = peer.step([RaftInput::Message(bytes)]).expect("works");

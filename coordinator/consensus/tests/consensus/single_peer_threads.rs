@@ -1,4 +1,4 @@
-//! The threads around the core, on real files and on the simulated disk.
+//! Tests of a single peer with its threads, on real files and on the simulated disk.
 
 use std::{
     io,
@@ -58,7 +58,7 @@ fn until(
     }
 }
 
-/// Waits until the next segment is made, to the durability of its name.
+/// Waits until the reserve segment exists and its directory entry is durable.
 fn await_reserve(disk: &SimDisk) {
     let (deadline, path) = (Instant::now() + PATIENCE, dir().join("reserve.log"));
     while disk.crash(&CrashMode::KeepNothing).bytes(&path).is_err() {
@@ -78,7 +78,7 @@ fn a_group_of_one_serves_and_remembers() {
         assert_eq!(before, round * 100);
         for number in before..before + 100 {
             assert_eq!(propose(&handle, entry(number)), Ok(number + 1));
-            // Whoever has the reply sees the effect.
+            // A caller that has the reply must see its effect.
             assert_eq!(published.lock().expect("no panic").len(), number + 1);
         }
         let status = handle.status();
@@ -114,7 +114,7 @@ fn many_proposers_at_once_share_syncs_and_all_are_answered() {
     handle.shutdown();
 }
 
-/// A disk on which a new segment takes its time.
+/// A disk on which allocating a segment is slow.
 #[derive(Debug)]
 struct SlowReserve(SimDisk);
 
@@ -156,8 +156,8 @@ fn proposals_of_all_sizes_wait_for_the_next_segment_and_keep_their_order() {
     let (handle, published) = run(config(&dir(), PEER), disk).expect("started");
     assert!(handle.wait_ready(PATIENCE));
     let (answer, answers) = mpsc::channel();
-    // A segment takes some forty of these, and is full long before the next one is there. One
-    // after the other, so that each finds those before it waiting.
+    // A segment holds about forty entries and fills up long before the next is allocated. Propose
+    // them one at a time, so that each queues behind the earlier ones.
     for number in 0..600 {
         let answer = answer.clone();
         handle.propose(entry(number), Box::new(move |r| answer.send(r).expect("waited for")));
@@ -211,14 +211,14 @@ fn an_answer_within_a_step_may_stop_its_peer() {
     let disk = Arc::new(SimDisk::new());
     init(&dir(), disk.as_ref(), &founding(PEER, &[PEER, PeerId(8), PeerId(9)])).expect("founded");
     let own = std::thread::current().id();
-    // A step that this thread begins must find the core free, which it is nearly always.
+    // The step runs on this thread only if the core is idle, which it nearly always is.
     let ended_here = (0..100).any(|_| {
         let config = RaftConfig { tick: PATIENCE, ..config(&dir(), PEER) };
         let handle = Arc::new(run(config, disk.clone()).expect("the directory is free").0);
         assert!(handle.wait_ready(PATIENCE));
         let last = handle.clone();
         let (ended, has_ended) = mpsc::channel();
-        // Whoever follows refuses at once.
+        // A follower rejects the proposal immediately.
         let done = Box::new(move |_| {
             last.shutdown();
             ended.send(std::thread::current().id()).expect("waited for");
@@ -255,8 +255,8 @@ fn too_large_and_too_many_are_refused_at_once() {
         let bytes = data.len();
         assert_eq!(propose(&handle, data), Err(ProposeError::TooLarge { bytes, limit }));
     }
-    // A reply that is not taken holds its proposal's place no longer than it takes to say it; a
-    // callback that waits holds the apply thread, so that the others pile up.
+    // A proposal's slot is released as soon as its reply is delivered. Block the apply thread in a
+    // callback, so that the other proposals pile up.
     let (go, gate) = mpsc::channel::<()>();
     let (answer, answers) = mpsc::channel();
     handle.propose(vec![1], Box::new(move |_| gate.recv().expect("opened")));
@@ -290,7 +290,8 @@ fn f4_a_failed_sync_calls_the_hook_once_and_acknowledges_nothing() {
     let (handle, _) = run(config, Arc::new(disk.clone())).expect("started");
     assert!(handle.wait_ready(PATIENCE));
     propose(&handle, entry(0)).expect("accepted");
-    // Nobody else is at the disk then: the next operations are those of the next entry.
+    // Once the reserve exists, nothing else uses the disk, so the next operations belong to the
+    // next entry.
     await_reserve(&disk);
     disk.fail(disk.operations() + 1, DiskFault::Io);
     assert_eq!(propose(&handle, entry(1)), Err(ProposeError::Stopped));
@@ -321,12 +322,12 @@ fn f8_a_full_disk_is_reserve_then_read_only_and_heals_without_a_restart() {
             Err(other) => panic!("{other}"),
         }
         if !in_reserve && disk.bytes(&second).is_ok() {
-            // Almost all of the segment is left, so that the state is met for certain.
+            // Almost the whole segment is still free, so this state is certain to be observed.
             until(&handle, "the reserve", |status| status.disk == DiskState::Reserve);
             in_reserve = true;
         }
     }
-    // Entries of 100 bytes and of none take the same room: one sector.
+    // A 100-byte entry takes the same space as an empty one: one sector.
     until(&handle, "the reserve's end", |status| status.disk == DiskState::ReadOnly);
     assert!(in_reserve && acked > 60, "{acked}");
     disk.set_capacity(None);
@@ -337,7 +338,7 @@ fn f8_a_full_disk_is_reserve_then_read_only_and_heals_without_a_restart() {
 
 #[test]
 fn entries_are_applied_and_answered_while_a_snapshot_is_written() {
-    /// Counts entries. Its state becomes bytes when the test lets it.
+    /// A state machine that counts entries. Its serializer blocks until the test releases it.
     struct Held {
         count: usize,
         begun: mpsc::Sender<()>,
@@ -381,7 +382,7 @@ fn entries_are_applied_and_answered_while_a_snapshot_is_written() {
     go.send(()).expect("waited for");
     until(&handle, "the snapshot", |status| status.snapshot_index > 0);
     handle.shutdown();
-    // It has the state of when it was begun, and the log has the rest.
+    // The snapshot holds the state at the time of capture, and the WAL holds the rest.
     let handle = start(settings(), Arc::new(disk), machine()).expect("started");
     assert!(handle.wait_ready(PATIENCE));
     assert_eq!(propose(&handle, entry(200)), Ok(201));

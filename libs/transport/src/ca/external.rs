@@ -1,4 +1,4 @@
-//! Authorities that operators have already: whether a group can have one as its own.
+//! Validates an operator's existing CA for use as the cluster's CA.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -14,12 +14,12 @@ use super::{Ca, CaError, since_epoch};
 use crate::pem::{self, PemError};
 use crate::{PinError, TlsIdentity, provider};
 
-/// An authority has to be good for so long still.
+/// Minimum remaining validity of an external CA.
 const REMAINING_VALIDITY_MIN: Duration = Duration::from_secs(90 * 86_400);
-/// What turns any private key of OpenSSL into the form that is read here.
+/// Hint for converting any OpenSSL private key to the supported format.
 const CONVERT: &str = "`openssl pkcs8 -topk8 -nocrypt -in KEY -out NEW` turns it into one that is";
 
-/// Why an authority can't be a group's. Each says what would do.
+/// The reason that an external CA cannot be used as the cluster's CA. Each message suggests a fix.
 #[derive(Debug, thiserror::Error)]
 pub enum ExternalCaError {
     #[error("the certificates cannot be read")]
@@ -56,7 +56,8 @@ pub enum ExternalCaError {
         "the name `{subject}` has parts that cannot be written again, such as two of one kind; have an authority made below it whose name is a common name alone"
     )]
     Name { subject: String },
-    /// Its name constraints, mostly.
+    /// Server certificates signed by the CA would fail verification, usually because of its name
+    /// constraints.
     #[error(
         "servers whose certificate `{subject}` signs would not be trusted; if it has name constraints, they have to permit `runyard`, all below that, and the hosts"
     )]
@@ -70,12 +71,12 @@ pub enum ExternalCaError {
 }
 
 impl Ca {
-    /// The authority whose certificate is in `certificates` and whose key is `key`, both PEM. The certificates of those
-    /// above it may be there too, and are shown to clients then.
+    /// Loads an external CA from PEM `certificates` and a PEM `key`. `certificates` may also
+    /// contain the CA's issuers, which are then presented to clients.
     ///
     /// # Errors
     ///
-    /// If a group could not go by it.
+    /// Fails if the CA is not usable for a cluster.
     pub fn given(certificates: &str, key: &str, now: SystemTime) -> Result<Self, ExternalCaError> {
         let key = read_key(key)?;
         let mut others = pem::certificates(certificates).map_err(ExternalCaError::Certificates)?;
@@ -116,7 +117,7 @@ impl Ca {
         Ok(ca)
     }
 
-    /// What it signs must name it as it names itself.
+    /// Checks that the issuer name in issued certificates is byte for byte the CA's subject name.
     fn check_name(&self) -> Result<(), ExternalCaError> {
         let leaf = self.issue_server(&[], SystemTime::now())?;
         let (leaf, own) = (parse(&leaf.chain[0])?, parse(&self.certificate)?);
@@ -127,13 +128,13 @@ impl Ca {
     }
 }
 
-/// Whether a certificate says for what names those below it may sign.
+/// Returns whether a certificate has name constraints.
 pub(super) fn is_constrained(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_ok_and(|one| !matches!(one.name_constraints(), Ok(None)))
 }
 
-/// Whether clients would take the server for one of the group: those who know the authority, and those who know the
-/// topmost one above it.
+/// Checks that `server` is accepted both by clients that trust the CA and by clients that trust the
+/// top of its chain.
 pub(super) fn trusts(ca: &Ca, server: &TlsIdentity, now: SystemTime) -> Result<(), rustls::Error> {
     trusts_below(&ca.certificate, server, now)?;
     ca.above.last().map_or(Ok(()), |top| trusts_below(top, server, now))
@@ -179,12 +180,13 @@ pub(super) fn subject(certificate: &CertificateDer<'_>) -> String {
     parse(certificate).map(|one| one.subject().to_string()).unwrap_or_default()
 }
 
-/// Whether it signed itself.
+/// Returns whether a certificate is self-issued.
 pub(super) fn is_root(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_ok_and(|one| one.subject().as_raw() == one.issuer().as_raw())
 }
 
-/// `own`, who signed it, who signed that one, and so on, until `others` are used up.
+/// Orders the chain: `own`, its issuer, that certificate's issuer and so on. Fails unless all of
+/// `others` are used.
 fn order(
     own: CertificateDer<'static>,
     mut others: Vec<CertificateDer<'static>>,
@@ -210,7 +212,7 @@ fn order(
     Ok(chain)
 }
 
-/// Whether a certificate is an authority's at `now`, with so many authorities between it and what the group signs.
+/// Checks that `certificate` is a valid CA at `now` and allows `below` intermediate CAs beneath it.
 fn check(
     certificate: &X509Certificate<'_>,
     below: u32,
@@ -255,7 +257,7 @@ mod tests {
         std::time::UNIX_EPOCH + Duration::from_secs(1_800_000_000)
     }
 
-    /// An authority as an operator makes it, but for what `change` does to it.
+    /// Returns the parameters of a typical external CA, modified by `change`.
     fn params(name: &str, change: impl FnOnce(&mut CertificateParams)) -> CertificateParams {
         let mut params = super::super::params(name, now(), Duration::from_secs(400 * 86_400));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -264,7 +266,7 @@ mod tests {
         params
     }
 
-    /// Its certificate and its key, as PEM, if it signed itself.
+    /// Returns the PEM certificate and key of a self-signed CA.
     fn root(change: impl FnOnce(&mut CertificateParams)) -> (String, String) {
         let key = KeyPair::generate().expect("a key");
         let certificate = params("root", change).self_signed(&key).expect("signed");
@@ -346,7 +348,7 @@ mod tests {
         assert_eq!((again.above.len(), again.pin()), (1, ca.pin()));
         let short = given(&chain(0, &[0, 1])).expect_err("too short").to_string();
         assert!(short.contains("CN=middle") && short.contains("allows 0"), "{short}");
-        // The topmost allows one below itself, and there are two.
+        // The root allows one intermediate CA, but there are two.
         let short = given(&chain(1, &[0, 1, 2])).expect_err("too short").to_string();
         assert!(short.contains("CN=top") && short.contains("there are 2"), "{short}");
         let gap = given(&chain(1, &[0, 2])).expect_err("one is missing").to_string();

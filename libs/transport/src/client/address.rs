@@ -1,10 +1,10 @@
-//! `host`, `host:port`, `[::1]:port`.
+//! Parses server addresses: `host`, `host:port` or `[::1]:port`.
 
 use std::fmt;
 
 use super::{DEFAULT_PORT, DialError};
 
-/// Where to dial.
+/// A host and port to connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DialAddress {
     host: String,
@@ -12,8 +12,8 @@ pub(super) struct DialAddress {
 }
 
 impl DialAddress {
-    /// Parses an address; a leading `https://` and a trailing `/` are taken off, because people
-    /// paste what the browser shows.
+    /// Parses an address. A leading `https://` and a trailing `/` are stripped, because users paste
+    /// URLs from the browser.
     pub(super) fn parse(text: &str) -> Result<Self, DialError> {
         let bad = |reason| DialError::Address {
             address: text.chars().take(120).flat_map(char::escape_default).collect(),
@@ -47,12 +47,12 @@ impl DialAddress {
         Ok(Self { host: host.into(), port })
     }
 
-    /// Whether the host is written as a name, and not as an address.
+    /// Returns whether the host is a DNS name rather than an IP address.
     pub(super) fn is_name(&self) -> bool {
         self.host.parse::<std::net::IpAddr>().is_err()
     }
 
-    /// Whether nobody else could be meant.
+    /// Returns whether the host is `localhost` or a loopback address.
     pub(super) fn is_this_host(&self) -> bool {
         let address = self.host.parse::<std::net::IpAddr>();
         address.map_or(self.host == "localhost", |address| address.is_loopback())

@@ -1,4 +1,4 @@
-//! The token in each call of a user.
+//! Adds the user's token and other metadata to each request.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use tonic::{Request, Status};
 use crate::RequestKey;
 use crate::token::UserToken;
 
-/// Adds `authorization: Bearer …` to every call. Put it only on channels of a pinned CA.
+/// Adds `authorization: Bearer …` to every request. Use it only on channels with a pinned CA.
 #[derive(Clone)]
 pub struct AuthInterceptor {
     header: Option<MetadataValue<Ascii>>,
@@ -24,28 +24,30 @@ impl fmt::Debug for AuthInterceptor {
 }
 
 impl AuthInterceptor {
-    /// Calls carry `token`.
+    /// Creates an interceptor that sends `token`.
     pub fn new(token: &UserToken) -> Self {
         let mut header: MetadataValue<Ascii> = format!("Bearer {}", token.expose())
             .parse()
             .expect("a token is made of letters, digits and underscores");
-        // Keeps the value out of logs and of the header compression's table.
+        // Keeps the value out of logs and the HPACK compression table.
         header.set_sensitive(true);
         Self { header: Some(header), ..Self::none() }
     }
 
-    /// Calls carry nothing, so that one client type serves agents and those not logged in.
+    /// Creates an interceptor that sends no token, so that agents and unauthenticated users can use
+    /// the same client type.
     pub fn none() -> Self {
         Self { header: None, stale: false, key: None }
     }
 
-    /// Calls say that an old answer will do, so that one comes though no coordinator leads.
+    /// Allows stale reads, so that requests are served even when there is no leader.
     #[must_use]
     pub fn stale(self) -> Self {
         Self { stale: true, ..self }
     }
 
-    /// Calls are tries of one call, which is carried out once.
+    /// Adds an idempotency key, so that all requests count as retries of one operation that is
+    /// executed once.
     #[must_use]
     pub fn keyed(self) -> Self {
         Self { key: Some(RequestKey::generate()), ..self }

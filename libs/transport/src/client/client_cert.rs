@@ -1,4 +1,4 @@
-//! The certificate that a client shows; it can be replaced while channels are open.
+//! The client's TLS certificate, which can be replaced while channels are open.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -22,7 +22,7 @@ impl ClientCertResolver {
         Ok(Self { key: RwLock::new(certified(chain, key)?) })
     }
 
-    /// Handshakes that begin from now on show this.
+    /// Replaces the certificate for all future handshakes.
     pub(super) fn replace(
         &self,
         chain: Vec<CertificateDer<'static>>,
@@ -34,7 +34,7 @@ impl ClientCertResolver {
     }
 }
 
-/// Fails where the key is not that of the chain's first certificate.
+/// Pairs a certificate chain with its key. Fails if the key does not match the first certificate.
 fn certified(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

@@ -1,7 +1,8 @@
-//! What a channel gets its connections from.
+//! The connector that supplies a gRPC channel with connections.
 //!
-//! A channel polls its connector only while a call waits. A dial whose call was given up would stand still, its deadline with
-//! it: it would hold its socket until the next call, and give that one the timeout of long ago. So each dial is a task.
+//! A channel polls its connector only while a request is waiting. If the request were cancelled,
+//! the dial and its deadline would stall, hold the socket until the next request, and fail that
+//! request with a long-expired timeout. Each dial therefore runs as its own task.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -13,13 +14,15 @@ use super::dial::{DialError, Dialer, DialledConnection};
 use super::failover::FailoverConnection;
 use crate::task;
 
-/// What a dial has come to is kept for so long. A call that waits takes it at once.
+/// How long the result of a dial is kept. A waiting request takes it immediately. An unclaimed
+/// connection has no HTTP/2 keepalive yet and the coordinator will close it, so a later request
+/// dials again.
 const DIAL_RESULT_TTL: Duration = Duration::from_millis(250);
 
-/// Gone when its time is over.
+/// Holds the result of a dial until `DIAL_RESULT_TTL` expires.
 type DialResultSlot = Weak<Mutex<Option<Result<DialledConnection, DialError>>>>;
 
-/// Hands out `first` once, then dials.
+/// Returns a connector that yields `first` once, if given, and dials after that.
 pub(super) fn connector(
     dialer: Arc<Dialer>,
     mut first: Option<DialledConnection>,
@@ -42,7 +45,8 @@ pub(super) fn connector(
     })
 }
 
-/// A connection, or why there is none, as of now: however long nobody has polled this.
+/// Returns a fresh connection or error, dialing again if the result expired while this future was
+/// not polled.
 async fn dial(dialer: &Arc<Dialer>) -> Result<DialledConnection, DialError> {
     loop {
         let (tell, told) = oneshot::channel();

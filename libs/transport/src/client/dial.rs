@@ -1,4 +1,4 @@
-//! One TLS connection to one of several addresses, whichever answers first.
+//! Opens a TLS connection to whichever of several coordinator addresses responds first.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,62 +19,62 @@ use super::address::DialAddress;
 use super::proxy::Proxy;
 use super::verify::PinMismatch;
 
-/// Why a coordinator could not be reached.
+/// The reason that a coordinator could not be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// There was nothing to dial.
+    /// No address was given.
     #[error("no address of a coordinator was given")]
     NoAddress,
     /// An address is malformed.
     #[error("`{address}` is not an address: {reason}")]
     Address { address: String, reason: &'static str },
-    /// TCP or name resolution failed.
+    /// Name resolution or the TCP connection failed.
     #[error("cannot connect to {address}")]
     Connect {
         address: String,
         #[source]
         source: io::Error,
     },
-    /// Name resolution, TCP and TLS together took too long.
+    /// Name resolution, TCP connection and TLS handshake together exceeded the timeout.
     #[error("{address} did not answer within {} s", limit.as_secs_f64())]
     Timeout { address: String, limit: Duration },
-    /// Something else than TLS answered.
+    /// The server responded with something other than TLS.
     #[error("{address} does not speak TLS, so it is not a coordinator")]
     NotTls { address: String },
-    /// The server's CA is not the one that was pinned. Nothing was sent.
+    /// The server's CA does not match the pin. Nothing was sent.
     #[error(
         "{address} belongs to another group: its CA has the pin {presented}, expected {expected}; nothing was sent to it. Check the address, and where the token came from"
     )]
     OtherGroup { address: String, expected: String, presented: String },
-    /// The server's certificate is good at another time than now. Nothing was sent.
+    /// The server's certificate is expired or not yet valid by the local clock. Nothing was sent.
     #[error(
         "{address} showed a certificate that is good {when}, and the clock here says {now}; nothing was sent to it"
     )]
     Clock { address: String, when: String, now: String },
-    /// The server's certificate was refused for another reason. Nothing was sent.
+    /// The server's certificate was rejected for another reason. Nothing was sent.
     #[error("{address} showed a certificate that cannot be trusted; nothing was sent to it")]
     Certificate {
         address: String,
         #[source]
         source: TlsError,
     },
-    /// TLS failed.
+    /// The TLS handshake failed.
     #[error("no TLS connection with {address}")]
     Tls {
         address: String,
         #[source]
         source: io::Error,
     },
-    /// Our own certificate or key cannot be used.
+    /// The client's own certificate or key cannot be used.
     #[error("the identity cannot be used for TLS")]
     Identity(#[source] TlsError),
-    /// TLS stands, HTTP/2 does not.
+    /// TLS succeeded, but the HTTP/2 connection failed.
     #[error("no HTTP/2 connection with the coordinator")]
     Http(#[source] tonic::transport::Error),
-    /// The task that dialled is gone: the process is ending, or it has panicked.
+    /// The dial task ended without a result, because of shutdown or a panic.
     #[error("the attempt to connect was broken off")]
     BrokenOff,
-    /// No address answered.
+    /// All addresses failed.
     #[error("no coordinator answered: {}", list(errors))]
     All { errors: Vec<DialError> },
 }
@@ -87,40 +87,44 @@ fn list(errors: &[DialError]) -> String {
     errors.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
-/// More coordinators than any group has, each with a few names.
+/// Limit on learned addresses: enough for any cluster, with several names per coordinator.
 const ADDRESSES_MAX: usize = 64;
-/// After so long without an answer the next address is dialled as well (RFC 8305 recommends 100 ms to 2 s); up to half of it
-/// is added, so that those who lost the same coordinator do not come together.
+/// Delay before also dialing the next address (RFC 8305 recommends 100 ms to 2 s). Up to 50% jitter
+/// is added, so that clients that lost the same coordinator do not reconnect at once.
 const STAGGER: Duration = Duration::from_millis(150);
-/// After so long the next name is asked for, though somebody may yet answer to the one before: far and slow is better than
-/// near and cut off from the others.
+/// Delay before trying the next TLS server name, although an attempt with the previous one may
+/// still succeed. It is long because a distant, slow coordinator is better than a nearby one that
+/// is partitioned from the others.
 const NEXT_NAME: Duration = Duration::from_millis(1_500);
-/// Once another one has answered, a coordinator that is asked at the same time gets at least so long.
+/// Minimum extra time that the current coordinator gets to respond to a probe once another has
+/// responded.
 const GRACE: Duration = Duration::from_millis(100);
-/// And so many times as long as the other one took.
+/// The grace period is at least this multiple of the time that the other coordinator took.
 const GRACE_TIMES: u32 = 4;
-/// Coordinators close what says nothing for five seconds.
+/// How long a spare connection stays usable. Coordinators close connections that send nothing for
+/// five seconds.
 const SPARE_CONNECTION_TTL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Dialer {
-    /// Never empty; it grows as the group tells of more, and none changes its place.
+    /// The coordinator addresses, never empty. New ones are appended as they are discovered, so
+    /// indexes stay stable.
     pub(super) addresses: Arc<RwLock<Vec<DialAddress>>>,
-    /// Asked for whatever address is dialled: the first of all addresses, then the next. Never empty. Where there is no
-    /// choice between hosts, only the last.
+    /// The TLS server names to request, never empty. The first is tried on all addresses, then the
+    /// next. If there is only one host to choose from, only the last name is used.
     pub(super) names: Vec<ServerName<'static>>,
     pub(super) config: Arc<ClientConfig>,
-    /// Coordinators reach each other without.
+    /// Whether to use HTTP proxies. Coordinators connect to each other directly.
     pub(super) uses_proxies: bool,
-    /// For one address, in all.
+    /// Total connect timeout for one address.
     pub(super) limit: Duration,
-    /// The address that answered last, tried first.
+    /// Index of the address that last responded, which is tried first.
     pub(super) preferred: AtomicUsize,
-    /// What showed that another coordinator is silent: the next connection.
+    /// The connection opened by a successful failover probe, kept for the next dial.
     pub(super) spare: Mutex<Option<(Instant, DialledConnection)>>,
 }
 
-/// A connection, and the place of its address.
+/// A connection and the index of its address.
 #[derive(Debug)]
 pub(super) struct DialledConnection {
     pub(super) stream: TlsStream<TcpStream>,
@@ -132,12 +136,12 @@ impl Dialer {
         self.addresses.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether there is a choice.
+    /// Returns whether there is more than one address.
     pub(super) fn has_several(&self) -> bool {
         self.addresses.read().unwrap_or_else(PoisonError::into_inner).len() > 1
     }
 
-    /// Adds what is not there yet.
+    /// Adds the addresses that are not yet known.
     pub(super) fn learn(&self, more: impl Iterator<Item = DialAddress>) {
         let mut addresses = self.addresses.write().unwrap_or_else(PoisonError::into_inner);
         for address in more {
@@ -147,7 +151,7 @@ impl Dialer {
         }
     }
 
-    /// Connects to the address that answered last, or to another one if that fails or takes its time.
+    /// Connects to the address that last responded, or to another if that one fails or is slow.
     pub(super) async fn dial(&self) -> Result<DialledConnection, DialError> {
         let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some((_, spare)) = spare.filter(|(since, _)| since.elapsed() < SPARE_CONNECTION_TTL)
@@ -162,21 +166,23 @@ impl Dialer {
         Ok(won)
     }
 
-    /// All addresses but one, in any order: whoever loses a coordinator goes elsewhere than the next one does.
+    /// Returns all address indexes except `but`, shuffled so that clients spread out after losing a
+    /// coordinator.
     fn others(&self, but: usize) -> Vec<usize> {
         let mut others: Vec<usize> = (0..self.addresses().len()).filter(|at| *at != but).collect();
         others.sort_by_cached_key(|_| rand::random::<u32>());
         others
     }
 
-    /// What may be asked for at an address. One that is a name may stand for several hosts.
+    /// Returns the TLS server names to try. A single DNS name counts as a choice of hosts, because
+    /// it may resolve to several.
     fn names(&self) -> &[ServerName<'static>] {
         let has_choice = self.has_several() || self.addresses().iter().any(DialAddress::is_name);
         if has_choice { &self.names } else { &self.names[self.names.len() - 1..] }
     }
 
-    /// Dials addresses in their turn: the next when one fails, or when none has answered for a while. The first that
-    /// answers wins; the other attempts are dropped.
+    /// Dials the addresses in `order`, starting the next when one fails or after a delay. The first
+    /// to succeed wins, and the other attempts are dropped.
     async fn race(&self, order: &[usize]) -> Result<DialledConnection, DialError> {
         let addresses = &self.addresses();
         let turns = self.names().iter().flat_map(|name| order.iter().map(move |at| (name, at)));
@@ -209,7 +215,7 @@ impl Dialer {
                 () = sleep(pause), if has_next => is_time = true,
             }
         }
-        // Of each address, what it said last.
+        // Keep only the last error of each address.
         errors.retain(|(turn, _)| turn + order.len() >= turns.len());
         errors.sort_by_key(|(turn, _)| *turn);
         let mut errors: Vec<DialError> = errors.into_iter().map(|(_, error)| error).collect();
@@ -223,9 +229,10 @@ impl Dialer {
         }
     }
 
-    /// Whether the coordinator at an address is silent while another one answers: both are asked now, so that a
-    /// host or a network that is slow is not taken for it. The connection to the other one is kept for whoever
-    /// dials next.
+    /// Returns whether the coordinator at index `at` is unresponsive while another responds.
+    ///
+    /// Both are dialed at the same time, so that a slow local host or network is not mistaken for a
+    /// coordinator failure. The connection to the other coordinator is kept for the next dial.
     pub(super) async fn is_silent(&self, at: usize) -> bool {
         let (addresses, others) = (self.addresses(), self.others(at));
         let (Some(address), false) = (addresses.get(at), others.is_empty()) else { return false };
@@ -235,9 +242,10 @@ impl Dialer {
         let mut has_failed = false;
         let won = loop {
             tokio::select! {
-                // Cancel-safe: both go on in the next round, until one has answered.
+                // Cancel-safe: both futures resume in the next iteration, until one has responded.
                 answer = &mut own, if !has_failed => match answer {
-                    // One that is busy may turn a newcomer away: that is an answer, too.
+                    // A busy coordinator may reject a new connection, which also shows that it is
+                    // alive.
                     Err(DialError::Connect { .. } | DialError::Timeout { .. }) => has_failed = true,
                     Ok(_) | Err(_) => return false,
                 },
@@ -247,13 +255,13 @@ impl Dialer {
                 },
             }
         };
-        // The other one's patience with a connection that says nothing runs from here.
+        // The other coordinator's timeout for a silent connection starts now.
         let made = Instant::now();
         let grace = GRACE.max(begun.elapsed() * GRACE_TIMES);
         if !has_failed && matches!(timeout(grace, own).await, Ok(Ok(_))) {
             return false;
         }
-        // It may have been learned since.
+        // Read the addresses again, because the winner may have been discovered in the meantime.
         let answers = self.addresses().get(won.at).map(ToString::to_string);
         tracing::info!(silent = %address, answers, "going to another coordinator");
         self.preferred.store(won.at, Ordering::Relaxed);
@@ -268,7 +276,7 @@ impl Dialer {
         name: &ServerName<'static>,
     ) -> Result<TlsStream<TcpStream>, DialError> {
         let attempt = async {
-            // It looks up the name itself, which may mean nothing here.
+            // The proxy resolves the name, which may not be resolvable locally.
             if let Some(proxy) = Proxy::to(address).filter(|_| self.uses_proxies) {
                 let tcp = proxy.connect().await;
                 let tcp = tcp.map_err(|source| cannot_connect(address, source))?;
@@ -284,8 +292,8 @@ impl Dialer {
         }
     }
 
-    /// Connects to the first that answers of all that a name stands for: the next is dialled when one fails, or has not
-    /// answered for a while.
+    /// Connects to the first of a name's resolved `hosts` that responds. The next is dialed when
+    /// one fails or after a delay.
     async fn dial_first(
         &self,
         address: &DialAddress,
@@ -303,7 +311,8 @@ impl Dialer {
                 // Cancel-safe: attempts stay in the set.
                 ended = racing.next() => match ended {
                     Some(Ok(stream)) => return Ok(stream),
-                    // Whoever answered tells more than one that is not there.
+                    // An error from a host that responded is more informative than a connection
+                    // failure.
                     Some(Err(error)) if failed.is_none() || !matches!(error, DialError::Connect { .. }) => {
                         failed = Some(error);
                     }
@@ -339,7 +348,7 @@ impl Dialer {
     }
 }
 
-/// How long to wait for an answer before the next one is asked as well.
+/// Returns the delay, with jitter, before the next address is dialed as well.
 fn stagger() -> Duration {
     STAGGER.mul_f64(1.0 + rand::random::<f64>() / 2.0)
 }
@@ -348,7 +357,7 @@ fn cannot_connect(address: &DialAddress, source: io::Error) -> DialError {
     DialError::Connect { address: address.to_string(), source }
 }
 
-/// Tells apart what a person must do something different about.
+/// Classifies a handshake error by what the user has to do about it.
 fn explain(address: &DialAddress, error: io::Error) -> DialError {
     let address = address.to_string();
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsError>());
@@ -382,9 +391,9 @@ fn untrusted(address: String, reason: &CertificateError) -> DialError {
     DialError::Certificate { address, source: TlsError::InvalidCertificate(reason.clone()) }
 }
 
-/// As `2026-12-24T15:00:00Z`.
+/// Formats a time like `2026-12-24T15:00:00Z`.
 fn words(at: UnixTime) -> String {
-    // What is later than the year 9999 has no such form.
+    // RFC 3339 cannot represent times after the year 9999.
     let at = Duration::from_secs(at.as_secs().min(253_402_300_799));
     humantime::format_rfc3339_seconds(UNIX_EPOCH + at).to_string()
 }

@@ -1,7 +1,7 @@
-//! A connection that is given up when its coordinator has fallen silent and another one answers.
+//! Fast failover: drops a connection when its coordinator is unresponsive and another one responds.
 //!
-//! HTTP/2's pings find that out as well, in seconds: they have to be patient with everybody who is slow. Here one
-//! coordinator is compared with another at the same moment, so a fraction of that is enough.
+//! HTTP/2 keepalive pings also detect this, but take seconds because they must tolerate slow peers.
+//! Comparing two coordinators at the same moment needs only a fraction of that time.
 
 use std::fmt;
 use std::future::Future;
@@ -20,9 +20,10 @@ use super::dial::{Dialer, DialledConnection};
 use super::frame_tracker::Http2FrameTracker;
 use crate::cork::Cork;
 
-/// A question that has no answer for so long raises a doubt.
+/// Initial time without a response after which a failover probe starts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
-/// Each doubt without reason doubles the patience, up to this; each prompt answer halves it.
+/// Maximum response timeout. Each false alarm doubles the timeout, and each prompt response halves
+/// it.
 const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 
 type FailoverProbe = Pin<Box<dyn Future<Output = bool> + Send>>;
@@ -31,17 +32,17 @@ pub(super) struct FailoverConnection {
     stream: TlsStream<TcpStream>,
     cork: Cork,
     dialer: Arc<Dialer>,
-    /// The place of its address.
+    /// Index of the connection's address.
     at: usize,
     patience: Duration,
     questions: Http2FrameTracker,
-    /// Since when something that wants an answer has none.
+    /// When the oldest frame that still awaits a response was written.
     said: Option<Instant>,
-    /// Ends when the patience does; means nothing while nothing was said.
+    /// Fires when the response timeout expires. Meaningless while `said` is `None`.
     timer: Pin<Box<Sleep>>,
-    /// Finds out whether the coordinator is silent.
+    /// The running probe that checks whether the coordinator is unresponsive.
     asking: Option<FailoverProbe>,
-    /// The kernel has no room for more: what it has must be sent first.
+    /// Whether the socket's send buffer is full.
     is_full: bool,
 }
 
@@ -74,13 +75,16 @@ impl FailoverConnection {
             let now = Instant::now();
             self.said = Some(now);
             self.timer.as_mut().reset(now + self.patience);
-            // So that its end wakes this task: whoever writes may not read before something happens.
+            // Poll the timer to register the waker, because the writer may not read until it is
+            // woken.
             let _ = self.timer.as_mut().poll(cx);
         }
     }
 
-    /// Notes what became of a write of these pieces. A doubt costs two coordinators a handshake each, so only a question raises
-    /// one, or that there is no room, for then no ping gets through.
+    /// Records the result of writing `pieces`.
+    ///
+    /// A probe costs two coordinators a handshake each. The timer therefore starts only for a frame
+    /// that expects a response, or for a full send buffer, which no ping can get through.
     fn wrote<'a>(
         &mut self,
         pieces: impl IntoIterator<Item = &'a [u8]>,
@@ -94,7 +98,8 @@ impl FailoverConnection {
             left -= taken.len();
             waits |= self.questions.are_in(taken);
         }
-        // The other end took what was sent, and its answer could not come yet: a long message over a slow link.
+        // The send buffer has drained, so the peer is reading a long message over a slow link and
+        // could not have responded yet. Restart the timer.
         if std::mem::replace(&mut self.is_full, written.is_pending()) && written.is_ready() {
             waits |= self.said.take().is_some();
             self.asking = None;
@@ -111,7 +116,7 @@ impl FailoverConnection {
         self.asking = None;
     }
 
-    /// Whether the coordinator has fallen silent; to be asked when there is nothing to read.
+    /// Returns whether the coordinator is unresponsive. Call this when there is nothing to read.
     fn poll_silent(&mut self, cx: &mut Context<'_>) -> bool {
         if self.asking.is_none() {
             if self.said.is_none() || self.timer.as_mut().poll(cx).is_pending() {
@@ -125,7 +130,7 @@ impl FailoverConnection {
             Poll::Pending => false,
             Poll::Ready(true) => true,
             Poll::Ready(false) => {
-                // It only takes its time. The next ping, or the next call, raises the next doubt.
+                // The coordinator is only slow. The next ping or request restarts the timer.
                 (self.asking, self.said) = (None, None);
                 self.patience = (self.patience * 2).min(RESPONSE_TIMEOUT_MAX);
                 false
@@ -209,7 +214,7 @@ mod tests {
     use crate::ca::Ca;
     use crate::{Audience, TlsListener, listen, provider};
 
-    /// What must come does so long before this, on any machine.
+    /// A timeout that no expected event reaches, even on a slow machine.
     const LONG: Duration = Duration::from_secs(60);
 
     fn first_question() -> Vec<u8> {
@@ -224,7 +229,8 @@ mod tests {
         (listener, address)
     }
 
-    /// Takes connections and says nothing, as the kernel does for a process that is stopped.
+    /// Returns a listener that accepts connections but never responds, as the kernel does for a
+    /// stopped process.
     async fn stopped() -> (TcpListener, DialAddress) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string();
@@ -260,7 +266,8 @@ mod tests {
         let (dialled, _conn) = (dialled.expect("connected"), conn.expect("accepted"));
         assert_eq!(dialled.at, 0);
         let mut line = FailoverConnection::new(dialled, dialer.clone());
-        // It is stopped from here on: the connection stands, and nobody answers a new one.
+        // Simulate a stopped coordinator: the connection stays open, and new connections get no
+        // response.
         let (_stopped, address) = stopped().await;
         dialer.addresses.write().expect("no panic")[0] = address;
         line.write_all(&first_question()).await.expect("the kernel takes it");
@@ -304,7 +311,7 @@ mod tests {
         line.write_all(&first_question()).await.expect("written");
         let answer = async {
             conn.read_exact(&mut first_question()).await.expect("read");
-            // It was doubted, and answered a new connection meanwhile.
+            // The client has probed this coordinator with a new connection, which it accepted.
             first.accept().await.expect("accepted");
             conn.write_all(b"?").await.expect("written");
             conn.flush().await.expect("sent");

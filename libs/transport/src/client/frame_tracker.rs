@@ -1,38 +1,41 @@
-//! Which of the bytes that a client of HTTP/2 writes want an answer (RFC 9113, sections 3.4, 4.1 and 6).
+//! Detects which frames written by an HTTP/2 client expect a response (RFC 9113, sections 3.4, 4.1
+//! and 6).
 //!
-//! Most don't: a report on a stream that is open, the answer to a ping, more room in a window. Silence after these tells nothing.
+//! Most do not: data on an open stream, ping acknowledgements and window updates. Silence after
+//! those says nothing about the server.
 
-/// What a client says before its first frame.
+/// Length of the client connection preface, which precedes the first frame.
 const PREFACE_BYTES: usize = 24;
-/// Before each frame: length (3), type, flags, stream (4).
+/// Size of a frame header: length (3 bytes), type, flags and stream ID (4 bytes).
 const HEAD_BYTES: usize = 9;
 
 const DATA: u8 = 0x0;
 const HEADERS: u8 = 0x1;
 const SETTINGS: u8 = 0x4;
 const PING: u8 = 0x6;
-/// Of data: with this the call has said all.
+/// Flag on a `DATA` frame that ends the request.
 const END_STREAM: u8 = 0x1;
-/// Of settings and pings: this is the answer.
+/// Flag that marks a `SETTINGS` or `PING` frame as an acknowledgement.
 const ACK: u8 = 0x1;
 
-/// Follows the frames of one connection, in whatever pieces they are written.
+/// Tracks the frame boundaries of one connection, however the writes are split.
 #[derive(Debug)]
 pub(super) struct Http2FrameTracker {
-    /// Bytes until the next frame begins.
+    /// Bytes remaining before the next frame header.
     rest: usize,
     head: [u8; HEAD_BYTES],
-    /// How much of `head` was written.
+    /// Number of bytes of `head` seen so far.
     known: usize,
 }
 
 impl Http2FrameTracker {
-    /// Of a connection on which nothing was written yet.
+    /// Creates a tracker for a connection on which nothing has been written.
     pub(super) fn new() -> Self {
         Self { rest: PREFACE_BYTES, head: [0; HEAD_BYTES], known: 0 }
     }
 
-    /// Takes the next bytes that were written. Whether a call begins or has said all in them, or a ping or settings begin.
+    /// Consumes the next written bytes. Returns whether they complete the header of a frame that
+    /// expects a response: the start or end of a request, a ping or settings.
     pub(super) fn are_in(&mut self, mut written: &[u8]) -> bool {
         let mut asks = false;
         while !written.is_empty() {
@@ -57,7 +60,7 @@ impl Http2FrameTracker {
     }
 }
 
-/// What tests write.
+/// HTTP/2 frames for tests.
 #[cfg(test)]
 pub(super) mod written {
     use super::*;
@@ -73,7 +76,7 @@ pub(super) mod written {
         frame(PING, 0, &[0; 8])
     }
 
-    /// A message on an open stream, whose bytes look like a ping.
+    /// Returns a `DATA` frame on an open stream, with a payload that looks like pings.
     pub(in crate::client) fn report() -> Vec<u8> {
         frame(DATA, 0, &ping().repeat(20))
     }

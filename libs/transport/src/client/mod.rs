@@ -1,4 +1,4 @@
-//! Channels to a group: its CA pinned, several addresses, keepalive.
+//! Client channels to a cluster, with CA pinning, failover between addresses and keepalive.
 
 mod address;
 mod auth;
@@ -16,7 +16,7 @@ pub use dial::DialError;
 pub use target::{ClusterTarget, connect_agent, connect_user, fetch_ca};
 pub use verify::TrustAnchor;
 
-/// The port of users and agents where an address names none.
+/// The port for users and agents, used when an address has none.
 pub const DEFAULT_PORT: u16 = 7443;
-/// The server name that coordinators ask for among themselves.
+/// The TLS server name that coordinators request from each other.
 pub const PEER_SERVER_NAME: &str = "peer.runyard";

@@ -1,5 +1,6 @@
-//! The way through an HTTP proxy, where the environment names one: `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, read as
-//! curl does. Only `http://` proxies are spoken to; past others the way is direct.
+//! Tunnels connections through an HTTP proxy set by `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`,
+//! which are interpreted as curl does. Only `http://` proxies are supported. With any other kind,
+//! the client connects directly.
 
 use std::error::Error;
 use std::io;
@@ -15,7 +16,7 @@ use tower::Service as _;
 
 use super::address::DialAddress;
 
-/// A proxy, and where it is to lead.
+/// A proxy and the destination to reach through it.
 #[derive(Debug)]
 pub(super) struct Proxy {
     by: Intercept,
@@ -23,7 +24,8 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// The one that the environment of this process names for an address. This host needs none.
+    /// Returns the proxy that the environment configures for `address`. Loopback addresses never
+    /// use one.
     pub(super) fn to(address: &DialAddress) -> Option<Self> {
         static RULES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
         Self::by(&RULES, address)
@@ -42,7 +44,7 @@ impl Proxy {
         Some(Self { by, to })
     }
 
-    /// Has the proxy connect. What is said from then on, it only hands on.
+    /// Opens a tunnel with `CONNECT`. From then on the proxy only forwards bytes.
     pub(super) async fn connect(&self) -> io::Result<TcpStream> {
         let mut tunnel = Tunnel::new(self.by.uri().clone(), HttpConnector::new());
         if let Some(login) = self.by.basic_auth() {

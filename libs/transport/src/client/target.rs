@@ -1,4 +1,5 @@
-//! Whom to call as whom, and the channels for it.
+//! `ClusterTarget`: a cluster's addresses and the client's TLS identity, from which gRPC channels
+//! are created.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, RwLock};
@@ -21,33 +22,36 @@ use super::verify::{ClusterCertVerifier, TrustAnchor};
 use super::{DialError, PEER_SERVER_NAME};
 use crate::{AgentIdentity, CaPin, TlsIdentity, limits, provider};
 
-/// The largest window of HTTP/2 (RFC 9113, 6.9.1).
+/// The maximum HTTP/2 flow-control window (RFC 9113, 6.9.1).
 const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
 
-/// The coordinators of a group and the face that is shown to them.
+/// A cluster's coordinator addresses, with the trusted CAs and the client identity used to connect
+/// to them.
 #[derive(Debug, Clone)]
 pub struct ClusterTarget {
     dialer: Arc<Dialer>,
-    /// What all clones of this target show.
+    /// The client certificate, shared by all clones of this target.
     shown: Option<Arc<ClientCertResolver>>,
-    /// Whom they believe.
+    /// Verifies server certificates. Shared by all clones of this target.
     verifier: Arc<ClusterCertVerifier>,
 }
 
 impl ClusterTarget {
-    /// As a user, or as an agent that has yet to join: no certificate is shown.
+    /// Creates a target without a client certificate, for a user or an agent that has not joined
+    /// yet.
     pub fn user(addresses: &[String], trust: TrustAnchor) -> Result<Self, DialError> {
         Self::new(addresses, &[ROAMING_SERVER_NAME, USER_SERVER_NAME], trust, None)
     }
 
-    /// As the agent of `identity`.
+    /// Creates a target that authenticates as the agent `identity`.
     pub fn agent(addresses: &[String], identity: &AgentIdentity) -> Result<Self, DialError> {
         let trust = TrustAnchor::Any(identity.authorities().to_vec());
         let shown = (identity.chain(), identity.key());
         Self::new(addresses, &[AGENT_SERVER_NAME], trust, Some(shown))
     }
 
-    /// As a coordinator, to coordinators, whose certificates must be peers', too.
+    /// Creates a target for one coordinator to reach others. They must present peer certificates
+    /// too.
     pub fn peer(addresses: &[String], identity: &TlsIdentity) -> Result<Self, DialError> {
         let trust = TrustAnchor::Any(identity.client_roots.clone());
         let shown = (identity.chain.clone(), identity.key.clone_key());
@@ -82,7 +86,7 @@ impl ClusterTarget {
             Some(shown) => builder.with_client_cert_resolver(shown.clone()),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
-        // Each connection checks the server anew; they are few and long-lived.
+        // Verify the server in full on every connection. Connections are few and long-lived.
         config.resumption = Resumption::disabled();
         let dialer = Dialer {
             addresses: Arc::new(RwLock::new(addresses)),
@@ -96,32 +100,31 @@ impl ClusterTarget {
         Ok(Self { dialer: Arc::new(dialer), shown, verifier })
     }
 
-    /// Where the coordinators are, `host:port`.
+    /// Returns the coordinator addresses as `host:port`.
     pub fn addresses(&self) -> Vec<String> {
         self.dialer.addresses().iter().map(ToString::to_string).collect()
     }
 
-    /// Dials these too from now on, where the others do not answer; here and in all clones of this target.
-    /// Malformed ones are passed over.
+    /// Adds fallback addresses to this target and all its clones. Malformed ones are ignored.
     pub fn learn(&self, addresses: &[String]) {
         self.dialer.learn(addresses.iter().filter_map(|text| DialAddress::parse(text).ok()));
     }
 
-    /// The fingerprints of the authorities whose coordinators it believes.
+    /// Returns the pins of the trusted CAs.
     pub fn trusted(&self) -> Vec<CaPin> {
         self.verifier.trusted()
     }
 
-    /// Believes coordinators of these authorities from now on, here and in all clones of this target.
+    /// Replaces the trusted CAs of this target and all its clones.
     pub fn trust(&self, authorities: Vec<CertificateDer<'static>>) {
         self.verifier.replace(TrustAnchor::Any(authorities));
     }
 
-    /// Shows `identity` from now on, and trusts whom it does, here and in all clones of this target: the next connection
-    /// has it, open ones keep what they have.
+    /// Replaces the client certificate and trusted CAs of this target and all its clones with those
+    /// of `identity`. Only new connections are affected.
     ///
     /// # Errors
-    /// The target shows no certificate, or the identity cannot be used.
+    /// Fails if the target has no client certificate, or the identity cannot be used.
     pub fn show(&self, identity: &AgentIdentity) -> Result<(), DialError> {
         let shown = self.shown.as_ref().ok_or_else(|| {
             DialError::Identity(rustls::Error::General("the target shows no certificate".into()))
@@ -131,7 +134,7 @@ impl ClusterTarget {
         Ok(())
     }
 
-    /// Gives each address `limit` instead of [`limits::CONNECT_TIMEOUT`].
+    /// Sets the connect timeout per address to `limit` instead of [`limits::CONNECT_TIMEOUT`].
     #[must_use]
     pub fn connect_timeout(self, limit: Duration) -> Self {
         let old = &self.dialer;
@@ -147,26 +150,28 @@ impl ClusterTarget {
         Self { dialer: Arc::new(dialer), ..self }
     }
 
-    /// Opens one bare TLS connection (ALPN h2).
+    /// Opens one raw TLS connection (ALPN `h2`).
     pub async fn dial(&self) -> Result<TlsStream<TcpStream>, DialError> {
         Ok(self.dialer.dial().await?.stream)
     }
 
-    /// Connects now, so that a wrong address or CA is told at once. A connection that dies later, or falls silent
-    /// while another address answers, is replaced at the next call.
+    /// Connects immediately, so that a wrong address or CA is reported at once. If the connection
+    /// later breaks, or becomes unresponsive while another address responds, the next request
+    /// reconnects.
     pub async fn connect(&self) -> Result<Channel, DialError> {
         let first = self.dialer.dial().await?;
         let connector = connector(self.dialer.clone(), Some(first));
         endpoint().connect_with_connector(connector).await.map_err(DialError::Http)
     }
 
-    /// A channel that connects at its first call; a failure is that call's `Unavailable`.
+    /// Returns a channel that connects on its first request. A connection failure fails that
+    /// request with `Unavailable`.
     pub fn lazy(&self) -> Channel {
         endpoint().connect_with_connector_lazy(connector(self.dialer.clone(), None))
     }
 
-    /// The same for many answers that are read slowly, or not at all: only when so many `unread` ones fill the windows of
-    /// their streams do they hold up others on this connection.
+    /// Returns a lazy channel for many responses that are read slowly or not at all. Other streams
+    /// on the connection stall only when `unread` streams have filled their windows.
     pub fn lazy_for(&self, unread: u32) -> Channel {
         let window = limits::STREAM_WINDOW_BYTES.saturating_mul(unread).min(WINDOW_BYTES_MAX);
         endpoint()
@@ -174,16 +179,16 @@ impl ClusterTarget {
             .connect_with_connector_lazy(connector(self.dialer.clone(), None))
     }
 
-    /// The same for long messages, behind which pings have to wait. Whoever uses it learns by another way that the other end
-    /// is gone.
+    /// Returns a lazy channel for large messages, with a longer keepalive timeout because pings
+    /// queue behind them. The caller must detect a dead peer by other means.
     pub fn lazy_for_long_messages(&self) -> Channel {
         endpoint()
             .keep_alive_timeout(limits::LONG_MESSAGE_TIMEOUT)
             .connect_with_connector_lazy(connector(self.dialer.clone(), None))
     }
 
-    /// The same for long answers that nobody waits for. Little of them is under way at a time, so that a slow link does not
-    /// look like a dead one.
+    /// Returns a lazy channel for large responses that are not urgent. Its small flow-control
+    /// windows keep a slow link from looking dead.
     pub fn lazy_patient(&self) -> Channel {
         endpoint()
             .initial_stream_window_size(limits::SLOW_LINK_WINDOW_BYTES)
@@ -193,12 +198,12 @@ impl ClusterTarget {
     }
 }
 
-/// Connects as a user to the first of `addresses` that answers.
+/// Connects as a user to the first of `addresses` that responds.
 pub async fn connect_user(addresses: &[String], trust: TrustAnchor) -> Result<Channel, DialError> {
     ClusterTarget::user(addresses, trust)?.connect().await
 }
 
-/// Connects as an agent to the first of `addresses` that answers.
+/// Connects as an agent to the first of `addresses` that responds.
 pub async fn connect_agent(
     addresses: &[String],
     identity: &AgentIdentity,
@@ -206,8 +211,8 @@ pub async fn connect_agent(
     ClusterTarget::agent(addresses, identity)?.connect().await
 }
 
-/// Fetches the group's CA, knowing only its pin. The pin is checked in the handshake, before
-/// anything is sent; the returned certificate is the one that has it.
+/// Fetches the cluster's CA certificate that matches `pin`. The pin is verified during the
+/// handshake, before anything is sent.
 pub async fn fetch_ca(
     addresses: &[String],
     pin: CaPin,
@@ -218,9 +223,11 @@ pub async fn fetch_ca(
     Ok(ca.clone().into_owned())
 }
 
-/// The URI only gives calls their scheme and authority: whom to dial is the connector's affair.
+/// Builds the common endpoint settings. The URI only sets the `:scheme` and `:authority` of
+/// requests. The connector decides where to connect.
 fn endpoint() -> Endpoint {
-    // `http` in the endpoint keeps tonic from laying its own TLS over ours; the origin tells `https`.
+    // The `http` endpoint stops tonic from adding its own TLS layer. The origin makes requests use
+    // `https`.
     Endpoint::from_static("http://runyard")
         .origin(http::Uri::from_static("https://runyard"))
         .user_agent(concat!("runyard/", env!("CARGO_PKG_VERSION")))

@@ -1,7 +1,7 @@
-//! Checks of the server: its chain must end in the group's CA, known whole or by its pin.
+//! Verifies that a server's certificate chain ends in the cluster's CA, given as a certificate or a
+//! pin.
 //!
-//! The check is part of the handshake, so nothing of ours (no token, no request) has been sent when
-//! it fails.
+//! Verification is part of the TLS handshake, so no token or request has been sent if it fails.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -15,18 +15,18 @@ use rustls::{
 
 use crate::{CaPin, CertRole, provider};
 
-/// How a client knows its group.
+/// The CA that a client trusts for its cluster.
 #[derive(Debug, Clone)]
 pub enum TrustAnchor {
-    /// By the CA's certificate.
+    /// A CA certificate.
     Ca(CertificateDer<'static>),
-    /// By those of several, while one follows the other.
+    /// Any of several CA certificates, as during CA rotation.
     Any(Vec<CertificateDer<'static>>),
-    /// By the SHA-256 of the CA's public key; the server sends the certificate along.
+    /// The SHA-256 digest of the CA's public key. The server supplies the certificate.
     Pin(CaPin),
 }
 
-/// The server's chain has no CA with the pin.
+/// No CA in the server's chain matches the pin.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the server belongs to another group: its CA is {presented}, not {expected}")]
 pub(super) struct PinMismatch {
@@ -37,7 +37,7 @@ pub(super) struct PinMismatch {
 #[derive(Debug)]
 pub(super) struct ClusterCertVerifier {
     trust: RwLock<TrustAnchor>,
-    /// On the peers' port the server must be a peer, too.
+    /// Whether the server must present a peer certificate, as on the peer port.
     peers_only: bool,
 }
 
@@ -46,7 +46,7 @@ impl ClusterCertVerifier {
         Self { trust: RwLock::new(trust), peers_only }
     }
 
-    /// Handshakes that begin from now on go by this.
+    /// Replaces the trust anchor for all future handshakes.
     pub(super) fn replace(&self, trust: TrustAnchor) {
         *self.trust.write().unwrap_or_else(PoisonError::into_inner) = trust;
     }
@@ -80,7 +80,7 @@ impl ClusterCertVerifier {
 }
 
 fn presented(chain: &[CertificateDer<'_>]) -> String {
-    // The group's own comes first, and then those above it, if it has any.
+    // The cluster's CA comes first, followed by its issuers, if any.
     match chain.first().map(CaPin::of) {
         Some(Ok(pin)) => pin.to_string(),
         Some(Err(_)) => "unreadable".into(),

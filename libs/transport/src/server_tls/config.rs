@@ -1,4 +1,4 @@
-//! Which TLS configuration a connection gets.
+//! Selects the TLS configuration for an incoming connection.
 
 use std::sync::Arc;
 
@@ -9,33 +9,33 @@ use rustls::version::TLS13;
 use super::verify::RoleVerifier;
 use crate::{TlsIdentity, provider};
 
-/// Whom a port is for.
+/// The kind of clients that a port serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
-    /// 7443: the server name `agent.runyard` asks for an agent's certificate; others ask for none, so
-    /// that browsers show no prompt.
+    /// Port 7443. The server name `agent.runyard` requires an agent certificate. Other names
+    /// request no certificate, so that browsers show no prompt.
     UsersAndAgents,
-    /// 7444: every connection must show a peer's certificate.
+    /// Port 7444. Every client must present a peer certificate.
     Peers,
 }
 
-/// Why an identity cannot serve.
+/// The reason that an identity cannot be used for a listener.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsConfigError {
-    /// The certificate or key was refused.
+    /// The certificate or key is invalid.
     #[error("the server's certificate and key cannot be used")]
     Identity(#[source] rustls::Error),
-    /// There is no CA to check clients against, or it cannot be used.
+    /// The CA for verifying clients is missing or invalid.
     #[error("the CA for client certificates cannot be used")]
     Roots(#[source] rustls::server::VerifierBuilderError),
 }
 
-/// The configurations of one listener.
+/// The TLS configurations of one listener.
 #[derive(Debug)]
 pub(super) struct ListenerTlsConfigs {
-    /// For names that ask for no certificate; on the peers' port there are none.
+    /// For server names that need no client certificate. `None` on the peer port.
     open: Option<Arc<ServerConfig>>,
-    /// For names that ask for one.
+    /// For server names that require a client certificate.
     identified: Arc<ServerConfig>,
 }
 
@@ -46,7 +46,8 @@ impl ListenerTlsConfigs {
         let mut identified = builder
             .with_single_cert(identity.chain.clone(), identity.key.clone_key())
             .map_err(TlsConfigError::Identity)?;
-        // A resumed session would skip the check of the certificate's dates.
+        // Disable session resumption, which would skip the check of the certificate's validity
+        // period.
         identified.session_storage = Arc::new(NoServerSessionStorage {});
         identified.send_tls13_tickets = 0;
         let open = match audience {
@@ -58,12 +59,12 @@ impl ListenerTlsConfigs {
         Ok(Self { open, identified: Arc::new(with_protocols(identified)) })
     }
 
-    /// Whether all who connect are peers.
+    /// Returns whether this listener accepts only peers.
     pub(super) fn is_for_peers(&self) -> bool {
         self.open.is_none()
     }
 
-    /// The configuration for a client that asks for `name`.
+    /// Returns the configuration for a client that requests the server name `name` (SNI).
     pub(super) fn for_name(&self, name: Option<&str>) -> Arc<ServerConfig> {
         match &self.open {
             Some(open) if name != Some(AGENT_SERVER_NAME) => open.clone(),

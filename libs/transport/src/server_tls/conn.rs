@@ -1,4 +1,4 @@
-//! An accepted connection and who is behind it.
+//! An accepted TLS connection and its client's identity.
 
 use std::fmt;
 use std::future::Future as _;
@@ -23,57 +23,58 @@ use crate::CertRole;
 use crate::cork::Cork;
 use crate::limits::{FIRST_BYTES, FIRST_BYTES_TIMEOUT};
 
-/// Who is at the other end, as far as TLS can say. `fingerprint` is the BLAKE3 of the key's
-/// SubjectPublicKeyInfo; whether that key is known and not revoked is for the state to say.
+/// The client's identity according to TLS. `fingerprint` is the BLAKE3 digest of the key's
+/// `SubjectPublicKeyInfo`. The replicated state decides whether that key is known and not revoked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClientIdentity {
-    /// Nobody in particular: a user (whose calls carry a token), a browser, an agent-to-be.
+    /// A client without a certificate: a user (whose requests carry a token), a browser or a
+    /// joining agent.
     Anonymous,
     /// The agent of a node.
     Agent { node: NodeName, fingerprint: Digest },
-    /// An agent whose certificate has run out, or is not good yet. It may call Renew and nothing else.
+    /// An agent whose certificate is expired or not yet valid. It may only call `Renew`.
     ExpiredAgent { node: NodeName, fingerprint: Digest },
-    /// A coordinator of the group.
+    /// A coordinator of the cluster.
     Peer { id: u64, fingerprint: Digest },
 }
 
-/// What a request knows of its connection; found in the request's extensions.
+/// Information about a request's connection, available in the request's extensions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectInfo {
     pub peer_addr: SocketAddr,
-    /// As it was at the handshake.
+    /// The client's identity at the time of the handshake.
     pub identity: ClientIdentity,
-    /// The end of the certificate that was shown, in milliseconds since 1970 UTC.
+    /// Expiry time of the client certificate, in milliseconds since the Unix epoch.
     pub not_after_ms: Option<u64>,
 }
 
 impl ConnectInfo {
-    /// The connection by which `request` came; `None` if it came through no listener of ours.
+    /// Returns the connection of `request`, or `None` if it did not come through a `TlsListener`.
     pub fn of<T>(request: &tonic::Request<T>) -> Option<&Self> {
         request.extensions().get()
     }
 
-    /// Whether the certificate is over at `now_ms`, milliseconds since 1970 UTC: a connection may
-    /// outlive it.
+    /// Returns whether the client certificate has expired at `now_ms`, in milliseconds since the
+    /// Unix epoch. A connection may outlive its certificate.
     pub fn is_over(&self, now_ms: u64) -> bool {
         self.not_after_ms.is_some_and(|end| now_ms > end)
     }
 }
 
-/// A TLS connection whose handshake is done.
+/// A TLS connection that has completed its handshake.
 pub struct TlsConn {
     stream: Box<TlsStream<TcpStream>>,
     cork: Cork,
     info: ConnectInfo,
-    /// Until the caller has said enough to be somebody's request.
+    /// Set until the client has sent enough bytes to start a request.
     opening: Option<FirstBytesDeadline>,
-    /// Its place among the connections without a certificate.
+    /// The permit held by a connection without a client certificate.
     ticket: Option<FairPermit>,
-    /// What ends it, if something may.
+    /// Aborts the connection when it completes, if set.
     over: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
-/// How much is awaited still, and until when.
+/// The number of initial bytes still expected, and their deadline.
 struct FirstBytesDeadline {
     missing: usize,
     until: Pin<Box<Sleep>>,
@@ -109,23 +110,23 @@ impl TlsConn {
         })
     }
 
-    /// Holds a place as long as the connection lives.
+    /// Holds `ticket` for the lifetime of the connection.
     pub(super) fn hold(&mut self, ticket: FairPermit) {
         self.ticket = Some(ticket);
     }
 
-    /// Breaks when `over` is cancelled.
+    /// Aborts the connection when `over` is cancelled.
     pub(super) fn end_with(&mut self, over: CancellationToken) {
         self.over = Some(Box::pin(over.cancelled_owned()));
     }
 
-    /// Who is at the other end.
+    /// Returns the client's address and identity.
     pub fn info(&self) -> &ConnectInfo {
         &self.info
     }
 }
 
-/// Reads the identity out of a certificate that the handshake has verified.
+/// Extracts the client's identity from a certificate that the handshake has verified.
 fn identity_of(leaf: &CertificateDer<'_>, now: UnixTime) -> io::Result<ClientIdentity> {
     let invalid = |what: &'static str| io::Error::new(io::ErrorKind::InvalidData, what);
     let role =
@@ -159,7 +160,7 @@ impl AsyncRead for TlsConn {
         if let Some(over) = &mut self.over
             && over.as_mut().poll(cx).is_ready()
         {
-            // Polled no more: it has ended.
+            // The future has completed and must not be polled again.
             self.over = None;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }

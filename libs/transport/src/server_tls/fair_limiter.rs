@@ -1,12 +1,15 @@
-//! A number of places, of which nobody has them all. The listener gives them to the connections of those who showed no
-//! certificate, a coordinator to their calls, both by address; and a blob store to transfers, by project.
+//! A concurrency limiter in which no single owner can take all permits.
 //!
-//! Places are shared out by what is free: the more an owner has, the more must be free for one more. So any number of
-//! greedy ones leave room for a modest one, and as places come back they end with equal shares.
+//! The listener uses it for connections without a client certificate and the coordinator for their
+//! requests, both per address. The blob store uses it for transfers, per project.
 //!
-//! Unlike half-open handshakes these may be honest and long-lived (somebody reads a log), so it is the
-//! newest that is turned away. Agents and peers are known by their certificates and are not counted:
-//! whatever users and strangers do, there is room for heartbeats.
+//! An owner's share depends on how many permits are free: the more it holds, the more must be free
+//! for it to get another. Any number of greedy owners thus leave capacity for a modest one, and
+//! shares even out as permits are released.
+//!
+//! Unlike half-open handshakes, permit holders may be legitimate and long-lived (a user following a
+//! log), so the newest is rejected instead of evicting the oldest. Agents and peers are identified
+//! by their certificates and not counted, so users and unknown clients cannot crowd out heartbeats.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -15,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::half_open::network_of;
 
-/// A number of places.
+/// A fixed number of permits, shared fairly between owners.
 #[derive(Debug)]
 pub struct FairLimiter<K: Eq + Hash = IpAddr> {
     table: Mutex<PermitCounts<K>>,
@@ -29,7 +32,7 @@ struct PermitCounts<K> {
     by_owner: HashMap<K, usize>,
 }
 
-/// A place in the crowd, given back when dropped.
+/// A permit from a `FairLimiter`, released when dropped.
 #[derive(Debug)]
 pub struct FairPermit<K: Eq + Hash = IpAddr> {
     crowd: Arc<FairLimiter<K>>,
@@ -37,20 +40,23 @@ pub struct FairPermit<K: Eq + Hash = IpAddr> {
 }
 
 impl FairLimiter {
-    /// A place for somebody at `ip`; `None`: its address (IPv6: its /64) or the whole has no more.
+    /// Acquires a permit for a client at `ip`. Returns `None` if its address (its /64 for IPv6) has
+    /// used its share, or no permits are free.
     pub fn enter(self: &Arc<Self>, ip: IpAddr) -> Option<FairPermit> {
         self.enter_as(network_of(ip))
     }
 }
 
 impl<K: Eq + Hash + Clone> FairLimiter<K> {
-    /// `max` places, of which one owner has `of_one_max` at most; that should be no more than half.
+    /// Creates a limiter with `max` permits. One owner may hold at most `of_one_max`, which should
+    /// not exceed half of `max`.
     pub fn new(of_one_max: usize, max: usize) -> Arc<Self> {
         let table = Mutex::new(PermitCounts { all: 0, by_owner: HashMap::new() });
         Arc::new(Self { table, of_one_max, max })
     }
 
-    /// A place for `owner`; `None`: he has his share, or the whole has no more.
+    /// Acquires a permit for `owner`. Returns `None` if the owner has used its share, or no permits
+    /// are free.
     pub fn enter_as(self: &Arc<Self>, owner: K) -> Option<FairPermit<K>> {
         let mut table = self.lock();
         let here = table.by_owner.get(&owner).copied().unwrap_or(0);
@@ -62,8 +68,12 @@ impl<K: Eq + Hash + Clone> FairLimiter<K> {
         Some(FairPermit { crowd: self.clone(), owner })
     }
 
-    /// How many an owner may have when so many are free: three times what is free beyond the last quarter. That is for
-    /// those who have less than four, and its last quarter for those who have none.
+    /// Returns how many permits an owner may hold when `free` are available: three times the number
+    /// free beyond the last quarter. That quarter is reserved for owners with fewer than four
+    /// permits, and its own last quarter for owners with none.
+    ///
+    /// This is the dynamic threshold scheme of Choudhury and Hahne. Equal shares per owner would
+    /// give the second owner all remaining permits and the third none.
     fn share(&self, free: usize) -> usize {
         let many = free.saturating_sub(self.max / 4) * 3;
         let few = (free * 16).div_ceil(self.max.max(1));
@@ -73,7 +83,7 @@ impl<K: Eq + Hash + Clone> FairLimiter<K> {
 
 impl<K: Eq + Hash> FairLimiter<K> {
     fn lock(&self) -> MutexGuard<'_, PermitCounts<K>> {
-        // Each section leaves the table whole, so a panic elsewhere does not spoil it.
+        // Poisoning is ignored, because every critical section leaves the table consistent.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -108,7 +118,7 @@ mod tests {
         assert!(crowd.enter(ip("10.0.0.1")).is_none());
     }
 
-    /// All the places that `owner` is given now.
+    /// Acquires as many permits as `owner` can get.
     fn grab(crowd: &Arc<FairLimiter<usize>>, owner: usize) -> Vec<FairPermit<usize>> {
         std::iter::from_fn(|| crowd.enter_as(owner)).collect()
     }
@@ -118,7 +128,7 @@ mod tests {
         const CALM: usize = usize::MAX;
         for loud in 1..=100 {
             let crowd = FairLimiter::new(128, 256);
-            // In turns, as those do who began together.
+            // Acquire round-robin, like owners that started at the same time.
             let mut held = Vec::new();
             loop {
                 let before = held.len();
@@ -130,7 +140,7 @@ mod tests {
             assert!(held.len() >= 128, "{loud} have only {}", held.len());
             assert!(!grab(&crowd, CALM).is_empty(), "{loud} have all");
         }
-        // One after another, each as much as it is given.
+        // Acquire sequentially, each owner taking as much as it can.
         let crowd = FairLimiter::new(128, 256);
         let held: Vec<_> = (0..16).map(|owner| grab(&crowd, owner)).collect();
         assert!(held.iter().all(|held| !held.is_empty()));
@@ -143,7 +153,7 @@ mod tests {
         let (mut first, mut second) = (grab(&crowd, 1), grab(&crowd, 2));
         assert!(first.len() > 2 * second.len(), "{} and {}", first.len(), second.len());
         for _ in 0..256 {
-            // Each transfer that ends is followed by the next one at once.
+            // Each finished transfer is immediately followed by another.
             first.pop();
             first.extend(grab(&crowd, 1));
             second.extend(grab(&crowd, 2));

@@ -1,9 +1,10 @@
-//! Unfinished handshakes: bounded in all, and whoever says nothing gives way.
+//! Limits the number of half-open TLS handshakes, evicting silent clients first.
 //!
-//! An honest client says hello at once, and is done in milliseconds. But a fleet that lost its leader comes back as one: then
-//! hundreds say hello in the same moment, perhaps from one address, and it takes the host a while to answer them all. If the
-//! newest cost the oldest their places then, none would ever be done. So those go first that have said nothing yet, and an
-//! address that has many already gets no more while all of them are young.
+//! A legitimate client sends its `ClientHello` at once and finishes in milliseconds. But when a
+//! fleet loses its leader, hundreds of agents reconnect at the same moment, perhaps from one
+//! address, and the host needs a while to serve them all. If the newest then evicted the oldest,
+//! none would ever finish. Handshakes without a `ClientHello` are therefore evicted first, and an
+//! address that already has many gets no more while all of them are recent.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
@@ -21,7 +22,8 @@ pub(super) struct HandshakeLimiter {
     max: usize,
 }
 
-/// In the order in which they give way: those that said no hello, then the others, the oldest first.
+/// Sort key for eviction: handshakes without a `ClientHello` first, then the others, oldest first
+/// within each.
 type EvictionOrder = (bool, u64);
 
 #[derive(Debug, Default)]
@@ -38,13 +40,13 @@ struct PendingHandshake {
     evicted: CancellationToken,
 }
 
-/// A place in the table, given back when dropped.
+/// A slot in the handshake table, released when dropped.
 #[derive(Debug)]
 pub(super) struct HandshakePermit {
     owner: Arc<HandshakeLimiter>,
     turn: EvictionOrder,
     ip: IpAddr,
-    /// Cancelled when a newer handshake took the place.
+    /// Cancelled when a newer handshake evicts this one.
     pub(super) evicted: CancellationToken,
 }
 
@@ -53,12 +55,13 @@ impl HandshakeLimiter {
         Arc::new(Self { table: Mutex::default(), per_ip_max, max })
     }
 
-    /// Makes room for a handshake with `ip`, if need be at the cost of another one. `None`: all have said hello just now, and
-    /// many of them are of that address.
+    /// Admits a handshake from `ip`, evicting another if the table is full. Returns `None` instead
+    /// if that address already has many handshakes and all of them are recent and have sent a
+    /// `ClientHello`.
     pub(super) fn admit(self: &Arc<Self>, ip: IpAddr) -> Option<HandshakePermit> {
         let ip = network_of(ip);
         let mut table = self.lock();
-        // An address that has many pays with its own.
+        // An address with many handshakes can only evict its own.
         let is_crowded = table.count(ip) >= self.per_ip_max;
         if table.by_turn.len() >= self.max
             && let Some((turn, first)) =
@@ -84,7 +87,7 @@ impl HandshakeLimiter {
     }
 
     fn lock(&self) -> MutexGuard<'_, HandshakeTable> {
-        // Each section leaves the table whole, so a panic elsewhere does not spoil it.
+        // Poisoning is ignored, because every critical section leaves the table consistent.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -110,17 +113,18 @@ impl HandshakeTable {
 }
 
 impl HandshakePermit {
-    /// Notes that the client has said hello.
+    /// Records that the client has sent its `ClientHello`.
     pub(super) fn greeted(&mut self) {
         let mut table = self.owner.lock();
-        // It may have been evicted meanwhile.
+        // The handshake may have been evicted in the meantime.
         if let Some(guest) = table.by_turn.remove(&self.turn) {
             self.turn.0 = true;
             table.by_turn.insert(self.turn, guest);
         }
     }
 
-    /// Whether its address has more unfinished handshakes than one that says nothing may wait with.
+    /// Returns whether this handshake's address is over its limit, in which case a silent client is
+    /// not waited for.
     pub(super) fn is_crowded(&self) -> bool {
         self.owner.lock().count(self.ip) > self.owner.per_ip_max
     }
@@ -132,7 +136,8 @@ impl Drop for HandshakePermit {
     }
 }
 
-/// Whose address it is: a customer usually has a whole /64 of IPv6.
+/// Returns the address that limits are counted by: an IPv4 address itself, or the /64 of an IPv6
+/// address, which usually belongs to one customer.
 pub fn network_of(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(v6) => {
@@ -180,7 +185,7 @@ mod tests {
         slots[0].greeted();
         slots.push(table.admit(ip("10.0.0.4")).expect("a place"));
         assert_eq!(kept(&slots), [true, false, true, true]);
-        // Too late: another one has its place.
+        // This `ClientHello` comes too late: the handshake was already evicted.
         slots[1].greeted();
         assert_eq!(table.len(), 3);
     }

@@ -1,4 +1,5 @@
-//! The accept loop: admits, shakes hands under a deadline, hands over.
+//! The TLS accept loop: admits connections, runs their handshakes with a timeout, and passes them
+//! to the server.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -26,33 +27,33 @@ use super::overload::reject_overloaded;
 use crate::limits::{EXPECTED_HANDSHAKE_TIME, HANDSHAKE_TIMEOUT, ListenerLimits};
 use crate::{TlsIdentity, descriptor_limit, task};
 
-/// Connections that wait for the server to take them.
+/// Maximum number of connections waiting for the server to accept them.
 const READY_MAX: usize = 64;
-/// The pause after an accept that failed for want of descriptors or memory.
+/// Pause after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// What a plain HTTP client is told before it is cut off.
+/// The response sent to a plain HTTP client before its connection is closed.
 const SPEAK_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: 46\r\n\r\nThis port speaks TLS only; use https instead.\n";
 
-/// Why there is no listener.
+/// An error from opening a listener.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    /// Another process has the port.
+    /// The port is in use by another process.
     #[error("{addr} is taken by another process; stop it or choose another port")]
     Taken { addr: SocketAddr },
-    /// The system refused.
+    /// Binding the address failed for another reason.
     #[error("cannot listen on {addr}")]
     Bind {
         addr: SocketAddr,
         #[source]
         source: io::Error,
     },
-    /// The identity cannot serve.
+    /// The identity cannot be used for TLS.
     #[error(transparent)]
     Tls(#[from] TlsConfigError),
 }
 
-/// The connections of a port, as a stream for `serve_with_incoming`. Dropping it closes the port;
-/// connections that were handed over live on.
+/// A stream of accepted TLS connections, for `serve_with_incoming`. Dropping it closes the port but
+/// not the connections already accepted.
 #[derive(Debug)]
 pub struct TlsListener {
     local_addr: SocketAddr,
@@ -60,7 +61,7 @@ pub struct TlsListener {
     reloader: ListenerControl,
 }
 
-/// Replaces the certificate of a running listener, and can send callers elsewhere.
+/// Replaces the certificate of a running listener, and drains clients to other coordinators.
 #[derive(Debug, Clone)]
 pub struct ListenerControl {
     audience: Audience,
@@ -68,10 +69,11 @@ pub struct ListenerControl {
     roaming: DrainSignal,
 }
 
-/// Callers who know other coordinators, too; on a port for peers, all do.
+/// Server names used by roaming clients, which can fail over to other coordinators. On the peer
+/// port, all clients are roaming.
 const ROAMING: [&str; 2] = [AGENT_SERVER_NAME, ROAMING_SERVER_NAME];
 
-/// Cancelled as long as they are to go there; each connection of theirs ends with it.
+/// Cancelled while roaming clients are being drained. Cancellation closes all their connections.
 type DrainSignal = Arc<Mutex<CancellationToken>>;
 
 fn now(door: &DrainSignal) -> MutexGuard<'_, CancellationToken> {
@@ -79,15 +81,15 @@ fn now(door: &DrainSignal) -> MutexGuard<'_, CancellationToken> {
 }
 
 impl ListenerControl {
-    /// New connections get `identity` from now on; open ones keep what they have.
+    /// Uses `identity` for new connections. Open connections are unaffected.
     pub fn replace(&self, identity: &TlsIdentity) -> Result<(), TlsConfigError> {
         let configs = ListenerTlsConfigs::new(self.audience, identity)?;
         self.configs.send_replace(Arc::new(configs));
         Ok(())
     }
 
-    /// Ends the open connections of those who know other coordinators, as all peers do. They may come back at once, with
-    /// what they show now.
+    /// Closes the open connections of roaming clients, which includes all peers. They may reconnect
+    /// at once, with their current certificates.
     pub fn end_roaming(&self) {
         let mut door = now(&self.roaming);
         if !door.is_cancelled() {
@@ -95,8 +97,9 @@ impl ListenerControl {
         }
     }
 
-    /// Serves agents, and users who know several coordinators, or not. Those who are sent away use other addresses of the
-    /// group as soon as a handshake is refused; their open connections end.
+    /// Sets whether to serve roaming clients: agents, and users who know several coordinators. If
+    /// not, their open connections are closed and their handshakes rejected, so that they fail over
+    /// to other addresses at once.
     pub fn admit_roaming(&self, are_served: bool) {
         let mut door = now(&self.roaming);
         match (are_served, door.is_cancelled()) {
@@ -107,7 +110,7 @@ impl ListenerControl {
     }
 }
 
-/// Opens `addr` for `audience`. Port 0 takes a free one, see [`TlsListener::local_addr`].
+/// Listens on `addr` for `audience`. Port 0 selects a free port; see [`TlsListener::local_addr`].
 pub async fn listen(
     addr: SocketAddr,
     audience: Audience,
@@ -116,7 +119,7 @@ pub async fn listen(
     listen_with_limits(addr, audience, identity, ListenerLimits::of(descriptor_limit())).await
 }
 
-/// The same with so many connections.
+/// Listens on `addr` like `listen`, but with explicit connection limits.
 pub async fn listen_with_limits(
     addr: SocketAddr,
     audience: Audience,
@@ -139,19 +142,19 @@ pub async fn listen_with_limits(
 }
 
 impl TlsListener {
-    /// The address that was bound, with its port.
+    /// Returns the bound address, including its port.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
-    /// A handle by which the certificate is replaced.
+    /// Returns a handle for replacing the certificate and draining clients.
     pub fn reloader(&self) -> ListenerControl {
         self.reloader.clone()
     }
-    /// The next connection, for servers that are not tonic's. `None` never comes while the process
-    /// lives.
+    /// Accepts the next connection, for servers other than tonic. Never returns `None` while the
+    /// process is running.
     ///
     /// # Cancel safety
-    /// Nothing is lost when the future is dropped.
+    /// No connection is lost if the future is dropped.
     pub async fn accept(&mut self) -> Option<TlsConn> {
         self.ready.recv().await
     }
@@ -200,14 +203,15 @@ async fn accept_loop(
             tracing::debug!(%peer, "too many of its address are at their handshakes; it is to come back");
             continue;
         };
-        // The door first: whoever comes by what was good until now ends with it.
+        // Read the drain signal before the configuration, so that a connection accepted under an
+        // outdated configuration is closed by the drain that follows its replacement.
         let (hall, door) = (hall.clone(), now(&roaming).clone());
         let configs = configs.borrow().clone();
         task::spawn("tls-handshake", async move {
             let evicted = slot.evicted.clone();
             let shaking = handshake(stream, peer, &mut slot, configs, door);
             let shaken = tokio::select! {
-                // Dropping an unfinished handshake closes its socket, which is what is wanted.
+                // Dropping an unfinished handshake closes its socket, as intended.
                 () = evicted.cancelled() => return,
                 shaken = timeout(HANDSHAKE_TIMEOUT, Box::pin(shaking)) => shaken,
             };
@@ -220,25 +224,25 @@ async fn accept_loop(
     }
 }
 
-/// Where connections go whose handshake is done.
+/// Receives connections that have completed their handshake.
 #[derive(Debug, Clone)]
 struct AcceptQueue {
     crowd: Arc<FairLimiter>,
-    /// How many found no place.
+    /// Number of connections rejected for lack of a permit.
     turned_away: Arc<AtomicU64>,
     ready: mpsc::Sender<TlsConn>,
 }
 
 impl AcceptQueue {
-    /// Hands a connection over. One without a certificate needs a place in the crowd; where there is none it keeps that of
-    /// its handshake, for as long as it takes to say so.
+    /// Passes a connection to the server. A connection without a client certificate needs a permit.
+    /// If there is none, it keeps its handshake slot while the overload response is sent.
     async fn receive(&self, mut conn: TlsConn, slot: HandshakePermit) {
         let ip = conn.info().peer_addr.ip();
         if conn.info().identity == ClientIdentity::Anonymous {
             let Some(place) = self.crowd.enter(ip) else {
                 self.note_turned_away(ip);
                 tokio::select! {
-                    // Both close the connection.
+                    // Both branches close the connection.
                     () = slot.evicted.cancelled() => {}
                     () = reject_overloaded(conn) => {}
                 }
@@ -247,11 +251,12 @@ impl AcceptQueue {
             conn.hold(place);
         }
         drop(slot);
-        // An error means that the server is gone, and the connection with it.
+        // An error means that the server has stopped, and the connection is dropped.
         let _ = self.ready.send(conn).await;
     }
 
-    /// Says it for the 1st, 2nd, 4th, 8th …: a flood must not flood the log, too.
+    /// Counts a rejection and logs the 1st, 2nd, 4th, 8th and so on, so that a connection flood
+    /// does not flood the log.
     fn note_turned_away(&self, ip: IpAddr) {
         let count = self.turned_away.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
@@ -279,7 +284,8 @@ async fn handshake(
     };
     slot.greeted();
     let hello = start.client_hello();
-    // Before it is answered: later a client would take the handshake for done.
+    // Reject before responding to the `ClientHello`. Any later, the client would consider the
+    // handshake complete.
     let is_roaming =
         configs.is_for_peers() || hello.server_name().is_some_and(|name| ROAMING.contains(&name));
     if door.is_cancelled() && is_roaming {
@@ -293,23 +299,23 @@ async fn handshake(
     Ok(conn)
 }
 
-/// The client's hello.
+/// Reads the `ClientHello`.
 async fn greeting(mut stream: TcpStream) -> io::Result<StartHandshake<TcpStream>> {
     let mut first = [0];
     stream.peek(&mut first).await?;
-    // TLS begins with 0x16; a capital letter begins the method of an HTTP request, or h2c's preface.
+    // TLS starts with 0x16. An uppercase letter starts an HTTP method or the h2c preface.
     if first[0].is_ascii_uppercase() {
         return Err(refuse_plain_http(&mut stream).await);
     }
     LazyConfigAcceptor::new(Acceptor::default(), stream).await
 }
 
-/// Tells somebody who typed `http://` what to type. The secret that may be in the request is read
-/// and forgotten.
+/// Tells a plain HTTP client to use HTTPS. The request, which may contain a secret, is read and
+/// discarded.
 async fn refuse_plain_http(stream: &mut TcpStream) -> io::Error {
     let mut request = [0; 4_096];
     let told = async {
-        // Unread bytes would turn the close into a reset, and the answer would be lost.
+        // Unread bytes would turn the close into a TCP reset, and the response would be lost.
         let _forgotten = stream.read(&mut request).await?;
         stream.write_all(SPEAK_TLS).await?;
         stream.shutdown().await
@@ -320,7 +326,7 @@ async fn refuse_plain_http(stream: &mut TcpStream) -> io::Error {
     }
 }
 
-/// Errors of `accept` that concern only the connection that was to be accepted.
+/// Returns whether an `accept` error affects only the connection being accepted.
 fn is_of_one_connection(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)

@@ -1,4 +1,4 @@
-//! The listener: TLS for one port, and who is at the other end of each connection.
+//! The TLS listener for one port, which also identifies the client of each connection.
 
 mod config;
 mod conn;

@@ -1,6 +1,7 @@
-//! What a caller is told for whom there is no place: when to come back.
+//! Load shedding: tells a client that exceeds the connection limit when to retry.
 //!
-//! A connection that is only closed looks like a dead coordinator, and its client tries the next address at once.
+//! If the connection were simply closed, the coordinator would look dead and the client would try
+//! the next address immediately.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -19,14 +20,14 @@ use tokio::time::timeout;
 use super::TlsConn;
 use crate::retry::busy;
 
-/// How long the telling may take.
+/// Timeout for delivering the rejection.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(2);
 const OVERLOAD_MESSAGE: &str = "this coordinator has too many connections; try again in a moment";
 
-/// Refuses what is asked on the connection, then closes it.
+/// Rejects the requests on `conn` with an overload response, then closes it.
 ///
 /// # Cancel safety
-/// Dropped, the connection closes without an answer.
+/// Dropping the future closes the connection without a response.
 pub(super) async fn reject_overloaded(conn: TlsConn) {
     let told = Notify::new();
     let refuse = service_fn(|request: Request<Incoming>| {
@@ -37,11 +38,11 @@ pub(super) async fn reject_overloaded(conn: TlsConn) {
     let mut connection = pin!(builder.serve_connection(TokioIo::new(conn), refuse));
     let telling = async {
         tokio::select! {
-            // Polled further below, unless it has ended.
+            // Unless it has finished, the connection is polled again below.
             _ = connection.as_mut() => return,
             () = told.notified() => {}
         }
-        // The next call comes by another connection, for which there may be a place.
+        // Make the client's next request use a new connection, which may get a permit.
         connection.as_mut().graceful_shutdown();
         let _ = connection.await;
     };

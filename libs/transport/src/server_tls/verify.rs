@@ -1,4 +1,5 @@
-//! Checks of client certificates: our CA, the port's role, the dates.
+//! Verifies client certificates: the issuing CA, the role required by the port, and the validity
+//! period.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +16,11 @@ use rustls::{
 use super::config::{Audience, TlsConfigError};
 use crate::{CertRole, CertValidity, provider};
 
-/// Takes certificates of the group's CAs that have the role of the port.
+/// Accepts certificates from the cluster's CAs that have the role required by the port.
 ///
-/// An agent's certificate that has run out, or is not good yet because a clock was ahead when it was made, is let through
-/// here: its key may still ask for a new one. The connection's identity then says so (`Identity::ExpiredAgent`).
+/// An agent certificate is also accepted if it has expired, or is not yet valid because the
+/// issuer's clock was ahead, so that the agent can renew it. The connection's identity is then
+/// `ClientIdentity::ExpiredAgent`.
 #[derive(Debug)]
 pub(super) struct RoleVerifier {
     audience: Audience,
@@ -66,7 +68,8 @@ impl ClientCertVerifier for RoleVerifier {
                 | CertificateError::NotValidYet
                 | CertificateError::NotValidYetContext { .. },
             )) if self.audience == Audience::UsersAndAgents => {
-                // All but the date must hold: ask again for the last second of its life.
+                // Everything but the validity period must still hold, so verify again as of the
+                // certificate's last valid second.
                 let (_, end) = dates(end_entity)
                     .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))?;
                 self.chain.verify_client_cert(end_entity, intermediates, end)?
@@ -106,7 +109,7 @@ impl ClientCertVerifier for RoleVerifier {
     }
 }
 
-/// The certificate's first and last second.
+/// Returns the start and end of the certificate's validity period.
 pub(super) fn dates(certificate: &CertificateDer<'_>) -> Option<(UnixTime, UnixTime)> {
     let validity = CertValidity::of(certificate).ok()?;
     let at = |ms| UnixTime::since_unix_epoch(Duration::from_millis(ms));

@@ -1,4 +1,4 @@
-//! F42: certificates that have run out, are not yet good, or are replaced while the server runs.
+//! F42: tests of certificates that are expired, not yet valid, or replaced while the server runs.
 
 use std::time::{Duration, SystemTime};
 
@@ -21,7 +21,7 @@ async fn f42_an_agent_whose_certificate_is_good_at_another_time_is_let_in_as_tha
     let channel = connect_agent(&group.addresses(), &expired).await.expect("connected");
     assert_eq!(who(channel).await.expect("answered"), "expired agent gpu-7");
 
-    // The clock was ahead when it was made.
+    // The issuer's clock was ahead.
     let future = group.agent_at("gpu-7", SystemTime::now() + 2 * DAY);
     let channel = connect_agent(&group.addresses(), &future).await.expect("connected");
     assert_eq!(who(channel).await.expect("answered"), "expired agent gpu-7");
@@ -35,7 +35,7 @@ async fn f42_an_expired_stranger_stays_a_stranger() {
     let group = Group::start().await;
     let other = Ca::create("test", SystemTime::now()).expect("a CA");
     let stranger = crate::common::agent_of(&other, "gpu-7", SystemTime::now() - 31 * DAY);
-    // It trusts our server, so that it is the server who must refuse.
+    // Make the foreign agent trust this server, so that the rejection must come from the server.
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("identity.pem");
     stranger.save(&path).expect("saved");
@@ -58,7 +58,7 @@ async fn f42_an_expired_server_is_refused() {
     let group = Group::with(ca, Audience::UsersAndAgents, &old).await;
     let refused = connect_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin())).await;
     assert!(matches!(refused, Err(DialError::Clock { .. })), "{refused:?}");
-    // A new certificate, without a restart.
+    // Replace the certificate without a restart.
     let new = group.ca.issue_server(&[], SystemTime::now()).expect("issued");
     group.reloader.replace(&new).expect("replaced");
     connect_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin())).await.expect("connected");
@@ -87,7 +87,7 @@ async fn f21_who_meets_a_certificate_of_another_time_is_told_both_times() {
     let said = refused.expect_err("it is not good yet").to_string();
     let times: Vec<&str> = said.split([' ', ';']).filter(|word| word.ends_with('Z')).collect();
     let [from, now] = times[..] else { panic!("{said}") };
-    // Dates of this form sort as they follow each other.
+    // RFC 3339 timestamps sort chronologically.
     assert!(from > now && said.contains(" on, and the clock here says "), "{said}");
 }
 
@@ -103,7 +103,8 @@ async fn f21_coordinators_know_that_a_clock_keeps_them_apart_whichever_of_them_r
     let right = group.ca.issue_peer(2, now).expect("issued");
     assert_eq!(call(&right).await.expect("answered"), "peer 2");
     let ahead = group.ca.issue_peer(2, now + 3 * DAY).expect("issued");
-    // Its alert may be lost with the connection, which it closes at once: coordinators try again, too.
+    // The server closes the connection at once, so its TLS alert may be lost. Retry, as
+    // coordinators do.
     let mut refusals = Vec::new();
     while !refusals.iter().any(is_cert_time_error) {
         assert!(refusals.len() < 50, "{refusals:?}");

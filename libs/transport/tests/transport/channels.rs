@@ -1,4 +1,5 @@
-//! Channels: several addresses, tokens, connections that break or fall silent.
+//! Tests of channels: multiple addresses, tokens, and connections that break or become
+//! unresponsive.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
@@ -24,7 +25,7 @@ enum Line {
     Cut,
 }
 
-/// A line between client and server that can fall silent or break.
+/// Starts a TCP proxy to `server` that can be stalled or disconnected.
 async fn line_to(server: SocketAddr) -> (SocketAddr, watch::Sender<Line>) {
     let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let addr = tcp.local_addr().expect("bound");
@@ -109,7 +110,7 @@ async fn f12_nobody_waits_for_a_silent_address_while_another_one_answers() {
     let mut addresses = vec![silent; 6];
     addresses.push(group.addr.to_string());
     let target = ClusterTarget::user(&addresses, TrustAnchor::Pin(group.ca.pin())).expect("usable");
-    // Whoever waited for the first one would wait for longer than this test does.
+    // A client that waited for the first address would exceed the test's timeout.
     let target = target.connect_timeout(LONG * 10);
     let channel = tokio::time::timeout(LONG, target.connect()).await.expect("it waits for nobody");
     let channel = channel.expect("one answers");
@@ -168,7 +169,7 @@ async fn calls_carry_the_token() {
     assert_eq!(answer.node, "");
 }
 
-/// SETTINGS and SETTINGS_HEADER_TABLE_SIZE, as HTTP/2 numbers them.
+/// The HTTP/2 codes of `SETTINGS` and `SETTINGS_HEADER_TABLE_SIZE`.
 const SETTINGS: u8 = 4;
 const HEADER_TABLE_SIZE: [u8; 2] = [0, 1];
 
@@ -237,7 +238,7 @@ async fn f15_a_silent_connection_is_given_up_within_five_seconds() {
     let channel = connect_user(&[addr.to_string()], trust).await.expect("connected");
     assert_eq!(who(channel.clone()).await.expect("answered"), "anonymous");
     line.send(Line::Silent).expect("the line is there");
-    // TCP alone would wait for a quarter of an hour.
+    // Default TCP timeouts alone would take about 15 minutes.
     let mut client = EnrolClient::new(channel);
     let call = tokio::time::timeout(LONG, client.join(hang())).await.expect("it is given up");
     let status = call.expect_err("silent");

@@ -1,4 +1,4 @@
-//! A group with one server, whose one call answers who it thinks is calling.
+//! Shared test helpers: a cluster with one server, whose only RPC returns the caller's identity.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-/// What must come or end does so long before this, on any machine.
+/// A timeout that no expected event reaches, even on a slow machine.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
-/// An address at which nobody listens, and which nobody else gets while this is kept.
+/// Returns an address that refuses connections, and the socket that reserves it.
 pub(crate) fn dead_address() -> (TcpSocket, SocketAddr) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
@@ -71,7 +71,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// A group with a server for users and agents.
+    /// Starts a cluster with one server for users and agents.
     pub(crate) async fn start() -> Self {
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
@@ -94,7 +94,7 @@ impl Group {
         vec![self.addr.to_string()]
     }
 
-    /// An agent of this group, joined at `now`.
+    /// Returns an agent of this cluster with a certificate issued at `now`.
     pub(crate) fn agent_at(&self, node: &str, now: SystemTime) -> AgentIdentity {
         agent_of(&self.ca, node, now)
     }
@@ -103,7 +103,8 @@ impl Group {
         self.agent_at(node, SystemTime::now())
     }
 
-    /// A client that is not ours: standard checks against the CA, any version, any certificate.
+    /// Returns the configuration of a generic TLS client: standard verification against the CA, any
+    /// TLS version and any client certificate.
     pub(crate) fn foreign_client(&self, shown: Option<&TlsIdentity>) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.ca.certificate().clone()).expect("a CA");
@@ -141,7 +142,7 @@ pub(crate) fn agent_of(ca: &Ca, node: &str, now: SystemTime) -> AgentIdentity {
     key.with_certificate(issued.certificate, ca.certificate().clone()).expect("it fits")
 }
 
-/// How long after `begun` the server closed the stream.
+/// Waits for the server to close the stream, and returns the time since `begun`.
 pub(crate) async fn cut_after(mut stream: TlsStream<TcpStream>, begun: Instant) -> Duration {
     let mut buffer = [0; 256];
     loop {
@@ -152,13 +153,13 @@ pub(crate) async fn cut_after(mut stream: TlsStream<TcpStream>, begun: Instant) 
     }
 }
 
-/// Whom the server sees.
+/// Returns the client's identity as the server sees it.
 pub(crate) async fn who(channel: Channel) -> Result<String, Status> {
     let answer = EnrolClient::new(channel).join(JoinRequest::default()).await?;
     Ok(answer.into_inner().group)
 }
 
-/// Sends raw bytes as the body of a call; the gRPC status that comes back, and its message.
+/// Sends raw bytes as a request body. Returns the gRPC status code and message.
 pub(crate) async fn raw_call(
     stream: TlsStream<TcpStream>,
     body: Vec<u8>,

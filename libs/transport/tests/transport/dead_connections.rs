@@ -1,4 +1,4 @@
-//! F15: a connection whose other end is gone ends, at whatever moment that happens.
+//! F15: tests that a connection is closed when its other end disappears, at any stage.
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::common::{Group, LONG, cut_after, who};
 
-/// A port, and a user of it.
+/// Returns a listener and a user's target for it.
 async fn port() -> (TlsListener, ClusterTarget) {
     let ca = Ca::create("test", SystemTime::now()).expect("a CA");
     let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
@@ -32,14 +32,16 @@ async fn port() -> (TlsListener, ClusterTarget) {
     (listener, user.expect("a target"))
 }
 
-/// From now on the kernel drops all that comes for this socket, and acknowledges nothing: a cut link that needs no root.
+/// Makes the kernel drop all incoming packets for this socket without acknowledging them. This
+/// simulates a dead link without root.
 fn deafen(stream: &TcpStream) {
-    /// `BPF_RET | BPF_K`: keep so many bytes of the packet.
+    /// `BPF_RET | BPF_K`: accept the given number of bytes of the packet.
     const KEEP: u16 = 0x06;
     SockRef::from(stream).attach_filter(&[SockFilter::new(KEEP, 0, 0, 0)]).expect("a filter");
 }
 
-/// A call is given up while its channel dials. `then` happens to that connection, until it is closed; the next one is let through.
+/// Cancels a request while its channel is dialing, and runs `then` on that connection until it is
+/// closed. Checks that the next request succeeds on a new connection.
 async fn a_dial_is_left(then: impl AsyncFnOnce(TcpStream, &Group)) {
     let group = Group::start().await;
     let front = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -51,7 +53,7 @@ async fn a_dial_is_left(then: impl AsyncFnOnce(TcpStream, &Group)) {
         answer = who(channel.clone()) => panic!("nobody is there: {answer:?}"),
     };
     timeout(LONG, then(left, &group)).await.expect("the connection is closed");
-    // A call that comes while a dial is under way, or just as it ends, shares its outcome.
+    // Wait, because a request made during a dial or just after it would share its result.
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     let next = async {
@@ -64,7 +66,7 @@ async fn a_dial_is_left(then: impl AsyncFnOnce(TcpStream, &Group)) {
     }
 }
 
-/// Until the caller has closed its end.
+/// Forwards the connection to the cluster's server until the client closes it.
 async fn pass_on(mut caller: TcpStream, group: &Group) {
     let mut server = TcpStream::connect(group.addr).await.expect("it listens");
     let _ = tokio::io::copy_bidirectional(&mut caller, &mut server).await;
@@ -84,7 +86,8 @@ async fn f15_a_connection_that_comes_too_late_for_its_call_is_closed_and_not_kep
     a_dial_is_left(pass_on).await;
 }
 
-/// Pings begin with HTTP/2's preface, and a link may die between the last packet of TLS and that.
+/// Pings start only after the HTTP/2 preface, and a link may die between the TLS handshake and the
+/// preface.
 #[tokio::test]
 async fn f15_an_agent_or_a_peer_that_says_nothing_after_its_handshake_is_cut() {
     let group = Group::start().await;
@@ -103,7 +106,7 @@ async fn f15_an_agent_or_a_peer_that_says_nothing_after_its_handshake_is_cut() {
     }
 }
 
-/// Its kernel acknowledges all, so the server's sees nothing wrong.
+/// The client's kernel acknowledges everything, so the server's TCP stack sees nothing wrong.
 #[tokio::test]
 async fn f15_a_caller_that_answers_no_ping_is_cut() {
     const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -117,7 +120,7 @@ async fn f15_a_caller_that_answers_no_ping_is_cut() {
     assert!(took >= limits::SERVER_KEEPALIVE_TIMEOUT, "cut for another reason, after {took:?}");
 }
 
-/// Both ends of a connection over which all that was said has arrived, and nothing will any more.
+/// Returns both ends of a connection with no data in flight, over a link that has just died.
 async fn dead_link() -> (TlsStream<TcpStream>, TlsConn) {
     let (mut listener, user) = port().await;
     let (client, server) = tokio::join!(user.dial(), listener.accept());
@@ -131,12 +134,12 @@ async fn dead_link() -> (TlsStream<TcpStream>, TlsConn) {
     (client, server)
 }
 
-/// HTTP/1 has no pings: a request may stop halfway.
+/// HTTP/1 has no pings, and a request may stop halfway.
 #[tokio::test]
 async fn f15_each_end_of_a_dead_link_gives_up_though_it_has_nothing_to_say() {
     let (mut client, _its_server) = dead_link().await;
     let (its_client, mut server) = dead_link().await;
-    // Or the server would hear its probes, and then that it has given up.
+    // Otherwise the server would receive the client's keepalive probes, and then its reset.
     SockRef::from(its_client.get_ref().0).set_keepalive(false).expect("an option");
     let ended = timeout(LONG, async { tokio::join!(client.read_u8(), server.read_u8()) }).await;
     for end in <[_; 2]>::from(ended.expect("both give up")) {
@@ -144,7 +147,8 @@ async fn f15_each_end_of_a_dead_link_gives_up_though_it_has_nothing_to_say() {
     }
 }
 
-/// A server whose ping had no answer takes leave before it closes, and finds no room for that.
+/// After a ping timeout, the server tries to send its final frames before closing, but its send
+/// buffer is full.
 #[tokio::test]
 async fn f15_a_caller_that_stops_in_the_midst_of_a_long_answer_is_given_up() {
     let (listener, user) = port().await;
@@ -160,7 +164,7 @@ async fn f15_a_caller_that_stops_in_the_midst_of_a_long_answer_is_given_up() {
         limits::server().serve_with_incoming_shutdown(endless, listener, stopped),
     );
 
-    // Its windows are wider than any socket's buffer, and nobody reads: as of a process that is stopped.
+    // Simulate a stopped client: its windows exceed any socket buffer, and it reads nothing.
     let stream = user.dial().await.expect("connected");
     let (mut sender, connection) = h2::client::Builder::new()
         .initial_window_size(1 << 30)
@@ -176,7 +180,7 @@ async fn f15_a_caller_that_stops_in_the_midst_of_a_long_answer_is_given_up() {
         ended = &mut connection => panic!("no answer: {ended:?}"),
     };
 
-    // It ends with the last of its connections.
+    // The server exits once its last connection is closed.
     stop.cancel();
     timeout(LONG, server).await.expect("it is given up").expect("no panic").expect("served");
 }

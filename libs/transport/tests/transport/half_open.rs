@@ -1,4 +1,5 @@
-//! A38: unfinished handshakes are cut after five seconds and keep nobody else out.
+//! A38: tests that half-open handshakes time out after five seconds and do not lock out other
+//! clients.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,8 @@ use tokio::net::TcpStream;
 
 use crate::common::{Group, LONG, who};
 
-/// Waits until the server has closed `stream`, while sending a byte now and then; how long after `begun` that was.
+/// Waits for the server to close `stream`, and returns the time since `begun`. With `drip`, sends
+/// an occasional byte meanwhile.
 async fn time_to_cut(mut stream: TcpStream, begun: Instant, drip: bool) -> Duration {
     let mut buffer = [0; 64];
     loop {
@@ -17,7 +19,7 @@ async fn time_to_cut(mut stream: TcpStream, begun: Instant, drip: bool) -> Durat
         match read {
             Ok(Ok(0) | Err(_)) => return begun.elapsed(),
             Ok(Ok(_)) => {}
-            // A further byte of a record whose length is never reached.
+            // Send another byte of a TLS record that is never completed.
             Err(_) if drip => drop(stream.write_all(&[1]).await),
             Err(_) => {}
         }
@@ -44,12 +46,13 @@ async fn a38_a_flood_of_half_handshakes_keeps_no_agent_out() {
     let group = Group::start().await;
     let agent = group.agent("gpu-7");
     let open = connect_agent(&group.addresses(), &agent).await.expect("connected");
-    // The oldest handshake is watched during the flood, so the result does not depend on how long all of it takes.
+    // Watch the oldest handshake during the flood, so that the result does not depend on how long
+    // the flood takes.
     let begun = Instant::now();
     let mut oldest = TcpStream::connect(group.addr).await.expect("connected");
     oldest.write_all(&[0x16, 3, 1]).await.expect("sent");
     let oldest_cut = task::spawn("oldest-handshake", time_to_cut(oldest, begun, false));
-    // From the agent's own address, three times over what is kept for it.
+    // Flood from the agent's own address, with three times the per-address limit.
     let mut half_open = Vec::new();
     for _ in 0..3 {
         for _ in 0..limits::HALF_OPEN_PER_IP_MAX {
@@ -61,12 +64,12 @@ async fn a38_a_flood_of_half_handshakes_keeps_no_agent_out() {
         let fresh = connect_agent(&group.addresses(), &agent).await.expect("connected");
         assert_eq!(who(fresh).await.expect("answered"), "agent gpu-7");
     }
-    // The first of them gave way, and did not wait for its deadline.
+    // The oldest handshake was evicted before its timeout.
     let took = oldest_cut.await.expect("it was cut");
     assert!(took < limits::HANDSHAKE_TIMEOUT, "{took:?}");
 }
 
-/// As a fleet behind one NAT that has lost its leader.
+/// Simulates a fleet behind one NAT that has lost its leader.
 #[tokio::test]
 async fn a38_hundreds_of_agents_come_back_from_one_address_at_the_same_moment() {
     let group = Group::start().await;

@@ -1,4 +1,5 @@
-//! A38: connections whose handshake is done and that say nothing are cut, and their number is bounded.
+//! A38: tests that connections that stay silent after the handshake are closed, and that idle
+//! connections are limited in number.
 
 use std::time::{Duration, Instant};
 
@@ -23,9 +24,9 @@ async fn a38_silence_after_the_handshake_is_cut_and_a_few_bytes_do_not_help() {
     let begun = Instant::now();
     let silent = user.dial().await.expect("connected");
     let mut dripping = user.dial().await.expect("connected");
-    // The beginning of HTTP/2's preface: which protocol it will be is open still.
+    // Send only the start of the HTTP/2 preface, which leaves the protocol undecided.
     dripping.write_all(b"PRI * HTTP").await.expect("sent");
-    // One that speaks lives on, however little it says afterwards.
+    // A client that has sent a request stays connected, however idle it is afterwards.
     let speaking = user.connect().await.expect("connected");
     assert_eq!(who(speaking.clone()).await.expect("answered"), "anonymous");
     let (silent, dripping) = tokio::join!(cut_after(silent, begun), cut_after(dripping, begun));
@@ -35,8 +36,8 @@ async fn a38_silence_after_the_handshake_is_cut_and_a_few_bytes_do_not_help() {
     assert_eq!(who(speaking).await.expect("answered"), "anonymous");
 }
 
-/// A client that asks nothing but answers pings, so that it keeps its place however long the others take to come.
-/// `None` where there was none for it.
+/// Starts a client that sends no requests but acknowledges pings, so it keeps its permit while the
+/// others connect. Returns `None` if it was rejected.
 async fn idle(stream: TlsStream<TcpStream>) -> Option<SendRequest<Full<Bytes>>> {
     let (sender, connection) =
         http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.ok()?;

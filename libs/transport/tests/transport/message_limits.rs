@@ -1,4 +1,5 @@
-//! A37: lengths that lie, compressed bombs and deep messages are refused; the server lives on.
+//! A37: tests that false length prefixes, compression bombs and deeply nested messages are rejected
+//! and that the server survives.
 
 use runyard_proto::USER_SERVER_NAME;
 use runyard_transport::{TrustAnchor, connect_user, limits};
@@ -42,7 +43,8 @@ async fn a37_compressed_messages_are_not_taken() {
 #[tokio::test]
 async fn a37_nesting_stops_at_a_hundred() {
     let group = Group::start().await;
-    // Field 100 as a group in a group …: unknown, so the decoder must walk it to skip it.
+    // Nested protobuf groups of field 100. The field is unknown, so the decoder must walk it to
+    // skip it.
     let nested = |depth: usize| {
         let start = [0xa3, 0x06].repeat(depth);
         let end = [0xa4, 0x06].repeat(depth);

@@ -1,4 +1,4 @@
-//! A19: a join through somebody else's server stops before the token is sent.
+//! A19: tests that a join through a man in the middle fails before the token is sent.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::common::{Group, who};
 
-/// Shows any chain with any key, whether they fit or not.
+/// Presents any certificate chain with any key, whether or not they match.
 #[derive(Debug)]
 struct Shows(Arc<CertifiedKey>);
 
@@ -26,8 +26,8 @@ impl ResolvesServerCert for Shows {
     }
 }
 
-/// A server in the middle; it reports whether a client finished a handshake with it, without which
-/// no byte of a request can have been read.
+/// Starts a man-in-the-middle server. It reports whether a client completed a handshake, without
+/// which it cannot have read any request data.
 async fn in_the_middle(identity: TlsIdentity) -> (SocketAddr, oneshot::Receiver<bool>) {
     let key = any_supported_type(&identity.key).expect("a key");
     let shown = Arc::new(CertifiedKey::new(identity.chain, key));
@@ -50,7 +50,7 @@ async fn in_the_middle(identity: TlsIdentity) -> (SocketAddr, oneshot::Receiver<
 }
 
 fn evil() -> Ca {
-    // It even calls itself like the right one.
+    // The attacker's CA has the same name as the real one.
     Ca::create("test", SystemTime::now()).expect("a CA")
 }
 
@@ -80,7 +80,7 @@ async fn a19_another_ca_is_refused_before_anything_is_sent() {
 async fn a19_the_right_ca_behind_a_strange_leaf_is_refused() {
     let mine = evil();
     let mut identity = evil().issue_server(&[], SystemTime::now()).expect("issued");
-    // The CA's certificate is public: anybody can send it along.
+    // The CA certificate is public, so any server can include it in its chain.
     identity.chain[1] = mine.certificate().clone();
     let (addr, finished) = in_the_middle(identity).await;
     let error = fetch_ca(&[addr.to_string()], mine.pin()).await.expect_err("refused");

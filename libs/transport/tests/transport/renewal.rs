@@ -1,4 +1,4 @@
-//! F42: a renewed certificate is shown by the next connection, and open ones live on.
+//! F42: tests that new connections use a renewed certificate and that open ones keep working.
 
 use std::time::{Duration, SystemTime};
 

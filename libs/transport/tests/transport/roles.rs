@@ -1,4 +1,4 @@
-//! A20: a certificate serves its role and no other.
+//! A20: tests that a certificate is accepted only for its own role.
 
 use std::time::SystemTime;
 
@@ -11,7 +11,8 @@ use runyard_transport::{
 
 use crate::common::{Group, agent_of, raw_call, who};
 
-/// The agent's key and certificate as something that a server or a foreign client can show.
+/// Converts an agent's key and certificate to an identity that a server or a generic client can
+/// present.
 fn as_tls(agent: &AgentIdentity, ca: &Ca, folder: &std::path::Path) -> TlsIdentity {
     use rustls::pki_types::PrivateKeyDer;
     use rustls::pki_types::pem::PemObject;
@@ -24,7 +25,8 @@ fn as_tls(agent: &AgentIdentity, ca: &Ca, folder: &std::path::Path) -> TlsIdenti
     }
 }
 
-/// Whether a foreign client that shows `shown` to `name` can make a call.
+/// Returns whether a generic client that presents `shown` to the server name `name` can make a
+/// request.
 async fn can_call(group: &Group, name: &str, shown: Option<&TlsIdentity>) -> bool {
     let Ok(stream) = group.foreign_connect(name, group.foreign_client(shown)).await else {
         return false;
@@ -47,17 +49,17 @@ async fn a20_an_agents_certificate_opens_no_other_door() {
     let group = Group::start().await;
     let folder = tempfile::tempdir().expect("a folder");
     let agent = as_tls(&group.agent("gpu-7"), &group.ca, folder.path());
-    // As a user: the server does not ask, so it stays anonymous.
+    // As a user: the server requests no certificate, so the client stays anonymous.
     let user = group.foreign_connect(USER_SERVER_NAME, group.foreign_client(Some(&agent))).await;
     assert!(raw_call(user.expect("connected"), vec![0; 5], None).await.is_ok());
 
-    // As a server: clients of ours refuse it.
+    // As a server: Runyard clients reject the certificate.
     let ca = Ca::from_der(group.ca.certificate(), group.ca.key_der()).expect("the same CA");
     let fake = Group::with(ca, Audience::UsersAndAgents, &agent).await;
     let refused = connect_user(&fake.addresses(), TrustAnchor::Pin(group.ca.pin())).await;
     assert!(matches!(refused, Err(DialError::Certificate { .. })), "{refused:?}");
 
-    // As a peer: the peers' port refuses it, and takes a peer's.
+    // As a peer: the peer port rejects the certificate and accepts a peer's.
     let peers = peers_port(&group.ca).await;
     assert!(!can_call(&peers, "peer.runyard", Some(&agent)).await);
     assert!(!can_call(&peers, "peer.runyard", None).await);

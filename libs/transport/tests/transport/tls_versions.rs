@@ -1,4 +1,4 @@
-//! A40: TLS 1.3 or nothing.
+//! A40: tests that only TLS 1.3 is accepted.
 
 use std::sync::Arc;
 

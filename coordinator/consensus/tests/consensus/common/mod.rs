@@ -1,4 +1,5 @@
-//! A state machine that remembers everything, and peers to run it on.
+//! Shared test helpers: a state machine that records every entry, and functions to run peers with
+//! it.
 
 pub(crate) mod net;
 pub(crate) mod wire;
@@ -17,17 +18,17 @@ use runyard_consensus::{
 pub(crate) const GROUP: ClusterId = ClusterId(0x1234_5678_9abc_def0);
 pub(crate) const PEER: PeerId = PeerId(7);
 
-/// All entries, in order.
+/// A state machine that records all entries in order.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// An older program: it does not understand entries that begin with this byte.
+    /// Simulates an older version, which rejects entries that start with this byte.
     pub(crate) stranger: Option<u8>,
     pub(crate) entries: Arc<Vec<Vec<u8>>>,
     pub(crate) published: Option<Arc<std::sync::Mutex<Vec<Vec<u8>>>>>,
 }
 
 impl StateMachine for Ledger {
-    /// How many entries there are now.
+    /// The number of entries after applying the command.
     type Reply = usize;
 
     fn admit(&mut self, _index: u64, data: &[u8]) -> Result<(), CannotApply> {
@@ -117,14 +118,14 @@ pub(crate) fn start(disk: &SimDisk) -> Result<LockstepPeer<Ledger>, StartError> 
     start_with(disk, config(&dir(), PEER))
 }
 
-/// The entry with this number: of many sizes, and recognisable.
+/// Returns the test entry for `number`. Entries vary in size and contain their number.
 pub(crate) fn entry(number: usize) -> Vec<u8> {
     let mut entry = format!("entry {number} ").into_bytes();
     entry.resize(20 + number * 97 % 1400, b'.');
     entry
 }
 
-/// Proposes the entries in one step; the last number acknowledged, if all were.
+/// Proposes the numbered entries in one step and returns its effects.
 pub(crate) fn propose(
     peer: &mut LockstepPeer<Ledger>,
     numbers: std::ops::Range<usize>,
@@ -132,7 +133,7 @@ pub(crate) fn propose(
     peer.step(numbers.map(|n| RaftInput::Propose { id: n as u64, data: entry(n) }))
 }
 
-/// Asserts that the entries are exactly the first so many, and returns how many.
+/// Asserts that `entries` is a prefix of the test entries, and returns its length.
 pub(crate) fn assert_prefix(entries: &[Vec<u8>], what: &str) -> usize {
     for (number, found) in entries.iter().enumerate() {
         let found = String::from_utf8_lossy(found);
@@ -146,8 +147,8 @@ pub(crate) fn assert_prefix(entries: &[Vec<u8>], what: &str) -> usize {
     entries.len()
 }
 
-/// A life of a peer: proposes batches of 1 to 3 up to `count` entries; how many were acknowledged
-/// before the disk failed, and whether it did.
+/// Initializes and starts a peer, then proposes `count` entries in batches of 1 to 3. Returns how
+/// many were acknowledged, and the error if the disk failed.
 pub(crate) fn live(disk: &SimDisk, count: usize) -> (usize, Result<(), StartError>) {
     let mut acked = 0;
     let result = (|| {
@@ -165,7 +166,8 @@ pub(crate) fn live(disk: &SimDisk, count: usize) -> (usize, Result<(), StartErro
     (acked, result)
 }
 
-/// Starts from what the crash left and checks all that must hold.
+/// Restarts a peer after a simulated crash. Checks that acknowledged entries survived, that the
+/// last batch is atomic, and that the peer accepts new writes.
 pub(crate) fn check_after(
     disk: &SimDisk,
     plan: &CrashMode,
@@ -190,13 +192,13 @@ pub(crate) fn check_after(
     let effects = propose(&mut peer, present..present + 1).expect("the disk works again");
     assert_eq!(effects.replies, [(present as u64, Ok(present + 1))], "{what}");
     drop(peer);
-    // All that this life built on must have been made durable by it.
+    // Everything that this incarnation recovered and built on must now be durable.
     let again = start(&disk.crash(&CrashMode::KeepNothing))
         .unwrap_or_else(|error| panic!("{what}: after a second power cut: {error}"));
     assert_eq!(assert_prefix(&again.machine().entries, what), present + 1, "{what}: again");
 }
 
-/// How often the threads of consensus in this process gave up the processor so far.
+/// Returns the total number of voluntary context switches of this process's consensus threads.
 pub(crate) fn switches() -> u64 {
     let mut sum = 0;
     for task in std::fs::read_dir("/proc/self/task").expect("linux").flatten() {
@@ -211,7 +213,7 @@ pub(crate) fn switches() -> u64 {
     sum
 }
 
-/// SplitMix64: the same numbers everywhere.
+/// A SplitMix64 generator, which produces the same numbers on all platforms.
 pub(crate) struct Numbers(pub(crate) u64);
 
 impl Numbers {

@@ -1,4 +1,5 @@
-//! Peers on one thread, with a network that loses, reorders and cuts.
+//! A single-threaded cluster simulation with a network that drops and reorders messages and can be
+//! partitioned.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +21,7 @@ pub(crate) const PEERS: [PeerId; 5] =
 pub(crate) struct Member {
     pub(crate) id: PeerId,
     pub(crate) disk: SimDisk,
-    /// `None` while it is down.
+    /// `None` while the peer is down.
     pub(crate) peer: Option<LockstepPeer<Ledger>>,
 }
 
@@ -28,30 +29,30 @@ pub(crate) struct Net {
     pub(crate) members: Vec<Member>,
     pub(crate) in_flight: Vec<(PeerId, OutboundMessage)>,
     pub(crate) numbers: Numbers,
-    /// Per cent of the messages that are lost.
+    /// Percentage of messages dropped.
     pub(crate) loss: u64,
     pub(crate) acked: BTreeSet<u64>,
     pub(crate) refused: Vec<(u64, ProposeError)>,
     pub(crate) trace: Vec<String>,
-    /// The digest of the last snapshot that was received.
+    /// Digest of the last snapshot received.
     pub(crate) received: Option<[u8; 32]>,
-    /// Ways on which nothing arrives: (from, to).
+    /// Links that drop all messages, as (from, to).
     pub(crate) cut: BTreeSet<(PeerId, PeerId)>,
-    /// Changes of membership that are committed.
+    /// Committed membership changes by proposal ID.
     pub(crate) changes: BTreeMap<u64, Members>,
-    /// Reads that were answered: by whom, and from which index on they may be served.
+    /// Completed reads by ID: the peer that handled each, and its applied index or error.
     pub(crate) reads: BTreeMap<u64, (usize, Result<u64, ReadError>)>,
-    /// Whose power is about to go.
+    /// The peer with a scheduled power failure.
     pub(crate) doomed: Option<usize>,
 }
 
 impl Net {
-    /// A group of three.
+    /// Creates a cluster of three peers.
     pub(crate) fn new(seed: u64, loss: u64) -> Self {
         Self::of(&PEERS[..3], seed, loss)
     }
 
-    /// A group founded by these.
+    /// Creates a cluster with `peers` as its initial voters.
     pub(crate) fn of(peers: &[PeerId], seed: u64, loss: u64) -> Self {
         let found = |id: &PeerId| {
             let disk = SimDisk::new();
@@ -75,7 +76,7 @@ impl Net {
         }
     }
 
-    /// Makes a peer that is no founder and waits to be taken in.
+    /// Starts a joining peer, which waits to be added to the cluster.
     pub(crate) fn enter(&mut self, id: PeerId, founders: &[PeerId]) {
         let disk = SimDisk::new();
         init_joining(&dir(), &disk, &BootstrapConfig { peer: id, ..founding(id, founders) })
@@ -84,7 +85,7 @@ impl Net {
         self.members.push(Member { id, disk, peer: Some(peer) });
     }
 
-    /// Asks the leader for a change until it is committed.
+    /// Retries a membership change on the leader until it is committed.
     pub(crate) fn change(&mut self, id: u64, change: MembershipChange) {
         let mut asked_at = None;
         self.rounds_until_mut(&format!("{change:?}"), |net| {
@@ -105,7 +106,7 @@ impl Net {
         });
     }
 
-    /// Separates these from all others, in both directions.
+    /// Partitions the given peers from all others, in both directions.
     pub(crate) fn isolate(&mut self, some: &[usize]) {
         let ids: Vec<PeerId> = self.members.iter().map(|member| member.id).collect();
         for (one, from) in ids.iter().enumerate() {
@@ -123,7 +124,8 @@ impl Net {
         self.go_on(who, done);
     }
 
-    /// Of a step in which the power went nobody hears anything, and its peer is down.
+    /// Dispatches the effects of a step. If power failed during the step, there are none and the
+    /// peer is marked down.
     fn go_on(&mut self, who: usize, done: Result<StepEffects<usize>, FatalError>) {
         match done {
             Ok(effects) => self.carry_out(who, effects),
@@ -134,7 +136,7 @@ impl Net {
         }
     }
 
-    /// Cuts a peer's power at an operation of its disk.
+    /// Schedules a power failure at the given disk operation of a peer.
     pub(crate) fn cut_power_at(&mut self, who: usize, operation: u64) {
         self.members[who].disk.fail(operation, DiskFault::PowerCut);
         self.doomed = Some(who);
@@ -144,7 +146,7 @@ impl Net {
         let from = self.members[who].id;
         for envelope in effects.messages {
             if envelope.names_snapshot {
-                // The file's way is not what is tested: it always arrives.
+                // The file transfer is not under test here, so it always succeeds.
                 let sent = RaftInput::SnapshotSent { to: envelope.to, arrived: true };
                 let more = self.peer(who).step([sent]).expect("the disk works");
                 self.in_flight.extend(more.messages.into_iter().map(|message| (from, message)));
@@ -182,7 +184,7 @@ impl Net {
         self.members[who].peer.as_mut().expect("it runs")
     }
 
-    /// One tick for everybody, and the messages of the last one in another order.
+    /// Ticks every peer once and delivers the in-flight messages in random order.
     pub(crate) fn round(&mut self) {
         for who in 0..self.members.len() {
             self.step(who, RaftInput::Tick);
@@ -239,14 +241,14 @@ impl Net {
         self.kill_with(who, &CrashMode::KeepNothing);
     }
 
-    /// The same, and what was not synced is on the disk as far as `left` says.
+    /// Kills a peer. `left` decides which unsynced data survives.
     pub(crate) fn kill_with(&mut self, who: usize, left: &CrashMode) {
         self.members[who].peer = None;
         let disk = self.members[who].disk.crash(left);
         self.members[who].disk = disk;
     }
 
-    /// Flips a bit in the newest snapshot of a peer, as a disk does that is left alone.
+    /// Flips a bit in a peer's newest snapshot, to simulate bit rot.
     pub(crate) fn rot_snapshot(&self, who: usize) {
         rot_snapshot(&self.members[who].disk);
     }
@@ -256,7 +258,7 @@ impl Net {
         member.peer = Some(start_member(member.id, &member.disk));
     }
 
-    /// The names of the first and the last segment of a log.
+    /// Returns the names of a peer's first and last WAL segments.
     pub(crate) fn segments(&self, who: usize) -> (String, String) {
         let mut names = self.members[who].disk.list(&dir()).expect("a directory");
         names.retain(|name| name.ends_with(".log") && name.starts_with('0'));
@@ -273,7 +275,8 @@ impl Net {
         self.members.iter().position(|member| member.peer.is_some()).expect("one runs")
     }
 
-    /// All that runs finds together, and has each acknowledged entry once.
+    /// Heals the network and runs until all live peers converge. Asserts that each acknowledged
+    /// entry appears exactly once.
     pub(crate) fn settle(&mut self) {
         self.loss = 0;
         self.cut.clear();

@@ -1,4 +1,4 @@
-//! Peers of one process that hear each other.
+//! An in-process transport for peers that run on real threads.
 
 use std::{
     collections::BTreeMap,
@@ -10,10 +10,10 @@ use runyard_consensus::{OutboundMessage, PeerId, RaftHandle, RaftTransport, Snap
 
 pub(crate) type Peers = Arc<Mutex<BTreeMap<PeerId, Arc<RaftHandle<usize>>>>>;
 
-/// Called when half of a snapshot has come to a peer: whether its way is cut there.
+/// Called when a peer has downloaded half of a snapshot. Returns whether to interrupt the transfer.
 pub(crate) type HalfWay = Arc<dyn Fn(PeerId) -> bool + Send + Sync>;
 
-/// Carries messages within the process.
+/// Delivers messages between peers in the same process.
 pub(crate) struct Wire {
     pub(crate) own: PeerId,
     pub(crate) peers: Peers,
